@@ -72,7 +72,7 @@ class Applying:
         self._due.ring()
 
     def reset(self, index: Index) -> None:
-        """A snapshot of `index` has replaced the machine."""
+        """A snapshot of `index` has replaced the state machine."""
         self.index = index
 
     async def run(self) -> None:

@@ -1,5 +1,5 @@
-# What the rest of a node sees of the replicated log, also before the
-# log is open and after it is closed. replica.py does the work in between.
+# The replicated log's interface to the rest of the node. It is usable before the log opens and
+# after it closes; in between, it delegates to replica.py.
 #
 # Rule: the log says which nodes vote. The node says which others have the log, and how many copies
 #       a response needs (set_members).
@@ -171,7 +171,7 @@ class RaftDriver:
         return {node: self.last_index - seen.match for node, seen in self.followers().items()}
 
     def answering(self) -> int:
-        """On a leader: how many voters, itself included, answered one of its last three
+        """On a leader: how many voters, itself included, responded to one of its last three
         heartbeats."""
         return self._opened().core.answering(3)
 
@@ -200,7 +200,7 @@ class RaftDriver:
 
     @property
     def received(self) -> tuple[Index, int]:
-        """The end of the log, and how many bytes have come of a snapshot that is on its way. The
+        """The end of the log, and how many bytes have come of a snapshot that is in flight. The
         value changes whenever more of the log has come."""
         return self.last_index, self._snapshots.incoming_bytes if self._snapshots is not None else 0
 
@@ -278,7 +278,7 @@ class RaftDriver:
 
     def set_members(self, members: Iterable[NodeId], copies_needed: int) -> None:
         """`members`: the nodes that get the log besides the voters. `copies_needed`: on how many
-        nodes an entry must be synced before it is answered."""
+        nodes an entry must be synced before it is acknowledged."""
         self.copies_needed, self._members = copies_needed, frozenset(members)
         if self._replica is not None:
             self._replica.callers.copies_needed = copies_needed
@@ -346,8 +346,8 @@ class RaftDriver:
         return self._opened().callers.propose(payload, timeout_s)
 
     async def read_index(self, timeout_s: float) -> Index:
-        """An index such that a machine that has applied it has seen all that was committed before
-        this call.
+        """An index such that a state machine that has applied it has seen all that was committed
+        before this call.
 
         Raises NotLeader, NoQuorum, Exhausted, DeadlineExceeded. A read changes nothing, so it may
         always be repeated.

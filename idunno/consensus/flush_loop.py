@@ -1,12 +1,11 @@
-# Makes durable what the core orders, and only then sends the
-# messages that promise it.
+# Syncs the core's writes to disk, and only then sends the messages that depend on them.
 #
 # Rule 1: what a Persist promises is sent only after its flush. All Persists that wait share one
 #         flush (group commit).
 # Rule 2: only one task writes and cuts the log, and it is the one in this file.
 # Rule 3: a disk that refuses is tried again (participation.py), and nothing that was staged is lost
-#         in the meantime. A disk that does not answer for HUNG_S counts as one that refuses, until
-#         it answers: a leader must not wait for it alone.
+#         in the meantime. A disk that does not respond for HUNG_S counts as one that refuses, until
+#         it responds: a leader must not wait for it alone.
 from __future__ import annotations
 
 import asyncio
@@ -137,7 +136,7 @@ class Durability:
             finally:
                 self._asked_disk_s = None
             if not self._persists:
-                # It answers; what it refused before is written by now.
+                # It responds; what it refused before is written by now.
                 self._health.disk_works("write")
 
     async def _cut(self) -> None:

@@ -9,7 +9,7 @@
 #         done about it before. The record stays until the log is whole. A process that finds it
 #         copies the leader's log and promises nothing: its responses are marked `silent`, and no
 #         majority counts them.
-# Rule 2: a leader listens to such a process only if no other process of that node has answered for
+# Rule 2: a leader listens to such a process only if no other process of that node has responded for
 #         QUIET_MS, and only if its boot number is above all that were seen. The leader first drops
 #         what all earlier processes said. Then it has an entry committed by a majority without this
 #         node. That entry is younger than every promise that was forgotten.
@@ -40,7 +40,7 @@ CLAIM_PATH: Final = "log/claim"
 FILE_BYTES_MAX: Final = 64 * 1024
 FORMAT: Final = 1
 QUIET_MS: Final = 3_000
-"""How long no other process of the node may have answered a leader. It is twenty heartbeats."""
+"""How long no other process of the node may have responded to a leader. It is twenty heartbeats."""
 ASK_AGAIN_S: Final = 0.5
 RESPONSE_S: Final = 5.0
 """How long an entry may take to be committed."""
@@ -48,7 +48,7 @@ STANDS_STILL_S: Final = 10.0
 """If no entry came for so long, ask the leader again: it may listen to another process of this node
 by now. Twice RESPONSE_S."""
 COPY_S: Final = 30.0
-"""If another process of this node answers the leader for so long, this process is the copy."""
+"""If another process of this node responds to the leader for so long, this process is the copy."""
 
 
 class _Saved(msgspec.Struct, frozen=True):

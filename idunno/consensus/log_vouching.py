@@ -48,7 +48,7 @@ log = logging.getLogger("idunno.consensus")
 MARKS_PATH: Final = "log/marks"
 FILE_BYTES_MAX: Final = 1024 * 1024
 ASK_AGAIN_S: Final = 0.25
-"""Pause between attempts at nodes that do not answer. They may be starting too, and an election
+"""Pause between attempts at nodes that do not respond. They may be starting too, and an election
 takes a second."""
 HELLO_S: Final = 1.0
 ALONE_S: Final = 2.0

@@ -1,9 +1,8 @@
-# Answers callers that propose to the replicated log, read its index,
-# or wait for an entry to be applied.
+# Serves callers that propose an entry, request a read index, or wait for an entry to be applied.
 #
-# Rule 1: a proposal is answered when it is committed, applied and synced on `copies_needed` nodes.
-#         NotLeader, NoQuorum and Exhausted mean that it was certainly not appended. Any later
-#         failure is Unconfirmed or DeadlineExceeded.
+# Rule 1: a proposal is acknowledged when it is committed, applied and synced on `copies_needed`
+#         nodes. NotLeader, NoQuorum and Exhausted mean that it was certainly not appended. Any
+#         later failure is Unconfirmed or DeadlineExceeded.
 # Rule 2: all proposals of one turn of the loop become one append, together with later ones that are
 #         worth a wait (batching.py).
 # Rule 3: every wait ends, and an error says how far the work had come.
@@ -71,7 +70,7 @@ class Callers:
         self._waiting: asyncio.TimerHandle | None = None  # for more proposals
         self._expiry: asyncio.TimerHandle | None = None
         self._expiry_s = math.inf  # when it fires, in loop time
-        # Appended here in this term, and not answered yet:
+        # Appended here in this term, and not acknowledged yet:
         self._proposals: OrderedDict[Index, Proposal] = OrderedDict()
         self._reads: dict[int, asyncio.Future[Index]] = {}
         self._read_number = 0
@@ -159,7 +158,7 @@ class Callers:
             ) from None
 
     def leading(self) -> Raft:
-        """The core of a leader. Raises NotLeader. Raises NoQuorum if too few voters answer, on a
+        """The core of a leader. Raises NotLeader. Raises NoQuorum if too few voters respond, on a
         leader or on a node that hears no leader."""
         core = self._core
         if core is None:
@@ -210,11 +209,11 @@ class Callers:
         return len(self._awaited) > 0
 
     def applied_more(self) -> None:
-        """Answer the callers whose entry has been applied."""
+        """Wake the callers whose entry has been applied."""
         self._awaited.reached(self.applied_index)
 
     def settle(self) -> None:
-        """Answer the proposals that are applied and on enough nodes."""
+        """Acknowledge the proposals that are applied and on enough nodes."""
         if not self._proposals:
             return
         oldest, applied, core = next(iter(self._proposals)), self.applied_index, self._core
@@ -250,7 +249,7 @@ class Callers:
 
     def fail_awaited(self) -> None:
         """This node applies nothing any more."""
-        self.applied_more()  # answers those whose entry was applied before
+        self.applied_more()  # wakes those whose entry was applied before
         self._awaited.fail(Unavailable(f"{self._me} cannot apply the log: {self._health.problem}; use another node"))
 
     # ----------------------------------------------------------------------------------------------
@@ -296,7 +295,7 @@ class Callers:
 
     def _expire_by(self, end_s: float) -> None:
         """Keep one timer for all proposals, and move it only when it must fire earlier. Nearly all
-        are answered long before."""
+        complete long before."""
         if self._expiry is not None:
             if self._expiry_s <= end_s:
                 return
@@ -344,7 +343,7 @@ def _give_up(response: asyncio.Future[Index]) -> None:
 
 
 class Proposal(msgspec.Struct, eq=False):
-    """A payload on its way into the log, and the response that its caller waits for."""
+    """A payload that is being appended, and the response that its caller waits for."""
 
     payload: bytes
     response: asyncio.Future[tuple[Index, int, Any]]
@@ -382,7 +381,7 @@ class IndexWaiters:
                 await waiter
         finally:
             self._waiting -= 1
-            waiter.cancel()  # does nothing to an answered one
+            waiter.cancel()  # does nothing to a completed one
             # Waiters that gave up stay until they are more than half. When the heap was rebuilt for
             # each of them, ten thousand took 4.6 s.
             if len(self._heap) > 2 * self._waiting:

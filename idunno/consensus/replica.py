@@ -1,6 +1,5 @@
-# This node's part in the consensus, from the moment at which its log
-# is open. It is the asyncio shell around the Raft core, and connects the core with the log, the
-# timer, the other nodes and the callers.
+# The asyncio shell around the Raft core, which runs while the log is open. It connects the core to
+# the log, the timer, the other nodes and the callers.
 #
 # Rule 1: outputs are carried out in order. An event that one of them causes waits for its turn.
 # Rule 2: four files hold the rest. flush_loop.py sends promises only when they are durable,
@@ -243,7 +242,7 @@ class Replica:
                     self._lost_leadership()
 
     def _reset(self, index: Index) -> None:
-        """A snapshot has replaced this node's log and machine."""
+        """A snapshot has replaced this node's log and state machine."""
         assert self.snapshots is not None
         assert self.snapshots.incoming is not None
         self.log.reset(index)
@@ -278,7 +277,7 @@ class Replica:
         if self.running:
             self.step(Tick())
 
-    # -- applied, and answered ---------------------------------------------------------------------
+    # -- applied, and acknowledged -----------------------------------------------------------------
 
     def _slice_applied(self) -> None:
         self.callers.applied_more()

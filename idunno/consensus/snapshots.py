@@ -7,10 +7,11 @@
 # Rule 2: the state machine refers to small contents that a snapshot does not hold. They are durable
 #         here before the log is cut, and before a received snapshot counts.
 # Rule 3: only one snapshot is taken or put in place at a time. None is taken while one is being
-#         sent to a node that answers, unless the log grows too long.
-# Rule 4: a transfer has a window of pieces in progress. Each piece is answered with the offset that
-#         is wanted next, and a lost one is sent again after a second. A follower that still works
-#         on what it got says so at least every second. A silent follower costs one piece a second.
+#         sent to a node that responds, unless the log grows too long.
+# Rule 4: a transfer has a window of pieces in progress. Each piece is acknowledged with the offset
+#         that is wanted next, and a lost one is sent again after a second. A follower that still
+#         works on what it got says so at least every second. A silent follower costs one piece a
+#         second.
 # Rule 5: a node that cannot get what a snapshot refers to gives up after some minutes and is silent
 #         for a while, because the sender's disk must not fill.
 # Rule 6: the next snapshot is written into space that is reserved for it, so the log can be cut on
@@ -50,7 +51,7 @@ RETRY_S: Final = 10.0
 was invalid."""
 COMPLETE_S: Final = 300.0
 """For so long a node may fail to get what a snapshot refers to. The next failure ends the attempt,
-because the sender keeps what an older machine referred to as long as a node is still trying."""
+because the sender keeps what an older state referred to as long as a node is still trying."""
 INCOMPLETE_RETRY_S: Final = 60.0
 """The pause after that. The sender then counts this node as away, and has time to take a new
 snapshot and to drop what that one does not refer to."""
@@ -72,7 +73,7 @@ CRAMPED_REST: Final = 20
 
 
 class Restore(Protocol):
-    """A machine that is being built from a snapshot."""
+    """A state machine that is being built from a snapshot."""
 
     def feed(self, piece: bytes) -> None:
         """The next bytes of the snapshot. Raises DecodeError, Corrupt, Incompatible."""
@@ -88,14 +89,14 @@ class Restore(Protocol):
         ...
 
     def install(self) -> None:
-        """Make this the machine from now on."""
+        """Make this the node's state machine."""
         ...
 
 
 class StateMachine(Protocol):
     def capture(self) -> Iterator[bytes]:
-        """The machine as it is now. It is encoded during the iteration, whatever is applied in the
-        meantime."""
+        """The state machine as it is now. It is encoded during the iteration, whatever is applied
+        in the meantime."""
         ...
 
     async def room(self) -> None:
@@ -104,8 +105,8 @@ class StateMachine(Protocol):
         ...
 
     async def secure(self, payloads: AsyncGenerator[bytes]) -> None:
-        """Make durable what the machine refers to and a snapshot does not hold. Raises IdunnoError:
-        then the log is not cut.
+        """Make durable what the state machine refers to and a snapshot does not hold. Raises
+        IdunnoError: then the log is not cut.
 
         `payloads`: those of all entries up to the snapshot that the log still holds, oldest first.
         Each is read when it is asked for.
@@ -122,15 +123,15 @@ class StateMachine(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """The snapshot that the machine was loaded from."""
+    """The snapshot that the state machine was loaded from."""
 
     head: files.Head
     size: int
 
 
 async def load(machine: StateMachine, disk: Disk) -> Loaded | None:
-    """At start: become the machine of the snapshot on disk, if there is one. Raises Corrupt,
-    Incompatible, DiskFailed."""
+    """At start: restore the snapshot on disk, if there is one. Raises Corrupt, Incompatible,
+    DiskFailed."""
     await files.clear(disk, files.PART_PATH)
     try:
         reader = await files.Reader.open(disk, files.PATH)
@@ -187,9 +188,9 @@ class Snapshots:
         # Otherwise each restart would begin to count again.
         tail_bytes = config.keep_bytes + 2 * config.segment_bytes
         self._log_bytes = min(log.size_bytes, tail_bytes) if self.index else 0
-        self._sending: dict[NodeId, asyncio.Event] = {}  # set when the follower answered
+        self._sending: dict[NodeId, asyncio.Event] = {}  # set when the follower responded
         self._responses: dict[NodeId, InstallResponse] = {}
-        self._silent: set[NodeId] = set()  # receivers that did not answer AWAY_RESENDS resends
+        self._silent: set[NodeId] = set()  # receivers that ignored AWAY_RESENDS resends
         self._inbox: deque[TakeInstall] = deque(maxlen=INBOX_MAX)
         self._receiving = False
         self._part: _Part | None = None
@@ -214,16 +215,16 @@ class Snapshots:
     def _room_sizes(self) -> list[int]:
         """The sizes to try, from the largest down in eight steps. The largest is twice the last
         snapshot and a segment of the log: that is for the small contents that the segment brought,
-        which are written before the snapshot counts. The smallest is enough if the machine hardly
-        grows."""
+        which are written before the snapshot counts. The smallest is enough if the state machine
+        hardly grows."""
         most, least = 2 * self._bytes + self._config.segment_bytes, self._bytes + self._bytes // 4
         return [most - (most - least) * step // 8 for step in range(9)]
 
     # -- taking ------------------------------------------------------------------------------------
 
     def consider(self, applied: Index) -> None:
-        """Begin a snapshot if one is due. `applied`: the last entry that the machine has applied at
-        this very moment."""
+        """Begin a snapshot if one is due. `applied`: the last entry that the state machine has
+        applied at this very moment."""
         size, short = self._log.size_bytes, self._log.short
         # If the log was cut since, it grows from there.
         self._log_bytes = min(self._log_bytes, size)
@@ -250,8 +251,8 @@ class Snapshots:
         """How much of what makes the next snapshot due has come since the last one: 1 when it is
         due.
 
-        More is needed if the last snapshot was large, or a large machine would be written all the
-        time. A restart that reads a large snapshot may as well read a log of that size.
+        More is needed if the last snapshot was large, or a large state machine would be written all
+        the time. A restart that reads a large snapshot may as well read a log of that size.
         """
         config = self._config
         entries_due = config.snapshot_entries * max(1.0, self._bytes / LIGHT_BYTES)
@@ -354,7 +355,7 @@ class Snapshots:
 
     def _is_wanted(self, to: NodeId, term: Term, index: int | None = None) -> bool:
         """Whether `to` needs a snapshot, or the one of `index`. A follower that already has that
-        one needs a newer one, and does not answer more pieces of this one."""
+        one needs a newer one, and does not acknowledge more pieces of this one."""
         progress = self._core.peers.get(to)
         if not self._core.is_leader or self._core.term != term or progress is None or not progress.installing:
             return False

@@ -1,6 +1,5 @@
-# The calls of clients about the cluster itself: joining, members,
-# clocks, backups, tokens and users. They are promised: fields may be added, and none goes or
-# changes.
+# The public RPCs for the cluster itself: joining, members, clocks, backups, tokens and users. They
+# are stable: fields may be added, but not removed or changed.
 from __future__ import annotations
 
 from typing import Final
@@ -29,7 +28,7 @@ class HelloResponse(msgspec.Struct, frozen=True):
     version: str
     succeeds: tuple[Succession, ...] = ()  # the clusters that this one was recovered from
     # Whether the certificate belongs to a member, by a roster that a majority has just confirmed.
-    # None when no majority answered.
+    # None when no majority responded.
     is_member: bool | None = None
 
 
@@ -156,7 +155,7 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
     zone: str
     problem: str = ""  # not a failure, but worth fixing: blocked UDP, or a wrong clock
     paused: str = ""  # as in NodePause
-    http: str = ""  # HOST:PORT where it answers over HTTP; "": nowhere
+    http: str = ""  # HOST:PORT where it serves HTTP; "": nowhere
 
 
 class MembersResponse(msgspec.Struct, frozen=True):
@@ -164,7 +163,7 @@ class MembersResponse(msgspec.Struct, frozen=True):
 
 
 class MemberEvent(msgspec.Struct, AsDataclass, frozen=True):
-    """A change of a member's state, as the asked node saw it."""
+    """A change of a member's state, as the called node saw it."""
 
     time: str
     event: str  # joined | left | stopped | suspicious | failed | refuted
@@ -203,7 +202,7 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     healthy: bool
     why: str  # what is wrong, "" when healthy
     cluster: str
-    node: str  # the node that answered
+    node: str  # the responding node
     scheduler: str | None  # name of the leader
     term: int
     voters: list[str]
@@ -219,9 +218,10 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     # How many entries each voter and learner is behind; only the leader knows.
     lag: dict[str, int] = {}
     recovering: bool = False
-    # Why answers leave with fewer copies than they should have; empty when they have enough.
+    # Why writes are acknowledged with fewer copies than they should have; empty when they have
+    # enough.
     degraded: str = ""
-    # Why the asked node takes no part in the consensus, or what it waits for before it can.
+    # Why the called node takes no part in the consensus, or what it waits for before it can.
     problem: str = ""
     machine_version: int = 0
     # Problems that do not make the cluster unhealthy, but should be fixed.
@@ -234,7 +234,7 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     set_aside: dict[str, str] = {}  # worker -> why it gets no tasks now; only the leader knows
     jobs_wait: dict[str, str] = {}  # model -> why jobs of it stand still; only the leader knows
     paused: dict[str, str] = {}  # node -> by whom it was paused, since when and until when
-    # How late the asked node's event loop ran: the number of samples by upper bound in ms.
+    # How late the called node's event loop ran: the number of samples by upper bound in ms.
     loop_late: dict[str, int] = {}
     attention: list[Attention] = []  # the urgent ones first
     unconfined: dict[str, str] = {}  # worker -> why it has no sandbox; only the leader knows
@@ -268,7 +268,7 @@ class UpgradeResponse(msgspec.Struct, AsDataclass, frozen=True):
 
 class NodeClock(msgspec.Struct, AsDataclass, frozen=True):
     name: str
-    time: str  # the time that its clock shows; "" when it has not answered the scheduler yet
+    time: str  # the time that its clock shows; "" when it has not responded to the scheduler yet
     problem: str
 
 
@@ -301,7 +301,7 @@ STATUS: Final = Method("cluster.status", Status, StatusResponse, Role.READER)
 class TakeBackup(msgspec.Struct, frozen=True):
     """Take a backup. The response's stream has items whose notes are kinds of records
     (coordinator/backup_file.py). Each carries its payload or, for keys, a piece of it. Keys come
-    unsealed; the asker must seal them."""
+    unsealed; the caller must seal them."""
 
     keys: bool = False
 
@@ -320,7 +320,7 @@ class Dump(msgspec.Struct, frozen=True):
     """Collect the state for a bug report. The response's stream has items with a DumpPart as note
     and a piece of that file as body."""
 
-    own: bool = False  # only what the asked node itself has, without the machine
+    own: bool = False  # only what the called node itself has, without the state machine
 
 
 class DumpPart(msgspec.Struct, frozen=True):
@@ -330,10 +330,10 @@ class DumpPart(msgspec.Struct, frozen=True):
 
 class Dumped(msgspec.Struct, frozen=True):
     node: str  # the node that gathered the files
-    nodes: list[str]  # the nodes that answered
+    nodes: list[str]  # the nodes that responded
     missing: dict[str, str]  # node -> why its files are missing
-    index: int = 0  # the machine's index
-    digest: str = ""  # the digest of the machine's stream, in hex
+    index: int = 0  # the state machine's index
+    digest: str = ""  # the digest of the state machine's stream, in hex
     complete: bool = False  # False: the dump was cut at its size limit
 
 
@@ -358,7 +358,7 @@ class NewHttpKey(msgspec.Struct, frozen=True):
     user: str
     request: str
     role: str = ""  # "": the one that the user has, or else user
-    requests_per_s: int = REQUESTS_PER_S  # that each node answers; 0: no limit
+    requests_per_s: int = REQUESTS_PER_S  # the rate limit on each node; 0: no limit
 
 
 class NewTokenResponse(msgspec.Struct, AsDataclass, frozen=True):

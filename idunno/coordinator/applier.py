@@ -1,10 +1,10 @@
-# Passes committed entries to the state machine, and the effects of these
-# entries to the followers.
+# Passes committed entries to the state machine, and the effects of these entries to the
+# subscribers.
 #
-# Rule 1: The state machine comes first. Followers are told after the entry is applied, in the order
-#         of the log, and cannot refuse it.
-# Rule 2: A follower's error is a bug of the follower. It is logged with its traceback, and the log
-#         goes on. Otherwise one bad follower would stop the node's whole state machine.
+# Rule 1: The state machine comes first. Subscribers are notified after the entry is applied, in the
+#         order of the log, and cannot refuse it.
+# Rule 2: A subscriber's error is a bug of the subscriber. It is logged with its traceback, and the
+#         log goes on. Otherwise one bad subscriber would stop the node's whole state machine.
 from __future__ import annotations
 
 import logging
@@ -24,7 +24,7 @@ from idunno.coordinator.state_machine.schema.effects import (
 
 log = logging.getLogger("idunno.coordinator")
 
-Follower: TypeAlias = Callable[[Index, Effect], None]
+Subscriber: TypeAlias = Callable[[Index, Effect], None]
 
 
 class Applier:
@@ -32,16 +32,16 @@ class Applier:
 
     def __init__(self, machine: ClusterStateMachine) -> None:
         self.machine = machine
-        self._followers: dict[type[Effect], list[Follower]] = {kind: [] for kind in get_args(Effect)}
+        self._subscribers: dict[type[Effect], list[Subscriber]] = {kind: [] for kind in get_args(Effect)}
         self.refused = ""
         """Why nothing more may be applied; "" while entries may be."""
 
-    def subscribe(self, follower: Follower, *kinds: type[Effect]) -> None:
-        """From now on call `follower(index, effect)` for every effect of these kinds, or of all
-        kinds if none is given. The follower must not block. It must put slow work into a bounded
+    def subscribe(self, subscriber: Subscriber, *kinds: type[Effect]) -> None:
+        """From now on call `subscriber(index, effect)` for every effect of these kinds, or of all
+        kinds if none is given. The subscriber must not block. It must put slow work into a bounded
         queue."""
-        for kind in kinds or self._followers:
-            self._followers[kind].append(follower)
+        for kind in kinds or self._subscribers:
+            self._subscribers[kind].append(subscriber)
 
     def __call__(self, index: Index, payload: bytes) -> Applied:
         """Raises DecodeError or Incompatible for an entry that this version does not know. Then
@@ -49,24 +49,24 @@ class Applier:
         if self.refused:
             raise Incompatible(self.refused)
         applied = self.machine.apply(index, payload)
-        self._tell(index, applied.effects)
+        self._notify(index, applied.effects)
         return applied
 
     def replace(self, machine: ClusterStateMachine) -> ClusterStateMachine:
-        """The machine of a snapshot takes the place of this one. Followers look again at everything
-        that they follow. Returns the old machine."""
+        """Replace the state with that of a snapshot. Subscribers are notified as if everything had
+        changed. Returns the old state."""
         models = {model.model: None for model in [*self.machine.registry.models(), *machine.registry.models()]}
         applications = {one.name: None for one in [*self.machine.applications.each(), *machine.applications.each()]}
-        was = self.machine.become(machine)
+        old = self.machine.become(machine)
         changed: list[Effect] = [ModelChanged(model) for model in models]
         changed += [ApplicationChanged(name) for name in applications]
-        self._tell(machine.index, [RosterChanged(), *changed, JobsReplaced()])
-        return was
+        self._notify(machine.index, [RosterChanged(), *changed, JobsReplaced()])
+        return old
 
-    def _tell(self, index: Index, effects: Iterable[Effect]) -> None:
+    def _notify(self, index: Index, effects: Iterable[Effect]) -> None:
         for effect in effects:
-            for follower in self._followers[type(effect)]:
+            for subscriber in self._subscribers[type(effect)]:
                 try:
-                    follower(index, effect)
+                    subscriber(index, effect)
                 except Exception:
                     log.exception("follower failed", extra={"index": index, "effect": type(effect).__name__})

@@ -52,7 +52,7 @@ class Head(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: int
     cluster: str
     index: int
-    at_ms: int  # machine time
+    at_ms: int  # state machine time
     machine_version: int
     software: str
     keys: bool

@@ -1,14 +1,13 @@
-# How all other parts of a node ask the coordinator, wherever its
-# leader is.
+# The interface through which the rest of a node reads and changes metadata, whichever node leads.
 #
-# Rule 1: A command goes to the leader. While there is no leader, or the leader changes, the asker
+# Rule 1: A command goes to the leader. While there is no leader, or the leader changes, the caller
 #         waits for that event and tries again until its deadline.
 # Rule 2: A command that may have happened is sent again only if a second time changes nothing
 #         (`is_idempotent`). Then the state machine finds it by the id of its put, job or token, or
-#         by the request id, or the command sets what is set already. If the second try is refused,
-#         the first may still take effect.
-# Rule 3: An asker that gives up says what it waited for: NoQuorum when certainly nothing happened,
-#         DeadlineExceeded when something may have.
+#         by the request id, or the command sets what is set already. If the second attempt is
+#         refused, the first may still take effect.
+# Rule 3: A caller that gives up reports what it waited for: NoQuorum when certainly nothing
+#         happened, DeadlineExceeded when something may have.
 from __future__ import annotations
 
 import asyncio
@@ -34,8 +33,8 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import Index, NodeId, Term
 from idunno.coordinator.messages import PROPOSE, READ_INDEX, Propose, Proposed, ReadIndex, ReadIndexResponse
-from idunno.coordinator.ports import passed_on
-from idunno.coordinator.read_rounds import PASSES, ROUND_S, ReadRounds
+from idunno.coordinator.ports import is_forwarded
+from idunno.coordinator.read_rounds import ROUND_S, TRANSIENT_ERRORS, ReadRounds
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.alias_owners import check_aliases
 from idunno.coordinator.state_machine.length_limits import check_lengths
@@ -46,22 +45,21 @@ from idunno.wire.attempts import Attempts
 from idunno.wire.calls import A, Actor, Call, Method, Peers, Q, left_s
 
 PAUSE_MAX_S: Final = 0.5
-"""The longest pause between attempts at a leader that does not answer. It ends as soon as another
+"""The longest pause between attempts at a leader that does not respond. It ends as soon as another
 leader is known."""
-NOT_DONE: Final = (NotLeader, NoQuorum, Unavailable)
-"""After these errors certainly nothing happened, and the next attempt may go well."""
+SAFE_TO_RETRY: Final = (NotLeader, NoQuorum, Unavailable)
+"""Errors that guarantee that nothing happened, so a retry is safe."""
 
-NEEDS_REQUEST: Final = (c.DeleteFile, c.Deploy, c.Undeploy, c.Rollback, c.ForgetJob, c.RevokeUser, c.RemoveNode)
-"""Commands that find their first try only by the request id. All others name what they make, or set
-something that may be set twice."""
+NEEDS_REQUEST_ID: Final = (c.DeleteFile, c.Deploy, c.Undeploy, c.Rollback, c.ForgetJob, c.RevokeUser, c.RemoveNode)
+"""Commands that find their first attempt only by the request id. All others name what they make, or
+set something that may be set twice."""
 
 
-FILLS: Final = (c.BeginPut, c.PutSmall, c.Deploy, c.SubmitJob, c.SubmitRequest)
-"""Commands that bring contents. They are refused while the disks of most voters are nearly full;
+ADDS_CONTENT: Final = (c.BeginPut, c.PutSmall, c.Deploy, c.SubmitJob, c.SubmitRequest)
+"""Commands that add file contents. They are refused while the disks of most voters are nearly full;
 adding a node helps then."""
-BEGINS: Final = (*FILLS, c.AddNode, c.AddUser, c.AddToken)
-"""Commands that begin something new. They are refused while the leader lives on its log's
-reserve."""
+CREATES: Final = (*ADDS_CONTENT, c.AddNode, c.AddUser, c.AddToken)
+"""Commands that create something. They are refused while the leader uses its log's reserve."""
 
 
 class Driver(Protocol):
@@ -85,13 +83,12 @@ class Driver(Protocol):
 
 def is_idempotent(command: c.Command, request: str) -> bool:
     """Whether this command, under this request id, may be proposed a second time when the result of
-    the first try is unknown."""
-    return bool(request) or not isinstance(command, NEEDS_REQUEST)
+    the first attempt is unknown."""
+    return bool(request) or not isinstance(command, NEEDS_REQUEST_ID)
 
 
 class Coordinator:
-    """`crowded` says why no contents may be stored now, as the leader knows from the other nodes;
-    "" when they may."""
+    """`space_problem()` returns why the nodes have no space for new contents, or ""."""
 
     def __init__(
         self,
@@ -100,19 +97,19 @@ class Coordinator:
         peers: Peers,
         me: NodeId,
         now_ms: Callable[[], int],
-        crowded: Callable[[], str] = str,
+        space_problem: Callable[[], str] = str,
     ) -> None:
         self.driver, self.machine, self.me, self.now_ms = driver, machine, me, now_ms
-        self._peers, self._crowded = peers, crowded
+        self._peers, self._space_problem = peers, space_problem
         self._waiters: set[asyncio.Future[None]] = set()
         # Calls to a leader that are in progress; each ends when another node leads.
-        self._asked: dict[asyncio.Timeout, NodeId] = {}
+        self._leader_calls: dict[asyncio.Timeout, NodeId] = {}
         self._rounds = ReadRounds(self._read_index)
-        self._reads_alone = False
-        driver.on_leader.append(self._leader_changed)
+        self._in_direct_read = False
+        driver.on_leader.append(self._on_leader_change)
 
     async def close(self) -> None:
-        """End the background work. Reads that wait are answered with Unavailable."""
+        """End the background work. Reads that wait fail with Unavailable."""
         await self._rounds.close()
 
     # -- writing -----------------------------------------------------------------------------------
@@ -123,7 +120,7 @@ class Coordinator:
         """Have a command applied on behalf of `actor`. Returns its result (results.py), and the
         number of nodes on which it is synced.
 
-        Raises the machine's error if it refused the command; NoQuorum (nothing happened),
+        Raises the state machine's error if it refused the command; NoQuorum (nothing happened),
         DeadlineExceeded or Unconfirmed (something may have).
         """
 
@@ -131,8 +128,8 @@ class Coordinator:
             return self.propose_here(command, actor=actor, request=request, timeout_s=left_s)
 
         def there(leader: NodeId, left_s: float) -> Awaitable[Proposed]:
-            asked = Propose(c.encode_command(command), request)
-            return self._peers.to(leader).call(PROPOSE, asked, timeout_s=left_s, actor=actor)
+            sent = Propose(c.encode_command(command), request)
+            return self._peers.to(leader).call(PROPOSE, sent, timeout_s=left_s, actor=actor)
 
         again = is_idempotent(command, request)
         response = await self._at_leader(PROPOSE.name, here, there, timeout_s=timeout_s, again=again, changes=True)
@@ -146,9 +143,9 @@ class Coordinator:
             raise NotLeader(f"{self.me} is not the leader; the leader is {self.driver.leader or 'not known'}")
         check_lengths(command, request)
         permissions.check_new_name(command, self.machine)
-        if isinstance(command, FILLS) and (why := self._crowded()):
+        if isinstance(command, ADDS_CONTENT) and (why := self._space_problem()):
             raise Exhausted(why)
-        if self.driver.short_of_space and isinstance(command, BEGINS):
+        if self.driver.short_of_space and isinstance(command, CREATES):
             raise Exhausted(
                 f"the log's disk of the leader, {self.machine.roster.name(self.me)}, is full: "
                 "only requests that free space are carried out; delete files, empty the trash "
@@ -157,13 +154,13 @@ class Coordinator:
         try:
             self._check_rights(command, actor)
         except (PermissionDenied, Conflict):
-            # This leader may be new, and its machine may lag a little. Catch up before refusing, so
+            # This leader may be new, and its state machine may lag. Catch up before refusing, so
             # that the refusal is certainly right.
             end_s = _now_s() + timeout_s
             index = await self.driver.read_index(timeout_s)
-            await self.driver.applied(index, _until_s(end_s))
+            await self.driver.applied(index, _remaining_s(end_s))
             self._check_rights(command, actor)
-            timeout_s = _until_s(end_s)
+            timeout_s = _remaining_s(end_s)
         entry = c.Entry(c.FORMAT, max(0, self.now_ms()), actor.name, actor.role.value, request, command)
         index, copies, applied = await self.driver.propose(c.encode_entry(entry), timeout_s)
         if not isinstance(applied, Applied):
@@ -179,31 +176,30 @@ class Coordinator:
     # -- reading -----------------------------------------------------------------------------------
 
     async def read(self, timeout_s: float) -> ClusterStateMachine:
-        """This node's machine, in a state that holds everything acknowledged anywhere before this
-        call.
+        """This node's state machine, once it has everything acknowledged anywhere before this call.
 
-        Raises NoQuorum, DeadlineExceeded. The machine may change at the next await.
+        Raises NoQuorum, DeadlineExceeded. The state may change at the next await.
         """
         end_s = _now_s() + timeout_s
-        index = await self._lone_read(timeout_s) if self.driver.is_leader and self._rounds.idle else None
+        index = await self._direct_read(timeout_s) if self.driver.is_leader and self._rounds.idle else None
         if index is None:
-            index = await self._rounds.join(_until_s(end_s))
-        await self.driver.applied(index, _until_s(end_s))
+            index = await self._rounds.join(_remaining_s(end_s))
+        await self.driver.applied(index, _remaining_s(end_s))
         return self.machine
 
-    async def _lone_read(self, timeout_s: float) -> Index | None:
-        """On the leader, a single reader skips the shared round and asks directly. That saves a
+    async def _direct_read(self, timeout_s: float) -> Index | None:
+        """On the leader, a single reader skips the shared round and reads directly. That saves a
         task and two turns of the loop. Returns None if another reader does so already, or if the
-        read failed for a reason that passes."""
-        if self._reads_alone:
+        read failed with a transient error."""
+        if self._in_direct_read:
             return None
-        self._reads_alone = True
+        self._in_direct_read = True
         try:
             return await self.driver.read_index(min(timeout_s, ROUND_S))
-        except PASSES:
+        except TRANSIENT_ERRORS:
             return None
         finally:
-            self._reads_alone = False
+            self._in_direct_read = False
 
     async def read_index_here(self, timeout_s: float) -> ReadIndexResponse:
         """The leader's part of a read: one round of heartbeats. Raises NotLeader, NoQuorum,
@@ -227,14 +223,12 @@ class Coordinator:
         body: Buffer = b"",
         again: bool,
     ) -> Coroutine[Any, Any, A]:
-        """Have the leader answer: with `here(timeout_s)` if it is this node, otherwise with a call
+        """Have the leader respond: with `here(timeout_s)` if it is this node, otherwise with a call
         of `method`.
 
-        This waits for a leader, and follows it when it changes. `again`: the request may be sent
-        again although it may have happened.
-        A handler uses `respond_at_leader`.
-        Raises the leader's error; NoQuorum (nothing happened), DeadlineExceeded or Unconfirmed
-        (something may have).
+        This waits for a leader, and follows it when it changes. `again`: the request is idempotent.
+        A handler uses `respond_at_leader`. Raises the leader's error; NoQuorum (nothing happened),
+        DeadlineExceeded or Unconfirmed (something may have).
         """
 
         def there(leader: NodeId, left_s: float) -> Awaitable[A]:
@@ -245,12 +239,12 @@ class Coordinator:
     async def respond_at_leader(
         self, method: Method[Q, A], call: Call[Q], here: Callable[[float], Awaitable[A]], request: Q | None = None
     ) -> A:
-        """For a handler: have the leader answer with `here`, on behalf of the same actor. Use this
-        only for calls that may be sent twice. `request` is what the leader is asked instead.
+        """For a handler: have the leader respond with `here`, on behalf of the same actor. Use this
+        only for calls that may be sent twice. `request` is sent to the leader instead.
 
-        A call that another node has passed on goes no further. Raises NotLeader.
+        A call that another node has forwarded is not forwarded again. Raises NotLeader.
         """
-        if passed_on(call):
+        if is_forwarded(call):
             if self.driver.leader != self.me:
                 raise NotLeader(f"{self.me} is not the leader")
             return await here(left_s(call))
@@ -268,13 +262,13 @@ class Coordinator:
         again: bool,
         changes: bool,
     ) -> A:
-        """See `ask_leader`; `there(leader, timeout_s)` asks another node."""
+        """See `ask_leader`; `there(leader, timeout_s)` calls another node."""
         end_s = _now_s() + timeout_s
         leader: NodeId | None = None
 
         async def pause(seconds: float) -> None:
-            if self.driver.leader == leader:  # otherwise ask the new one at once, or wait for it
-                await self._change(seconds)
+            if self.driver.leader == leader:  # otherwise call the new one at once, or wait for it
+                await self._wait_for_change(seconds)
 
         attempts = Attempts(what, lambda: end_s - _now_s(), changes=changes, pause=pause, pause_max_s=PAUSE_MAX_S)
         async for rest_s in attempts:
@@ -283,13 +277,13 @@ class Coordinator:
                 if leader == self.me:
                     return await here(rest_s)
                 if leader is None:
-                    await self._change(rest_s)
+                    await self._wait_for_change(rest_s)
                 elif again:
                     return await self._while_led_by(leader, there(leader, rest_s))
                 else:
                     return await there(leader, rest_s)
             except IdunnoError as error:
-                passes = again if isinstance(error, Unconfirmed) else isinstance(error, NOT_DONE)
+                passes = again if isinstance(error, Unconfirmed) else isinstance(error, SAFE_TO_RETRY)
                 attempts.failed(error, passes=passes)
         if attempts.last is None:  # nothing was sent
             raise NoQuorum(
@@ -300,11 +294,11 @@ class Coordinator:
 
     async def _while_led_by(self, leader: NodeId, call: Awaitable[A]) -> A:
         """The call's response. Raises ConnectionLost as soon as another node is known to lead,
-        because a frozen leader never answers."""
+        because a frozen leader never responds."""
         # A change of leader ends this timeout. To wait for call and change in tasks of their own
         # would cost a tenth of a put's time.
         limit = asyncio.timeout(None)
-        self._asked[limit] = leader
+        self._leader_calls[limit] = leader
         try:
             async with limit:
                 return await call
@@ -313,18 +307,18 @@ class Coordinator:
                 raise
             raise ConnectionLost(f"{leader} lost the leadership before it responded") from None
         finally:
-            self._asked.pop(limit, None)
+            self._leader_calls.pop(limit, None)
 
-    def _leader_changed(self, leader: NodeId | None, term: Term) -> None:
+    def _on_leader_change(self, leader: NodeId | None, term: Term) -> None:
         waiters, self._waiters = self._waiters, set()
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)
         # Use the present leader, not the argument: the leader may have changed again since, back to
-        # a node that is being asked by now.
+        # a node that is being called by now.
         present = self.driver.leader
-        for limit in [limit for limit, asked in self._asked.items() if present not in (asked, None)]:
-            del self._asked[limit]  # a timeout can end only once
+        for limit in [limit for limit, sent in self._leader_calls.items() if present not in (sent, None)]:
+            del self._leader_calls[limit]  # a timeout can end only once
             limit.reschedule(_now_s())
 
     def _next_change(self) -> asyncio.Future[None]:
@@ -332,7 +326,7 @@ class Coordinator:
         self._waiters.add(change)
         return change
 
-    async def _change(self, timeout_s: float) -> None:
+    async def _wait_for_change(self, timeout_s: float) -> None:
         """Wait until the leader or the term changes, at most `timeout_s`."""
         change = self._next_change()
         try:
@@ -345,5 +339,5 @@ def _now_s() -> float:
     return asyncio.get_running_loop().time()
 
 
-def _until_s(end_s: float) -> float:
+def _remaining_s(end_s: float) -> float:
     return max(0.001, end_s - _now_s())

@@ -1,5 +1,4 @@
-# The leader's part when a newcomer with a token becomes a node or
-# a user.
+# The leader's part in admitting a new node or user with a token.
 #
 # Rule 1: The secret is compared in constant time. A client that does not know it learns nothing
 #         else about the token.
@@ -20,7 +19,7 @@ from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema.commands import AddNode, AddUser
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
 from idunno.coordinator.state_machine.schema.results import NodeAdded, UserAdded
-from idunno.coordinator.state_machine.state.roster import rises
+from idunno.coordinator.state_machine.state.roster import is_promotion
 from idunno.coordinator.views import member_address
 from idunno.wire import certificates
 from idunno.wire.calls import Actor, Role
@@ -90,7 +89,7 @@ class Enrolment:
 
     async def _user(self, request: Enroll, key: bytes, token: TokenRecord, timeout_s: float) -> EnrollResponse:
         record = self._coordinator.machine.roster.user(request.name)
-        if record is None or record.key != key or rises(record.role, token.role):
+        if record is None or record.key != key or is_promotion(record.role, token.role):
             certificate = self._sign(request.csr_pem, check_label("user", request.name), Role(token.role))
             new = UserRecord(
                 name=request.name,
@@ -102,7 +101,7 @@ class Enrolment:
             added = await self._propose(AddUser(new, token.token), timeout_s)
             assert isinstance(added, UserAdded)
             record = added.user
-            if rises(record.role, token.role):
+            if is_promotion(record.role, token.role):
                 raise Conflict(
                     f"{record.name} has the role {record.role} here, and can get the role "
                     f"{token.role} only after `idunno upgrade`; log in under another name"

@@ -1,5 +1,4 @@
-# The state machine as consensus sees it: how it becomes a
-# snapshot, and how a snapshot becomes the state machine.
+# Takes and restores snapshots of the state machine for the consensus layer.
 #
 # Rule 1: A snapshot does not hold the contents of small files. All contents to which it refers must
 #         be synced in this node's own store before the log that brought them is cut, and before a
@@ -8,8 +7,7 @@
 #         take a content when its entry came, it takes the content from the log before that is cut.
 #         Only a content that is neither there nor on another node is lost.
 # Rule 2: All parts of the node keep the same state machine object. A restored state machine
-#         replaces what is inside it. Followers are told of all that may differ, as if it had just
-#         changed.
+#         replaces what is inside it. Subscribers are notified as if everything had changed.
 # Rule 3: A state machine may hold a million files. So a new one is made, and the old one is freed,
 #         in a thread and in steps that give other threads their turn (in_slices.py). The garbage
 #         collector does not search either of them, because what they hold is not garbage.
@@ -81,7 +79,7 @@ class Offload(Protocol):
 log = logging.getLogger("idunno.coordinator")
 
 
-class _Unread(Exception):
+class _LogUnreadable(Exception):
     """The log could not be read to its end."""
 
 
@@ -91,7 +89,7 @@ async def _read(payloads: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
         async for payload in payloads:
             yield payload
     except (Corrupt, DiskFailed, NotFound) as error:
-        raise _Unread(str(error)) from error
+        raise _LogUnreadable(str(error)) from error
 
 
 class Keeper:
@@ -106,15 +104,15 @@ class Keeper:
         *,
         lasting: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
-        """`lasting`: a context in which objects are made that stay."""
+        """`lasting`: a context for creating long-lived objects."""
         self.applier, self.smalls, self.fetch, self.offload, self.lasting = applier, smalls, fetch, offload, lasting
         self._freeing = Tasks()
-        self._lacking: dict[BlockId, None] = {}
-        self._losses = 0  # of the store, before it was asked what it holds
+        self._missing: dict[BlockId, None] = {}
+        self._losses = 0  # the store's count before its contents were checked
 
     def capture(self) -> Iterator[bytes]:
         lacking: dict[BlockId, None] = {}
-        self._lacking, self._losses = lacking, self.smalls.losses
+        self._missing, self._losses = lacking, self.smalls.losses
         self.smalls.mark()
         return self.applier.machine.capture(lambda kind, record: note_lacking(kind, record, self.smalls, lacking))
 
@@ -123,20 +121,20 @@ class Keeper:
 
     async def secure(self, payloads: AsyncGenerator[bytes]) -> None:
         async with aclosing(payloads):
-            if self._lacking:
+            if self._missing:
                 try:
-                    await self._keep_again(self._lacking, payloads)
-                except _Unread as error:  # other nodes have them
+                    await self._restore_from_log(self._missing, payloads)
+                except _LogUnreadable as error:  # other nodes have them
                     log.warning("log not read for small contents", extra={"problem": str(error)})
         await self.smalls.flush()
-        if self._lacking:
-            await self.fetch(list(self._lacking), holders(self.applier.machine))
+        if self._missing:
+            await self.fetch(list(self._missing), holders(self.applier.machine))
         if self.smalls.losses != self._losses:
             raise Unavailable(
                 "small contents were found unreadable since the snapshot was begun: the next one has them fetched"
             )
 
-    async def _keep_again(self, lacking: dict[BlockId, None], payloads: AsyncGenerator[bytes]) -> None:
+    async def _restore_from_log(self, lacking: dict[BlockId, None], payloads: AsyncGenerator[bytes]) -> None:
         """Store the contents of `lacking` that entries of the log brought, and take them out of
         `lacking`."""
         async for payload in _read(payloads):
@@ -154,11 +152,11 @@ class Keeper:
         return Restoring(self)
 
     def install(self, machine: ClusterStateMachine) -> None:
-        was = self.applier.replace(machine)
-        self._freeing.begin(self._free(was), "free the old state machine")
+        old = self.applier.replace(machine)
+        self._freeing.begin(self._free(old), "free the old state machine")
 
-    async def _free(self, was: ClusterStateMachine) -> None:
-        await self.offload(was.free)
+    async def _free(self, old: ClusterStateMachine) -> None:
+        await self.offload(old.free)
 
 
 class Restoring:
@@ -167,19 +165,19 @@ class Restoring:
     def __init__(self, keeper: Keeper) -> None:
         self._keeper = keeper
         self._reader = snapshots.Reader()
-        self._lacking: dict[BlockId, None] = {}
-        self._losses = keeper.smalls.losses  # before the store is asked what it holds
+        self._missing: dict[BlockId, None] = {}
+        self._losses = keeper.smalls.losses  # before the store's contents are checked
         self._machine: ClusterStateMachine | None = None
 
     def feed(self, piece: bytes) -> None:
         for kind, rows in self._reader.feed(piece):
             for record in rows:
-                note_lacking(kind, record, self._keeper.smalls, self._lacking)
+                note_lacking(kind, record, self._keeper.smalls, self._missing)
 
     async def finish(self) -> None:
-        self._machine = await self._keeper.offload(self._make)
+        self._machine = await self._keeper.offload(self._build_machine)
 
-    def _make(self) -> ClusterStateMachine:
+    def _build_machine(self) -> ClusterStateMachine:
         with self._keeper.lasting():
             machine = ClusterStateMachine.restored(self._reader, self._keeper.applier.machine.supports)
             self._reader.free()
@@ -188,15 +186,15 @@ class Restoring:
     async def complete(self, leader: NodeId) -> None:
         assert self._machine is not None
         if self._losses != self._keeper.smalls.losses:
-            await self._ask_again(self._machine)
-        await self._keeper.fetch(list(self._lacking), [leader, *holders(self._machine)])
+            await self._recheck_store(self._machine)
+        await self._keeper.fetch(list(self._missing), [leader, *holders(self._machine)])
         if self._losses != self._keeper.smalls.losses:
             raise Unavailable("small contents were found unreadable meanwhile: they are fetched at the next attempt")
 
-    async def _ask_again(self, machine: ClusterStateMachine) -> None:
-        """Ask the store again what it lacks of all that the machine refers to."""
+    async def _recheck_store(self, machine: ClusterStateMachine) -> None:
+        """Check again which of the referenced contents the store lacks."""
         self._losses = self._keeper.smalls.losses
-        self._lacking = await all_lacking(machine, self._keeper.smalls)
+        self._missing = await all_lacking(machine, self._keeper.smalls)
 
     def install(self) -> None:
         assert self._machine is not None
@@ -209,7 +207,7 @@ def holders(machine: ClusterStateMachine) -> list[NodeId]:
 
 
 async def all_lacking(machine: ClusterStateMachine, smalls: Smalls) -> dict[BlockId, None]:
-    """The contents that the machine refers to now and the store lacks."""
+    """The contents that the state machine refers to and the store lacks."""
     lacking: dict[BlockId, None] = {}
     for _ in machine.capture(lambda kind, record: note_lacking(kind, record, smalls, lacking)):
         await asyncio.sleep(0)

@@ -47,7 +47,8 @@ READ_INDEX: Final = Method("coordinator.read-index", ReadIndex, ReadIndexRespons
 
 
 class KnownMembers(msgspec.Struct, frozen=True):
-    """The members as the answering node knows them, with the fingerprints of their certificates."""
+    """The members as the responding node knows them, with the fingerprints of their
+    certificates."""
 
     members: list[MemberAddress]
 

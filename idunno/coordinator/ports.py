@@ -30,7 +30,7 @@ class Log(Protocol):
         ...
 
     async def read(self, timeout_s: float) -> ClusterStateMachine:
-        """The machine, after everything acknowledged before this call was applied."""
+        """The state machine, after everything acknowledged before this call was applied."""
         ...
 
 
@@ -60,8 +60,7 @@ class Cluster(Log, Protocol):
         ...
 
 
-def passed_on(call: Call[Any]) -> bool:
-    """Whether another node passed the call on."""
+def is_forwarded(call: Call[Any]) -> bool:
     return call.peer.node is not None and not call.peer.local
 
 
@@ -70,7 +69,7 @@ async def at_leader(
 ) -> A:
     """Run `here(timeout_s)` at the leader, on behalf of the same actor. Use this only for calls
     that may be sent twice. Raises NotLeader."""
-    if passed_on(call):
+    if is_forwarded(call):
         if not leads:
             raise NotLeader("this node is not the scheduler; the node that asked will find the right one")
         return await here(left_s(call))

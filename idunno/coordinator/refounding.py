@@ -36,16 +36,11 @@ def refound(machine: ClusterStateMachine, founding: Founding, at_ms: int, *, job
     """Make `machine` the first state of the new cluster, at the index after its last entry. Returns
     how many jobs were cancelled."""
     old = machine.roster
-    machine.pass_to(at_ms)
+    machine.advance_time(at_ms)
     now_ms = machine.now_ms
     machine.roster = Roster(
         RosterState(
-            founding.cluster,
-            founding.cluster_key,
-            old.machine_version,
-            founding.nodes,
-            founding.users,
-            founding.tokens,
+            founding.cluster, founding.cluster_key, old.machine_version, founding.nodes, founding.users, founding.tokens
         )
     )
     staying = {node.node for node in founding.nodes}

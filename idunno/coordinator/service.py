@@ -1,9 +1,9 @@
 # The coordinator's calls: proposing, reading, tokens, users,
 # joining.
 #
-# Rule 1: Any node answers. What only the leader can do is passed on to the leader, but only once. A
-#         node that does not lead any more answers NotLeader to the node that asked, and that node
-#         looks for the new leader.
+# Rule 1: Any node accepts these calls. It forwards to the leader what only the leader can do, but
+#         only once. A former leader returns NotLeader, and the forwarding node then looks for the
+#         new one.
 # Rule 2: Commands come only from nodes, on behalf of the actor that they name. Users use the calls
 #         of the other parts, which check more.
 from __future__ import annotations
@@ -44,7 +44,7 @@ TTL_MAX_S: Final = 366 * 24 * 3600
 """A token lets a user in; it is not meant to be kept."""
 REQUESTS_PER_S_MAX: Final = 1_000_000
 MEMBER_S: Final = 1.0
-"""Time for a majority to confirm the roster. The asker wants the rest of the response even without
+"""Time for a majority to confirm the roster. The caller wants the rest of the response even without
 that."""
 
 
@@ -125,7 +125,7 @@ class CoordinatorService:
 
         async def here(timeout_s: float) -> api.NewTokenResponse:
             # The leader makes the token, because the expiry counts by the leader's clock, which
-            # also moves machine time.
+            # also moves state machine time.
             text, token, secret_hash = make_token(certificates.fingerprint(self._ca_pem))
             expires_ms = self._now_ms() + request.ttl_s * 1000
             record = TokenRecord(token, request.role, secret_hash, expires_ms, actor.name)

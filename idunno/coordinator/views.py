@@ -20,7 +20,7 @@ def user_row(user: UserRecord) -> UserRow:
 
 
 def paused(node: NodeRecord, now_ms: int) -> str:
-    """By whom the node is paused, since when and until when; "" when it gets work. `now_ms`:
+    """By whom the node is paused, since when and until when; "" when it gets work. `now_ms`: state
     machine time."""
     if node.pause is None or may_work(node, now_ms):
         return ""

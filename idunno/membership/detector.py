@@ -4,7 +4,7 @@
 #         over TCP is in tcp_fallback.py.
 # Rule 2: a datagram is counted and dropped if it cannot be opened or decoded, does not fit, or
 #         comes too fast from one source. Nothing in a datagram can raise an exception out of this
-#         file, and no datagram is answered before its seal was opened.
+#         file, and no datagram gets a response before it is authenticated.
 # Rule 3: sending never waits. A host name is looked up in the background and remembered. A datagram
 #         that cannot be sent is counted.
 from __future__ import annotations
@@ -215,7 +215,7 @@ class Membership:
             self._feed(Forget(node))
 
     def doubt(self, node: NodeId) -> None:
-        """A connection to the node was lost, or it does not answer. It is probed now instead of at
+        """A connection to the node was lost, or it does not respond. It is probed now instead of at
         its turn."""
         if self._transport is not None:
             self._feed(Doubt(node))
@@ -234,7 +234,7 @@ class Membership:
         return encode(self._core.whole_list())
 
     async def announce_stopped(self) -> None:
-        """Tell some members that this one stops on purpose. Returns when they have answered, after
+        """Tell some members that this one stops on purpose. Returns when they have responded, after
         1 s at most."""
         await self._announce(State.STOPPED)
 
@@ -264,7 +264,7 @@ class Membership:
 
     def clocks(self) -> list[int]:
         """What the wall clocks show now, in ms: first this node's, then those of members that
-        answered it lately."""
+        responded lately."""
         others = recent_clocks(self._core.members.values(), self._now_ms()) if self._loop is not None else []
         return [self._wall_ms(), *others]
 

@@ -1,5 +1,4 @@
-# The detector's two calls between nodes. One only answers, the other
-# exchanges lists.
+# The detector's two RPCs: a TCP probe, and an exchange of member lists.
 #
 # Rule 1: both are for nodes only. The caller's certificate says whose list it is.
 from __future__ import annotations
@@ -28,7 +27,7 @@ class OverTcp:
         self._peers = peers
 
     async def probe(self, node: NodeId) -> bool:
-        """Returns True when the member answers. Raises what the call raises."""
+        """Returns True when the member responds. Raises what the call raises."""
         await self._peers.to(node).call(PROBE, Empty(), timeout_s=PROBE_S)
         return True
 

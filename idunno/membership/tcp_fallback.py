@@ -26,7 +26,7 @@ EXCHANGE_S: Final = 5.0
 nearly blocked."""
 
 TcpProbe: TypeAlias = Callable[[NodeId], Awaitable[bool]]
-"""Whether the member answers over TCP at all."""
+"""Whether the member responds over TCP at all."""
 ExchangeBytes: TypeAlias = Callable[[NodeId, bytes], Awaitable[bytes]]
 """Passes our list to the member's `Membership.exchanged`, and returns what that returned."""
 
@@ -37,7 +37,7 @@ class Talks:
         self._tasks: dict[tuple[str, NodeId], asyncio.Task[None]] = {}
 
     def probe(self, node: NodeId, timeout_ms: int, answered: Callable[[], None]) -> None:
-        """Call `answered` if the member answers within `timeout_ms`."""
+        """Call `answered` if the member responds within `timeout_ms`."""
         if self._probe is None:
             return
         ask = self._probe

@@ -172,7 +172,7 @@ class Parts:
             self.peers,
             me,
             self.clocks.now_ms,
-            crowded=lambda: self.files.leading.crowded,
+            space_problem=lambda: self.files.leading.crowded,
         )
         coordination = CoordinatorService(
             self.coordinator,

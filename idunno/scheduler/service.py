@@ -218,4 +218,4 @@ class SchedulerService:
 
     def _check_work(self, model: str) -> None:
         machine = self._cluster.machine
-        self._window.waiting(model, machine.ledger.unanswered(model) > 0, machine.now_ms)
+        self._window.waiting(model, machine.ledger.pending_rows(model) > 0, machine.now_ms)

@@ -135,7 +135,7 @@ class FileService:
     async def may_write(self, put: str, actor: Actor) -> None:
         """Raises Conflict when the put is not open, PermissionDenied when another user owns it."""
         open_put = self._coordinator.machine.namespace.open_put(put)
-        if open_put is None:  # the node that answered `begin` may have applied more of the log
+        if open_put is None:  # the node that handled `begin` may have applied more of the log
             open_put = (await self._coordinator.read(5.0)).namespace.open_put(put)
         if open_put is None:
             raise Conflict(f"put {put[:80]} is not open: it was aborted, committed, or never begun")
@@ -144,11 +144,11 @@ class FileService:
 
     async def may_read(self, block: BlockId, user: Actor) -> None:
         """Raises PermissionDenied when only other users' jobs, or nothing, refer to the block."""
-        if self._coordinator.machine.references.is_for(block, user.name):
+        if self._coordinator.machine.references.is_readable_by(block, user.name):
             return
         # The node that named the block may have applied more of the log than this one.
         machine = await self._coordinator.read(5.0)
-        if machine.references.is_for(block, user.name):
+        if machine.references.is_readable_by(block, user.name):
             return
         # A client reads its own blocks back when a commit needs more copies of them. That is
         # allowed when the user sent the block through this node, or when no file has it: then
@@ -166,7 +166,7 @@ class FileService:
         Its name is not enough when files refer to the block that the actor may not read.
         """
         references = self._coordinator.machine.references
-        return actor.role is Role.USER and block in references and not references.is_for(block, actor.name)
+        return actor.role is Role.USER and block in references and not references.is_readable_by(block, actor.name)
 
     async def locate(self, block: BlockId) -> list[NodeId]:
         return await self._where.locate(block)

@@ -1,12 +1,12 @@
-# Sends a request again until it is answered or its time is over.
+# Retries a request until it gets a response or times out.
 #
 # Rule 1: one place decides whether a request is sent again, and what it calls sends it once. A
 #         client chooses the node (client/connection/session.py, for files sdfs/client/retry.py),
 #         and that node
 #         finds the leader (coordinator/coordinator.py).
 # Rule 2: a change that may have happened, or may still happen, is never reported as certainly not
-#         done. If any attempt was left unconfirmed, a later refusal or the end of the time is a
-#         DeadlineExceeded: the unconfirmed attempt may still be on its way.
+#         done. If any attempt was left unconfirmed, a later refusal or a timeout is a
+#         DeadlineExceeded: the unconfirmed attempt may still be in flight.
 from __future__ import annotations
 
 import asyncio
@@ -90,7 +90,7 @@ class Attempts:
         self._failures, self._must_pause = self._failures + 1, True
 
     def late(self) -> IdunnoError:
-        """The reason why the request was not answered in its time, to be raised."""
+        """The error to raise when the request has timed out."""
         if self.last is None:
             return DeadlineExceeded(f"no time left for {self._what}: give a longer timeout")
         if not self.unsure or isinstance(self.last, Unconfirmed):

@@ -1,4 +1,4 @@
-# What a remote call looks like to the code on either side of it.
+# The RPC interface that callers and handlers use.
 #
 # Rule 1: everything above `wire` is written against this file alone, and rpc.py carries it out. A
 #         test may pass in a fake.

@@ -163,7 +163,7 @@ class Connection:
             error = decode_error(frame.header) if kind is Kind.ERROR else None
             pending = self._pending.pop(number, None)
             if pending is None:
-                return  # it was cancelled here while the response was on its way
+                return  # it was cancelled here while the response was in flight
             if error is None:
                 pending.answered(frame)
             else:
@@ -329,7 +329,7 @@ class ClientStream(_Pending, Generic[A]):
 
     async def send(self, body: Buffer = b"", note: bytes = b"") -> None:
         """Send an item, after waiting for credit. Raises what the handler raised. After the handler
-        has answered, items are dropped."""
+        has responded, items are dropped."""
         content = framed(self.what, note, body)
         assert not self._ended, "item after end()"
         for part in parts(content, self._connection.body_bytes_max):

@@ -1,4 +1,4 @@
-# Typed messages as MessagePack and back, and the headers of the frames.
+# Encodes and decodes typed messages and frame headers as MessagePack.
 #
 # Rule 1: `decode` is total: any bytes give a message of the asked type or a DecodeError.
 # Rule 2: unknown fields are ignored, because a newer peer may send them. Data in which nothing may

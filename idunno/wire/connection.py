@@ -258,8 +258,8 @@ class Wire(asyncio.BufferedProtocol):
 
 
 def _prepare_socket(transport: asyncio.BaseTransport) -> None:
-    """Have TCP find out within DEAD_S that the other machine is gone without a word. Unix sockets
-    know that by themselves, and get a larger buffer."""
+    """Have TCP detect within DEAD_S that the peer has silently gone. Unix sockets know that by
+    themselves, and get a larger buffer."""
     sock = transport.get_extra_info("socket")
     if sock is not None and sock.family == socket.AF_UNIX:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, UNIX_BYTES)

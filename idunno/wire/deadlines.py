@@ -1,5 +1,4 @@
-# The deadlines of all calls of one side of a connection, kept by one
-# timer.
+# Tracks the deadlines of all calls on one side of a connection with a single timer.
 #
 # Rule 1: a call is told of its deadline when that is over, and not a moment earlier, however many
 #         calls there are.

@@ -1,4 +1,4 @@
-# Where one message ends and the next begins on a connection.
+# Framing: the boundaries of messages on a connection.
 #
 # Rule 1: a frame is a fixed head of HEAD_BYTES, a MessagePack header and a raw body. Nothing else
 #         is ever sent.

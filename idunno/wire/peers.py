@@ -1,5 +1,4 @@
-# Callers to the other nodes, by id. A connection is made when it is first
-# used.
+# A pool of connections to the other nodes, by node id. Each is opened on first use.
 #
 # Rule 1: there is one connection for each (node, lane), so that a heartbeat never waits for a
 #         block. All callers share it.

@@ -1,5 +1,4 @@
-# Datagrams that only members can make and read, and that are
-# opened only once.
+# Encrypted and authenticated ("sealed") datagrams between members, with replay protection.
 #
 # Rule 1: no nonce is used twice under one key. Each (cluster key, node, boot, boot salt) has its
 #         own subkey (HKDF, RFC 5869), under which a Sealer counts up from 0. The salt is random at

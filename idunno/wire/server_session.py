@@ -1,8 +1,7 @@
-# The serving side of one connection: requests come in, handlers run,
-# answers go out.
+# The serving side of one connection: requests come in, handlers run, responses go out.
 #
-# Rule 1: a request is answered exactly once, by its handler or by the deadline. It is not answered
-#         at all if the connection is gone.
+# Rule 1: a request gets exactly one response, from its handler or at its deadline. It gets none if
+#         the connection is gone.
 # Rule 2: before anything else, this file decides which peer may call what, from the peer's
 #         certificate and the method's access.
 # Rule 3: what a peer makes this side hold (requests, items not taken) is bounded by HELD_BYTES_MAX
@@ -177,7 +176,7 @@ class Serving:
             raise DecodeError(f"{kind.name} frame from the calling side")
         call = self.calls.get(frame.request)
         if call is None or call.answered:
-            return  # it ended while this was on its way
+            return  # it ended while this was in flight
         if kind is Kind.ITEM:
             self._item(call, frame)
         elif kind is Kind.END:

@@ -1,4 +1,4 @@
-# The text that admits a user or a node once: "idunno-" and 120 characters.
+# The format of join and login tokens: "idunno-" and 120 characters.
 #
 # Rule 1: a token carries the CA's fingerprint, so the joiner can check the other side before it
 #         sends the secret.

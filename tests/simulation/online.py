@@ -239,6 +239,6 @@ async def _settled_version(world: World) -> int:
     node = (await world.has_leader()).node
     assert node is not None
     registry = node.machine.registry
-    await world.until(lambda: getattr(registry.coming(MODEL), "state", "failed") == "failed", "the last deploy", 60)
+    await world.until(lambda: getattr(registry.pending(MODEL), "state", "failed") == "failed", "the last deploy", 60)
     await world.until(lambda: registry.get(MODEL).state == "deployed", "a version that serves", 60)
     return registry.serving(MODEL).version

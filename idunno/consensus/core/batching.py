@@ -1,10 +1,10 @@
 # Decides when proposals become an append.
 #
 # Rule 1: an append costs every node a sync, a message and a response, whatever is in it. A caller
-#         that was answered a moment ago mostly asks again at once (a folder that is copied, a job's
-#         results). So while COMPANY_MIN or more of these callers have not come back, a proposal
-#         waits for theirs, and they share one append. PostgreSQL calls this commit_delay and
-#         commit_siblings.
+#         that just got its response usually proposes again at once (a folder that is copied, a
+#         job's results). So while COMPANY_MIN or more of these callers have not come back, a
+#         proposal waits for theirs, and they share one append. PostgreSQL calls this commit_delay
+#         and commit_siblings.
 # Rule 2: the proposal waits for as long as others keep coming. If none came for QUIET_S, those that
 #         are there are appended, and after WAIT_MAX_S in any case. A lone caller, or a few, never
 #         wait.
@@ -20,21 +20,21 @@ WAIT_MAX_S: Final = 0.01
 """By then the leader's CPU is done with a hundred callers. Their own work is most of what
 their append costs."""
 STALE_S: Final = 0.01
-"""A caller that was answered longer ago is not expected back. It had other things to do, or is
-further away than a wait is worth."""
+"""A caller whose response is older is not expected back. It had other things to do, or is further
+away than a wait is worth."""
 
 
 class Gathering:
     """Gathers the proposals of one append. Times are seconds of one monotonic clock."""
 
     def __init__(self) -> None:
-        self._expected = 0  # callers that were answered and are not back yet
+        self._expected = 0  # callers that got a response and are not back yet
         self._answered_s = float("-inf")
         self._since_s = 0.0
         self._came = 0  # how many came since `on` last said how long to wait
 
     def answered(self, callers: int, now_s: float) -> None:
-        """So many callers were answered, and may come back."""
+        """This many callers got a response, and may come back."""
         self._forget_stale(now_s)
         self._expected += callers
         self._answered_s = now_s

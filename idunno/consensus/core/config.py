@@ -1,4 +1,4 @@
-# The numbers of consensus, each with its unit and its reason.
+# The settings of consensus, each with its unit and reason.
 from __future__ import annotations
 
 from dataclasses import dataclass
@@ -44,7 +44,7 @@ class RaftConfig:
     """How many proposals may wait at the leader, and how many reads. It is ten times what a busy
     cluster has in progress."""
     persists_max: int = 1_024
-    """How many promises may wait for a disk that does not answer. Further messages that need one
+    """How many promises may wait for a disk that does not respond. Further messages that need one
     are dropped, as if they were lost."""
     segment_bytes: int = 16 * 1024 * 1024
     """The size of one file of the log. It is so large that making one (a few ms) is rare, and so

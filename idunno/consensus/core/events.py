@@ -62,7 +62,7 @@ class Propose(_Value, frozen=True):
 
 
 class Read(_Value, frozen=True):
-    """Ask for an index that is safe to read at. ReadReady or ReadFailed answers it, with the same
+    """Request an index that is safe to read at. ReadReady or ReadFailed follows, with the same
     `read`."""
 
     read: int
@@ -93,8 +93,8 @@ class ChangeVoters(_Value, frozen=True):
 
 
 class Installed(_Value, frozen=True):
-    """A snapshot from `sender` is durable here: the machine after entry `index` of `term`, with the
-    voters named by then."""
+    """A snapshot from `sender` is durable here: the state machine after entry `index` of `term`,
+    with the voters named by then."""
 
     sender: NodeId
     index: Index

@@ -1,5 +1,4 @@
-# Which nodes' words count: what each node is known to have
-# promised, and whether its disk still has that.
+# Detects stale disks: tracks what each node has acknowledged, and whether its disk still has it.
 #
 # Raft relies on disks that keep what was synced. An old image, a copied directory, or a log that
 # lost what it had acknowledged breaks that. Such a node could help to elect a leader that lacks

@@ -41,8 +41,8 @@ class VoteRequest(msgspec.Struct, frozen=True, tag="vote"):
     """RequestVote (Raft thesis, 3.4). With `pre` it only asks whether the vote would be granted
     (9.6).
 
-    `term` is the term that the asker wants to lead: one above its own if `pre`. `transfer`: the old
-    leader asked for it (3.10), so hearing from that leader is not a reason to refuse.
+    `term` is the term that the caller wants to lead: one above its own if `pre`. `transfer`: the
+    old leader asked for it (3.10), so hearing from that leader is not a reason to refuse.
     """
 
     term: Term
@@ -53,7 +53,7 @@ class VoteRequest(msgspec.Struct, frozen=True, tag="vote"):
 
 
 class VoteResponse(msgspec.Struct, frozen=True, tag="voted"):
-    """`term` is the asker's if granted, else the answerer's own."""
+    """`term` is the caller's if granted, else the responder's own."""
 
     term: Term
     granted: bool
@@ -63,7 +63,7 @@ class VoteResponse(msgspec.Struct, frozen=True, tag="voted"):
 class Append(msgspec.Struct, frozen=True, tag="append"):
     """AppendEntries (3.5). Without entries it is a heartbeat. `round` counts the leader's rounds
     for ReadIndex (6.4). `notice`: it only says what is committed, and a node that does not object
-    need not answer."""
+    need not respond."""
 
     term: Term
     prev_index: Index
@@ -98,7 +98,7 @@ class TimeoutNow(msgspec.Struct, frozen=True, tag="timeout-now"):
 
 class Install(msgspec.Struct, frozen=True, tag="install"):
     """InstallSnapshot (5.1): bytes `offset`.. of the leader's snapshot file of `size` bytes, which
-    holds the machine after entry `index` of term `last_term`."""
+    holds the state machine after entry `index` of term `last_term`."""
 
     term: Term
     index: Index
@@ -143,9 +143,9 @@ class Hello(msgspec.Struct, frozen=True):
 
 class HelloResponse(msgspec.Struct, frozen=True):
     why: str  # why others do not listen to it, in one line; "" if they do
-    voters: list[NodeId] = []  # as the answering node's log names them, in entry `voters_index`
+    voters: list[NodeId] = []  # as the responding node's log names them, in entry `voters_index`
     voters_index: Index = Index(0)
-    # If it is refused: a term in which it once said something, as far as the answering node knows.
+    # If it is refused: a term in which it once said something, as far as the responding node knows.
     term: Term = Term(0)
 
 

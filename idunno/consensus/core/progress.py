@@ -24,7 +24,7 @@ class Progress:
     unanswered: int = 0
     probing: bool = True
     probe_sent: bool = False
-    round: int = 0  # the latest of the leader's rounds that it answered
+    round: int = 0  # the latest of the leader's rounds that it responded to
     silent: bool = False  # it copies the log and promises nothing: no majority counts it
     installing: bool = False  # the log does not hold what it needs any more: it gets a snapshot
     commit_sent: int = 0  # the highest commit index it can have taken from what was sent

@@ -24,7 +24,7 @@ def reached(values: Iterable[int], count: int) -> int:
 
 
 def grants_vote(mine: tuple[int, int], theirs: tuple[int, int], voted_for: NodeId | None, asker: NodeId) -> bool:
-    """Whether to vote for `asker` in its term; logs end at (term, index). Raft thesis, 3.4 and
+    """Whether to vote for `caller` in its term; logs end at (term, index). Raft thesis, 3.4 and
     3.6.1."""
     if voted_for not in (None, asker):
         return False  # one candidate per term, first come, first served

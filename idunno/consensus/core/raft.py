@@ -366,9 +366,9 @@ class Raft:
         return len(nodes & self.voters) >= majority(len(self.voters))
 
     def _asked_for_vote(self, sender: NodeId, request: VoteRequest) -> None:
-        # 4.2.2: nodes that are not voters here may ask, and may be asked. The asker's log may be
-        # ahead with a change of voters, and the asker counts the votes. This node only checks that
-        # the asker's log is not behind.
+        # 4.2.2: nodes that are not voters here may ask, and may be asked. The caller's log may be
+        # ahead with a change of voters, and the caller counts the votes. This node only checks that
+        # the caller's log is not behind.
         if self.halted:
             return
         if self._hears_leader() and not request.transfer:
@@ -421,7 +421,7 @@ class Raft:
         self._hand_over()
 
     def _successor(self, nodes: Iterable[NodeId]) -> NodeId:
-        """The node that should lead next: of those that answer, the one that is furthest along. In
+        """The node that should lead next: of those that respond, the one that is furthest along. In
         a quiet cluster a dead node is as far along as any other."""
         return max(sorted(nodes), key=lambda node: (self.peers[node].unanswered <= 1, self.peers[node].match))
 
@@ -477,7 +477,7 @@ class Raft:
 
     def _heeded(self, sender: NodeId, counts: bool, *, less: bool = False, index: Index = _NONE) -> Progress | None:
         """What is known of the sender of a response. None: this node is not the leader any more, or
-        the sender is not a member any more. `counts`: whether the sender's answers count. If its
+        the sender is not a member any more. `counts`: whether the sender's responses count. If its
         log has turned out to be an old one, nothing is known of it. `less`: the sender says that
         its log agrees up to `index` at most, which may be less than it once had."""
         p = self.peers.get(sender)

@@ -1,12 +1,11 @@
-# The reads of a leader. They wait for proof that it still led
-# after they came.
+# Linearizable reads on a leader. Each waits for proof that the node still led after it arrived.
 #
 # Source: the Raft thesis, 6.4. Nothing here changes term, vote, role, log or commit: raft.py does
 # that.
 # Rule 1: one round of heartbeats serves all reads that wait. A round in progress began before later
 #         reads came, and proves nothing for them.
-# Rule 2: a round asks the voters that were the first to answer the last heartbeat, and no more than
-#         make a majority with the leader. If they are silent for `read_wait_ms`, it asks all.
+# Rule 2: a round asks the voters that were the first to respond to the last heartbeat, and no more
+#         than make a majority with the leader. If they are silent for `read_wait_ms`, it asks all.
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -34,8 +33,8 @@ class ReadIndex:
         return waiting
 
     def begin(self, commit: Index) -> bool:
-        """Begin a round for the reads that wait, for the machine as of `commit`. Returns False if
-        there are none, or if a round is in progress."""
+        """Begin a round for the reads that wait, for the state machine as of `commit`. Returns
+        False if there are none, or if a round is in progress."""
         if self.in_flight is not None or not self.waiting:
             return False
         self.round += 1
@@ -43,8 +42,8 @@ class ReadIndex:
         return True
 
     def finish(self) -> tuple[Index, tuple[int, ...]]:
-        """A majority has answered in the round. Returns as of which index reads may be answered,
-        and which reads."""
+        """A majority has responded in the round. Returns as of which index reads may be served, and
+        which reads."""
         assert self.in_flight is not None, "no round is under way"
         found, self.in_flight, self.ask_all_ms = self.in_flight, None, None
         return found
@@ -60,7 +59,7 @@ class ReadIndex:
         self.answered = set()
 
     def heard(self, voter: NodeId, needed: int) -> None:
-        """A voter answered. `needed`: how many make a majority with the leader."""
+        """A voter responded. `needed`: how many make a majority with the leader."""
         if self.answered is not None:
             self.answered.add(voter)
             if len(self.answered) >= needed:

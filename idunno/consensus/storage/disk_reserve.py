@@ -1,5 +1,4 @@
-# Disk space that is held for later by a file without
-# content.
+# Reserves disk space with a placeholder file.
 #
 # Rule 1: a reserve shrinks only if something is written in its place, or if less is wanted. One
 #         that cannot grow stays as it is.

@@ -1,5 +1,4 @@
-# Reads the log back at the start, and tells a torn write
-# from damage.
+# Reads the log at startup, and distinguishes a torn write from corruption.
 #
 # Rule 1: every segment except the last was synced whole before the next was begun, so any fault in
 #         it is damage.

@@ -1,5 +1,4 @@
-# The file of a snapshot: a head that says what it
-# covers, and a stream of bytes that only the state machine understands.
+# The snapshot file: a header that specifies what it covers, then the state machine's opaque bytes.
 #
 # Rule 1: a new snapshot is written to another file and synced, and then one rename puts it in the
 #         old one's place. So there is always the old one or the new one.
@@ -44,8 +43,8 @@ _COUNT: Final = struct.Struct("<Q")
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The machine after entry `index` of `term`, with the voters that the entry `voters_index`
-    named (0: the first ones)."""
+    """The state machine after entry `index` of `term`, with the voters that the entry
+    `voters_index` named (0: the first ones)."""
 
     index: Index
     term: Term

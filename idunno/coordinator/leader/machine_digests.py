@@ -1,12 +1,12 @@
-# Compares the state machines of all nodes now and then. A
-# node whose state machine differs says so and stops.
+# Compares the state machines of all nodes periodically. A node whose state machine differs reports
+# that and stops.
 #
 # Rule 1: A log entry says when to compare. Every node captures its state machine right after this
 #         entry, and hashes it in slices, whatever is applied meanwhile.
 # Rule 2: A second entry says what the digest should be: the one that most voters have. The leader
-#         asks the voters, because its own state machine may be the one that differs.
-# Rule 3: From then on a node with another digest does not apply, vote or answer, and does not start
-#         again with that log.
+#         polls the voters, because its own state machine may be the one that differs.
+# Rule 3: From then on a node with another digest does not apply, vote or respond, and does not
+#         start again with that log.
 from __future__ import annotations
 
 import asyncio
@@ -37,13 +37,14 @@ IDLE_S: Final = 3_300.0
 """The time between comparisons while no other command comes. The entry also says that the cluster
 ran during that time (leaps.py)."""
 SLICE_S: Final = 0.005
-ASK_S: Final = 5.0
-PATIENCE_S: Final = 60.0
-"""How long voters may take to hash. A million files take less than this, even on a board."""
+CALL_S: Final = 5.0
+HASH_TIMEOUT_S: Final = 60.0
+"""How long voters may take to hash. A million files take less than this, even on a single-board
+computer."""
 PROPOSE_S: Final = 10.0
 
 
-class AskDigest(msgspec.Struct, frozen=True):
+class DigestRequest(msgspec.Struct, frozen=True):
     index: Index
 
 
@@ -51,12 +52,11 @@ class DigestResponse(msgspec.Struct, frozen=True):
     digest: bytes  # empty: not known (yet)
 
 
-DIGEST: Final = Method("coordinator.digest", AskDigest, DigestResponse, Role.NODE)
+DIGEST: Final = Method("coordinator.digest", DigestRequest, DigestResponse, Role.NODE)
 
 
 class Digests:
-    """Registers its handler. `differs(why)` is called once, when this node's machine differs from
-    the others'."""
+    """Registers its handler. `differs(why)` is called once, when this node's state has diverged."""
 
     def __init__(
         self,
@@ -71,13 +71,13 @@ class Digests:
         self._coordinator, self._driver, self._peers = coordinator, driver, peers
         self._differs, self._every_s = differs, every_s
         self._index, self._digest = Index(0), b""  # the newest digest; empty until it is hashed
-        self._told: dict[Index, bytes] = {}  # what the newest digest should be, if that came first
+        self._expected: dict[Index, bytes] = {}  # what the newest digest should be, if that came first
         self._tasks = Tasks()
         self._hashing: asyncio.Task[None] | None = None
         self._leading: asyncio.Task[None] | None = None
         self._hashed = asyncio.Event()
-        self._taken = Index(0)  # for a leader: the last entry that it compared
-        server.register(DIGEST, self._asked)
+        self._compared_index = Index(0)  # for a leader: the last entry that it compared
+        server.register(DIGEST, self._on_digest_request)
 
     async def stop(self) -> None:
         await self._tasks.end()
@@ -88,12 +88,12 @@ class Digests:
         if isinstance(effect, DigestDue):
             if self._hashing is not None:
                 self._hashing.cancel()  # this is a replay, and only the newest digest matters
-            self._index, self._digest, self._told = index, b"", {}
+            self._index, self._digest, self._expected = index, b"", {}
             self._hashed.clear()
             pieces = self._coordinator.machine.capture()
             self._hashing = self._tasks.begin(self._hash(index, pieces), "digest")
         elif isinstance(effect, DigestTold) and effect.of == self._index:
-            self._told[effect.of] = effect.digest
+            self._expected[effect.of] = effect.digest
             self._compare()
 
     async def _hash(self, index: Index, pieces: Iterator[bytes]) -> None:
@@ -109,16 +109,16 @@ class Digests:
         self._compare()
 
     def _compare(self) -> None:
-        told = self._told.get(self._index)
+        told = self._expected.get(self._index)
         if told is not None and self._digest and told != self._digest:
-            self._told = {}
+            self._expected = {}
             self._differs(
                 "the metadata of this node differs from the other nodes' after entry "
                 f"{self._index}: its digest is {self._digest.hex()[:16]}, theirs is "
                 f"{told.hex()[:16]}"
             )
 
-    async def _asked(self, call: Call[AskDigest]) -> DigestResponse:
+    async def _on_digest_request(self, call: Call[DigestRequest]) -> DigestResponse:
         return DigestResponse(self._digest if call.request.index == self._index else b"")
 
     # -- the leader --------------------------------------------------------------------------------
@@ -132,45 +132,45 @@ class Digests:
 
     async def _lead(self) -> None:
         now_s = asyncio.get_running_loop().time
-        looked_s = now_s()
+        checked_s = now_s()
         while True:
             await asyncio.sleep(self._every_s)
             machine = self._coordinator.machine
-            if machine.index <= self._taken and now_s() - looked_s < IDLE_S:
+            if machine.index <= self._compared_index and now_s() - checked_s < IDLE_S:
                 continue
-            looked_s = now_s()
+            checked_s = now_s()
             try:
                 await self.check()
             except IdunnoError as error:
                 log.info("state machines not compared", extra={"problem": str(error)})
 
     async def check(self) -> bool:
-        """Have all nodes compare their machines now. Returns whether they could. Raises what
+        """Have all nodes compare their digests now. Returns whether they could. Raises what
         proposing raises."""
         actor = Actor(self._coordinator.me, Role.NODE)
         taken = await self._coordinator.propose_here(TakeDigest(), actor=actor, request="", timeout_s=PROPOSE_S)
         index = Index(taken.index)
-        digest = await self._agreed(index)
+        digest = await self._majority_digest(index)
         if digest is None:
             log.warning("state machines not compared: no digest has a majority", extra={"index": index})
             return False
         told = await self._coordinator.propose_here(
             ConfirmDigest(index, digest), actor=actor, request="", timeout_s=PROPOSE_S
         )
-        self._taken = Index(told.index)
+        self._compared_index = Index(told.index)
         log.info("state machines compared", extra={"index": index, "digest": digest.hex()[:16]})
         return True
 
-    async def _agreed(self, index: Index) -> bytes | None:
+    async def _majority_digest(self, index: Index) -> bytes | None:
         """The digest that a majority of the voters has; None when there is none in time."""
-        end_s = asyncio.get_running_loop().time() + PATIENCE_S
+        end_s = asyncio.get_running_loop().time() + HASH_TIMEOUT_S
         found: dict[NodeId, bytes] = {}
         pause_s = 0.1
         while asyncio.get_running_loop().time() < end_s and self._index == index:
             voters = sorted(self._driver.voters)
             waiting = [node for node in voters if node not in found]
             for node, digest in zip(
-                waiting, await asyncio.gather(*(self._ask(n, index) for n in waiting)), strict=True
+                waiting, await asyncio.gather(*(self._fetch_digest(n, index) for n in waiting)), strict=True
             ):
                 if digest:
                     found[node] = digest
@@ -180,14 +180,14 @@ class Digests:
             if len(found) == len(voters):
                 return None
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, ASK_S)
+            pause_s = min(2 * pause_s, CALL_S)
         return None
 
-    async def _ask(self, node: NodeId, index: Index) -> bytes:
+    async def _fetch_digest(self, node: NodeId, index: Index) -> bytes:
         if node == self._coordinator.me:
             return self._digest if self._index == index else b""
         try:
-            return (await self._peers.to(node).call(DIGEST, AskDigest(index), timeout_s=ASK_S)).digest
+            return (await self._peers.to(node).call(DIGEST, DigestRequest(index), timeout_s=CALL_S)).digest
         except IdunnoError as error:
             log.debug("no digest", extra={"node_id": node, "problem": str(error)})
             return b""

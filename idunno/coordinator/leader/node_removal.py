@@ -20,7 +20,7 @@ from idunno.coordinator.api import NODE_LEAVE, NODE_REMOVE, GoneNode, LeaveNode,
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.leader.voter_changes import Elector
 from idunno.coordinator.messages import LEFT
-from idunno.coordinator.ports import passed_on
+from idunno.coordinator.ports import is_forwarded
 from idunno.coordinator.state_machine.schema.commands import RemoveNode
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.wire.calls import Actor, Call, Empty, Lane, Peers, Registrar, left_s
@@ -29,7 +29,7 @@ log = logging.getLogger("idunno.coordinator")
 
 LOOK_S: Final = 0.1
 RESPONSE_S: Final = 1.0
-"""Time for a response to get back to the asker through another node."""
+"""Time for a response to get back to the caller through another node."""
 TELL_S: Final = 2.0
 
 Drained = Callable[[NodeId], Awaitable[str]]
@@ -56,7 +56,7 @@ class Departures:
         self._coordinator, self._elector, self._peers = coordinator, elector, peers
         self.drained = drained
         self._left = asyncio.Event()  # set when this node is out of the cluster
-        # Their errors need no log, because the asker is told.
+        # Their errors need no log, because the caller gets them.
         self._last_steps = Tasks(failed=lambda name, error: None)
         registrar.register(NODE_LEAVE, self._leave)
         registrar.register(NODE_REMOVE, self._remove)
@@ -104,7 +104,7 @@ class Departures:
     async def _named(self, call: Call[Any], name: str) -> NodeId:
         """The node that an admin named. Raises NotFound, but never because this node's machine lags
         behind."""
-        if passed_on(call):
+        if is_forwarded(call):
             # It is the id already; the node may be out by now, and then an earlier request did
             # that.
             return NodeId(name)
@@ -117,7 +117,8 @@ class Departures:
         if record is None:
             return GoneNode(node, node, "it is out of the cluster")
         self._check(record, leave=leave)
-        # End before the asker's own timeout, so that the asker hears what the node still waits for.
+        # End before the caller's own timeout, so that the caller learns what the node still waits
+        # for.
         end_s = asyncio.get_running_loop().time() + max(timeout_s - RESPONSE_S, timeout_s / 2)
         moved = await self._drain(node, end_s) if leave else ""
         self._elector.begin_leaving(node)

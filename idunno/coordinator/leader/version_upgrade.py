@@ -3,8 +3,8 @@
 #
 # Rule 1: Each node is asked which versions it knows. The log cannot hold that, because older nodes
 #         read it too.
-# Rule 2: A node that does not answer may have any release. So the version is raised only when all
-#         nodes of the roster have answered.
+# Rule 2: A node that does not respond may have any release. So the version is raised only when all
+#         nodes of the roster have responded.
 from __future__ import annotations
 
 import asyncio

@@ -2,7 +2,7 @@
 # twice a second, and takes one step at a time.
 #
 # Rule 1: A step is decided by what this leader sees itself (which nodes have its log, and which
-#         answer), never by gossip.
+#         respond), never by gossip.
 # Rule 2: A node gets the CA's key before it votes, because any voter may lead, and the leader signs
 #         certificates.
 # Rule 3: When a node is out of the roster, and gets no more of the log, the cluster's key is
@@ -32,7 +32,7 @@ CHECK_S: Final = 0.5
 check before. What it still lacks is then less than half an election timeout (Raft thesis,
 4.2.1)."""
 RESPONDS_MS: Final = 500
-"""A learner counts as answering if it was heard within this time."""
+"""A learner counts as responding if it was heard within this time."""
 STEP_S: Final = 10.0
 KEY_S: Final = 5.0
 REFUSED_S: Final = 10.0

@@ -4,7 +4,7 @@
 # Rule 1: apply never calls this. The leader checks a new name before it proposes, so the rule
 #         holds at every state machine version.
 # Rule 2: a clash may exist all the same: from an older release, or of two commands at once. The
-#         gateways are told of it, and refuse the requests that could be meant for either name.
+#         gateways are notified, and refuse the requests that could be meant for either name.
 # Rule 3: an admin's alias is not a clash, because admins may replace every model anyway. Nor is
 #         that of a user whose model an admin has replaced, while one of the user's versions is
 #         kept.
@@ -42,7 +42,7 @@ def check_aliases(command: c.Command, actor: Actor, machine: ClusterStateMachine
             raise PermissionDenied(
                 f"{text}, and shares requests with {name}; choose another name, or ask {owner} or an admin"
             )
-        if other in ahead and not _is_admin(owner, machine):  # an admin would not notice who answers
+        if other in ahead and not _is_admin(owner, machine):  # an admin would not notice whose model responds
             raise Conflict(f"{text}, and would get requests for {name}: choose another name, or remove it")
 
 
@@ -60,7 +60,7 @@ def clashes(machine: ClusterStateMachine) -> list[tuple[str, str]]:
 
 
 def _owner(name: str, machine: ClusterStateMachine) -> str | None:
-    """Of what answers under this name."""
+    """The owner of the model or application with this name."""
     found = machine.applications.find(name) or machine.registry.find(name)
     return None if found is None else found.owner
 

@@ -1,12 +1,11 @@
-# What commands about files and the trash do. The rules
-# of machine.py hold here.
+# Command handlers for files and the trash. The rules of machine.py apply.
 from __future__ import annotations
 
 from typing import Final
 
 import msgspec
 
-from idunno.coordinator.state_machine.machine_state import Asked, Handlers, MachineState, only_reader
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, only_reader
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.records import Block
@@ -15,26 +14,26 @@ from idunno.coordinator.state_machine.state.trash import RetentionRule
 from idunno.wire.calls import Role
 
 
-def _begin_put(machine: MachineState, command: c.BeginPut, asked: Asked) -> msgspec.Struct:
-    return machine.namespace.begin(command, asked.actor.name, machine.now_ms)
+def _begin_put(machine: MachineState, command: c.BeginPut, caller: Caller) -> msgspec.Struct:
+    return machine.namespace.begin(command, caller.actor.name, machine.now_ms)
 
 
-def _commit_put(machine: MachineState, command: c.CommitPut, asked: Asked) -> PutDone:
+def _commit_put(machine: MachineState, command: c.CommitPut, caller: Caller) -> PutDone:
     put = machine.namespace.open_put(command.put)
-    done = machine.namespace.commit(command, asked.actor.name, machine.now_ms)
+    done = machine.namespace.commit(command, caller.actor.name, machine.now_ms)
     if put is not None:
         machine.references.add(command.blocks, only_reader(put.name, put.owner))
-        machine.tell(e.VersionMade(command.name, done.version, command.blocks))
+        machine.emit(e.VersionMade(command.name, done.version, command.blocks))
     return done
 
 
-def _abort_put(machine: MachineState, command: c.AbortPut, asked: Asked) -> Done:
+def _abort_put(machine: MachineState, command: c.AbortPut, caller: Caller) -> Done:
     return machine.namespace.abort(command.put)
 
 
-def _put_small(machine: MachineState, command: c.PutSmall, asked: Asked) -> PutDone:
+def _put_small(machine: MachineState, command: c.PutSmall, caller: Caller) -> PutDone:
     retry = machine.namespace.made(command.put) is not None
-    done = machine.namespace.put_small(command, asked.actor.name, machine.now_ms)
+    done = machine.namespace.put_small(command, caller.actor.name, machine.now_ms)
     if not retry:
         block = Block(command.block, len(command.content))  # `put_small` has checked the block
         made = e.VersionMade(command.name, done.version, (block,))
@@ -42,56 +41,55 @@ def _put_small(machine: MachineState, command: c.PutSmall, asked: Asked) -> PutD
     return done
 
 
-def _delete_file(machine: MachineState, command: c.DeleteFile, asked: Asked) -> FileGone:
-    before = machine.namespace.deleted_by(command.name, asked.request)
-    if before is not None:
-        return before
+def _delete_file(machine: MachineState, command: c.DeleteFile, caller: Caller) -> FileGone:
+    if (earlier := machine.namespace.deleted_by(command.name, caller.request)) is not None:
+        return earlier
     kind = c.REPEATED_AS[c.DeleteFile]
-    if machine.recent.answered(kind, command.name, "", asked.request):
+    if machine.recent.has(kind, command.name, "", caller.request):
         # The file was put and deleted again since, so the number of versions is unknown.
         return FileGone(command.name, 0)
     earlier = machine.namespace.last_deletion(command.name)
-    done, versions, gone = machine.namespace.delete(command.name, asked.request, asked.actor.name, machine.now_ms)
-    machine.recent.keep(kind, command.name, "", earlier)
-    machine.tell(e.FileDeleted(command.name, versions))
-    machine.unrefer(gone, command.name)
+    done, versions, gone = machine.namespace.delete(command.name, caller.request, caller.actor.name, machine.now_ms)
+    machine.recent.add(kind, command.name, "", earlier)
+    machine.emit(e.FileDeleted(command.name, versions))
+    machine.release_blocks(gone, command.name)
     return done
 
 
-def _set_retention(machine: MachineState, command: c.SetRetention, asked: Asked) -> Done:
-    owner = "" if asked.actor.may(Role.ADMIN) else asked.actor.name
+def _set_retention(machine: MachineState, command: c.SetRetention, caller: Caller) -> Done:
+    owner = "" if caller.actor.may(Role.ADMIN) else caller.actor.name
     rule = RetentionRule(command.prefix, owner, command.versions, command.age_ms)
     # If a retry set the rule a second time, it would undo what another party set in between.
     return machine.once(
         command,
         command.prefix,
-        asked,
-        lambda: machine.told(machine.namespace.retention.set(rule), e.RetentionChanged()),
+        caller,
+        lambda: machine.emit_if(machine.namespace.retention.set(rule), e.RetentionChanged()),
     )
 
 
-def _expire(machine: MachineState, command: c.Expire, asked: Asked) -> Done:
-    done, gone = machine.namespace.expire(command.name, command.versions, asked.actor.name, machine.now_ms)
-    machine.unrefer(gone)
+def _expire(machine: MachineState, command: c.Expire, caller: Caller) -> Done:
+    done, gone = machine.namespace.expire(command.name, command.versions, caller.actor.name, machine.now_ms)
+    machine.release_blocks(gone)
     return done
 
 
-def _restore_trash(machine: MachineState, command: c.RestoreTrash, asked: Asked) -> Restored:
+def _restore_trash(machine: MachineState, command: c.RestoreTrash, caller: Caller) -> Restored:
     kind = c.REPEATED_AS[c.RestoreTrash]
-    if machine.recent.answered(kind, command.name, asked.actor.name, asked.request):
+    if machine.recent.has(kind, command.name, caller.actor.name, caller.request):
         return Restored(command.name, 0, changed=False)
-    count = machine.namespace.restore(command.name, None if asked.actor.may(Role.ADMIN) else asked.actor.name)
-    machine.recent.keep(kind, command.name, asked.actor.name, asked.request)
+    count = machine.namespace.restore(command.name, None if caller.actor.may(Role.ADMIN) else caller.actor.name)
+    machine.recent.add(kind, command.name, caller.actor.name, caller.request)
     return Restored(command.name, count)
 
 
-def _purge(machine: MachineState, command: c.Purge, asked: Asked) -> Purged:
+def _purge(machine: MachineState, command: c.Purge, caller: Caller) -> Purged:
     gone = machine.namespace.purge(command.entries, machine.now_ms)
-    machine.unrefer(gone)
+    machine.release_blocks(gone)
     return Purged(len(gone), sum(record.size for record in gone), changed=bool(gone))
 
 
-def _remove_orphan(machine: MachineState, command: c.RemoveOrphan, asked: Asked) -> Done:
+def _remove_orphan(machine: MachineState, command: c.RemoveOrphan, caller: Caller) -> Done:
     current = machine.namespace.find(command.name)
     if current is None or current.version != command.version or not machine.is_orphan(command.name):
         # It was submitted or deployed at the last moment, or put again.

@@ -1,5 +1,4 @@
-# What commands about jobs and durable requests do. The
-# rules of machine.py hold here.
+# Command handlers for jobs and durable requests. The rules of machine.py apply.
 from __future__ import annotations
 
 from typing import Final
@@ -8,7 +7,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.latency import check_timing
-from idunno.coordinator.state_machine.machine_state import Asked, Handlers, MachineState, stored_blocks
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, stored_blocks
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.names import input_name, job_directory, output_name
@@ -18,46 +17,44 @@ from idunno.coordinator.state_machine.state.block_checks import check_blocks, sm
 from idunno.coordinator.state_machine.state.ledger import FINISHED, KEPT_MS
 
 
-def _submit_job(machine: MachineState, command: c.SubmitJob, asked: Asked) -> msgspec.Struct:
-    before = machine.ledger.submitted(command, asked.actor.name)
-    if before is not None:
-        return before
+def _submit_job(machine: MachineState, command: c.SubmitJob, caller: Caller) -> msgspec.Struct:
+    if (earlier := machine.ledger.retried_submit(command, caller.actor.name)) is not None:
+        return earlier
     kind, job = c.REPEATED_AS[c.SubmitJob], command.job
-    if machine.recent.answered(kind, job, asked.actor.name, job):
+    if machine.recent.has(kind, job, caller.actor.name, job):
         # A late copy of the request: the job ran, and was forgotten since.
         return JobResult(job, "", changed=False)
     model = machine.registry.serving(command.model)
-    given = machine.namespace.version(command.input_name, command.input_version)
+    source = machine.namespace.version(command.input_name, command.input_version)
     kept_ms = KEPT_MS if machine.roster.machine_version >= 5 else 0
-    done = machine.ledger.submit(command, asked.actor.name, model, given, machine.now_ms, kept_ms)
-    machine.references.add(stored_blocks(given), asked.actor.name)
-    return machine.told(done, e.JobChanged(command.job))
+    done = machine.ledger.submit(command, caller.actor.name, model, source, machine.now_ms, kept_ms)
+    machine.references.add(stored_blocks(source), caller.actor.name)
+    return machine.emit_if(done, e.JobChanged(command.job))
 
 
-def _submit_request(machine: MachineState, command: c.SubmitRequest, asked: Asked) -> msgspec.Struct:
-    before = machine.ledger.requested(command, asked.actor.name)
-    if before is not None:
-        return before
+def _submit_request(machine: MachineState, command: c.SubmitRequest, caller: Caller) -> msgspec.Struct:
+    if (earlier := machine.ledger.retried_request(command, caller.actor.name)) is not None:
+        return earlier
     if machine.applications.find(command.name) is None:
         machine.registry.get(command.name)
-    given = machine.namespace.version(input_name(command.job), command.input_version)
-    done = machine.ledger.submit_request(command, asked.actor.name, given, machine.now_ms)
-    machine.references.add(stored_blocks(given), asked.actor.name)
-    return machine.told(done, e.JobChanged(command.job))
+    source = machine.namespace.version(input_name(command.job), command.input_version)
+    done = machine.ledger.submit_request(command, caller.actor.name, source, machine.now_ms)
+    machine.references.add(stored_blocks(source), caller.actor.name)
+    return machine.emit_if(done, e.JobChanged(command.job))
 
 
-def _plan_job(machine: MachineState, command: c.PlanJob, asked: Asked) -> msgspec.Struct:
-    return machine.told(machine.ledger.plan(command, machine.now_ms), e.JobChanged(command.job))
+def _plan_job(machine: MachineState, command: c.PlanJob, caller: Caller) -> msgspec.Struct:
+    return machine.emit_if(machine.ledger.plan(command, machine.now_ms), e.JobChanged(command.job))
 
 
-def _cut_job(machine: MachineState, command: c.CutJob, asked: Asked) -> Done:
-    return machine.told(machine.ledger.cut(command), e.JobChanged(command.job))
+def _cut_job(machine: MachineState, command: c.CutJob, caller: Caller) -> Done:
+    return machine.emit_if(machine.ledger.cut(command), e.JobChanged(command.job))
 
 
-def _complete_task(machine: MachineState, command: c.CompleteTask, asked: Asked) -> msgspec.Struct:
+def _complete_task(machine: MachineState, command: c.CompleteTask, caller: Caller) -> msgspec.Struct:
     name = output_name(command.job, command.task)
     put = machine.namespace.open_put(command.put)
-    late = machine.ledger.refused(command.job, command.task)
+    late = machine.ledger.late_result(command.job, command.task)
     if late is not None:
         if put is not None and put.name == name:
             # The blocks of an unwanted result need not stay pinned.
@@ -75,47 +72,49 @@ def _complete_task(machine: MachineState, command: c.CompleteTask, asked: Asked)
         if block.size != command.size:
             raise InvalidArgument(f"output of {command.size} bytes comes with {block.size} bytes of content")
         blocks, small = (block,), True
-        machine.tell(e.KeepSmall(block.block, command.content))
+        machine.emit(e.KeepSmall(block.block, command.content))
     job = machine.ledger.job(command.job)
     machine.namespace.abort(command.put)
     made = machine.namespace.add(name, command.size, blocks, job.client, command.put, machine.now_ms, small=small)
     machine.references.add(() if small else blocks, job.client)
     done = machine.ledger.complete(command, Output(name, command.size, blocks, small), machine.now_ms)
-    machine.tell(e.VersionMade(name, made.version, blocks))
+    machine.emit(e.VersionMade(name, made.version, blocks))
     if not job.digest:  # a durable request counts as other requests do
         queries = command.done + command.errors
-        machine.registry.count_queries(job.model, queries, command.timing)
-        machine.tell(
+        machine.registry.count_rows(job.model, queries, command.timing)
+        machine.emit(
             e.TaskCompleted(job.job, command.task, job.model, queries, machine.now_ms, command.node, command.errors)
         )
-    machine.tell(e.JobChanged(command.job))
+    machine.emit(e.JobChanged(command.job))
     return done
 
 
-def _fail_attempt(machine: MachineState, command: c.FailAttempt, asked: Asked) -> msgspec.Struct:
+def _fail_attempt(machine: MachineState, command: c.FailAttempt, caller: Caller) -> msgspec.Struct:
     done = machine.ledger.fail_attempt(command, machine.now_ms)
     if done.counted:
-        machine.tell(e.JobChanged(command.job, command.task))
+        machine.emit(e.JobChanged(command.job, command.task))
     return done
 
 
-def _cancel_job(machine: MachineState, command: c.CancelJob, asked: Asked) -> msgspec.Struct:
-    return machine.told(machine.ledger.cancel(command.job, asked.actor.name, machine.now_ms), e.JobChanged(command.job))
+def _cancel_job(machine: MachineState, command: c.CancelJob, caller: Caller) -> msgspec.Struct:
+    return machine.emit_if(
+        machine.ledger.cancel(command.job, caller.actor.name, machine.now_ms), e.JobChanged(command.job)
+    )
 
 
-def _forget_job(machine: MachineState, command: c.ForgetJob, asked: Asked) -> Done:
+def _forget_job(machine: MachineState, command: c.ForgetJob, caller: Caller) -> Done:
     def forget() -> Done:
         job = _drop_job(machine, command.job)
-        machine.recent.keep(c.REPEATED_AS[c.SubmitJob], command.job, job.client, command.job)
+        machine.recent.add(c.REPEATED_AS[c.SubmitJob], command.job, job.client, command.job)
         machine.remove_files(machine.namespace.below(job_directory(command.job)))
         return Done()
 
-    return machine.once(command, command.job, asked, forget)
+    return machine.once(command, command.job, caller, forget)
 
 
-def _expire_job(machine: MachineState, command: c.ExpireJob, asked: Asked) -> Done:
-    """No key is kept, unlike for `_forget_job`: a month later no copy of a request is still on
-    its way, and thousands of keys would push out those that matter."""
+def _expire_job(machine: MachineState, command: c.ExpireJob, caller: Caller) -> Done:
+    """Unlike `_forget_job`, this remembers no request id: no retry arrives a month later, and
+    thousands of ids would evict those that matter."""
     job = machine.ledger.find(command.job)
     if job is not None:
         if job.state not in FINISHED or not job.kept_ms:
@@ -131,7 +130,7 @@ def _drop_job(machine: MachineState, name: str) -> JobRecord:
     """Forget a finished job, but not its files."""
     job = machine.ledger.forget(name)
     machine.references.remove(() if job.input_small else job.input_blocks, job.client)
-    machine.tell(e.JobChanged(name))
+    machine.emit(e.JobChanged(name))
     machine.namespace.abort_below(job_directory(name))
     return job
 

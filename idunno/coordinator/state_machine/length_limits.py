@@ -20,8 +20,7 @@ KEY_BYTES_MAX: Final = 64  # a SHA-256 has 32 bytes
 
 
 def check_lengths(command: c.Command, request: str) -> None:
-    """Raises InvalidArgument for a text that the machine would keep for ever, and that nobody needs
-    at such a length."""
+    """Raises InvalidArgument for an overlong string that the state machine would keep forever."""
     if request:
         check_request("request", request)
     check = _CHECKS.get(type(command))

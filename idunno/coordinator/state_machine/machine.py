@@ -2,13 +2,13 @@
 # roster, namespace, registry, applications and ledger.
 #
 # Rule 1: The same entries make the same state machine on every node, byte for byte. So it uses no
-#         clock, no random numbers, no floats, no iteration over sets, and no hash(). Machine time
-#         is the largest stamp seen. It goes back only by a command that says so.
-# Rule 2: A command that cannot be done is answered with a typed error, and changes only machine
-#         time. An entry that this version does not know raises an error. Then the caller must stop
-#         applying, because all later entries would change an incomplete state machine.
-# Rule 3: A command that touches two parts is put together by its handler (*_changes.py), with the
-#         checks of both before the first change. The parts know nothing of each other's insides.
+#         clock, no random numbers, no floats, no iteration over sets, and no hash(). State machine
+#         time is the largest stamp seen. It goes back only by a command that says so.
+# Rule 2: A command that cannot be done is refused with a typed error, and changes only state
+#         machine time. An entry that this version does not know raises an error. Then the caller
+#         must stop applying, because all later entries would change an incomplete state machine.
+# Rule 3: A command that touches two parts is composed by its handler (*_changes.py), with the
+#         checks of both before the first change. The parts do not access each other.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
@@ -25,7 +25,7 @@ from idunno.consensus.core.voters import decode_voters, names_voters
 from idunno.coordinator.state_machine import file_changes, job_changes, model_changes, permissions, roster_changes
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.length_limits import check_lengths
-from idunno.coordinator.state_machine.machine_state import Asked, Handlers, MachineState, only_reader, stored_blocks
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, only_reader, stored_blocks
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
@@ -33,7 +33,7 @@ from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSIO
 from idunno.coordinator.state_machine.state.block_references import References, model_blocks
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
-from idunno.coordinator.state_machine.state.recent_requests import Recent
+from idunno.coordinator.state_machine.state.recent_requests import RecentRequests
 from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.wire.calls import Actor, Role
@@ -41,7 +41,7 @@ from idunno.wire.calls import Actor, Role
 
 class Applied(msgspec.Struct, frozen=True):
     """The effect of an entry: the result of its command, or the error for its caller, and the
-    effects for the followers."""
+    effects for the subscribers."""
 
     result: msgspec.Struct | None = None
     error: IdunnoError | None = None
@@ -55,8 +55,7 @@ def _actor(name: str, role: str) -> Actor:
 
 
 class ClusterStateMachine(MachineState):
-    """`supports`: the newest state machine version that this machine knows. That is this release's
-    version, or an older one in a test."""
+    """`supports`: the newest state machine version that it can apply; lower only in tests."""
 
     def __init__(self, supports: int = STATE_MACHINE_VERSION) -> None:
         super().__init__()
@@ -80,7 +79,7 @@ class ClusterStateMachine(MachineState):
         entry = c.decode_entry(payload)
         command = entry.command
         try:
-            asked = Asked(_actor(entry.actor, entry.role), entry.request)
+            caller = Caller(_actor(entry.actor, entry.role), entry.request)
         except ValueError:
             raise DecodeError(
                 f"log entry {index} was asked for by role {entry.role[:40]!r}, which this version lacks"
@@ -88,16 +87,16 @@ class ClusterStateMachine(MachineState):
         kind = type(command)
         since = c.SINCE.get(kind, 0)
         if since or kind is c.Genesis or kind is c.RaiseVersion:
-            self._check_known(index, command, since)
-        self.pass_to(entry.stamp_ms)
+            self._check_supported(index, command, since)
+        self.advance_time(entry.stamp_ms)
         self.effects = []
         try:
-            check_lengths(command, asked.request)
-            permissions.check(command, asked.actor, self)
-            self._check_raised(since)
-            result = _APPLY[kind](self, command, asked)
+            check_lengths(command, caller.request)
+            permissions.check(command, caller.actor, self)
+            self._check_cluster_version(since)
+            result = _APPLY[kind](self, command, caller)
             if freed := self.references.freed():
-                self.tell(e.BlocksFreed(freed))
+                self.emit(e.BlocksFreed(freed))
             applied = Applied(result, None, tuple(self.effects))
         except Incompatible:
             raise
@@ -107,7 +106,7 @@ class ClusterStateMachine(MachineState):
         self.index = index
         return applied
 
-    def _check_known(self, index: Index, command: c.Command, since: int) -> None:
+    def _check_supported(self, index: Index, command: c.Command, since: int) -> None:
         """Raises Incompatible for a command that this release does not know. Then nothing more may
         be applied."""
         needed = since
@@ -122,7 +121,7 @@ class ClusterStateMachine(MachineState):
                 f"to {self.supports}: upgrade idunno on this node, and start it again"
             )
 
-    def _check_raised(self, needed: int) -> None:
+    def _check_cluster_version(self, needed: int) -> None:
         """Until the cluster's version is raised, every node refuses the commands of the next
         version."""
         present = self.roster.machine_version
@@ -134,18 +133,13 @@ class ClusterStateMachine(MachineState):
     # -- snapshots ---------------------------------------------------------------------------------
 
     def capture(self, seen: Callable[[str, Any], None] | None = None) -> Iterator[bytes]:
-        """The present machine as a snapshot in pieces. Entries that are applied meanwhile do not
+        """The current state as a snapshot in pieces. Entries that are applied meanwhile do not
         change the pieces.
 
         `seen` is called with the kind and the record of every row.
         """
         head = snapshots.Head(
-            snapshots.FORMAT,
-            self.roster.machine_version,
-            self.index,
-            self.now_ms,
-            self.leaps,
-            self.void_from_ms,
+            snapshots.FORMAT, self.roster.machine_version, self.index, self.now_ms, self.leaps, self.void_from_ms
         )
         parts = (self.roster, self.namespace, self.registry, self.applications, self.ledger, self.recent)
         rows = [part.capture() for part in parts]
@@ -156,14 +150,14 @@ class ClusterStateMachine(MachineState):
 
     @classmethod
     def restore(cls, data: bytes | memoryview) -> ClusterStateMachine:
-        """The machine of a snapshot. Raises Corrupt, Incompatible, DecodeError."""
+        """Restore a snapshot. Raises Corrupt, Incompatible, DecodeError."""
         reader = snapshots.Reader()
         reader.feed(data)
         return cls.restored(reader)
 
     @classmethod
     def restored(cls, reader: snapshots.Reader, supports: int = STATE_MACHINE_VERSION) -> ClusterStateMachine:
-        """The machine of a snapshot that was read to its end. Raises Corrupt, DecodeError,
+        """Restore a snapshot that was read to its end. Raises Corrupt, DecodeError,
         Incompatible."""
         reader.finish()
         if reader.head.machine_version > supports:
@@ -179,20 +173,20 @@ class ClusterStateMachine(MachineState):
         machine.registry = Registry(reader.registry())
         machine.applications = Applications(reader.rows["application"])
         machine.ledger = Ledger(reader.ledger())
-        machine.recent = Recent(reader.recent())
+        machine.recent = RecentRequests(reader.recent())
         machine.references = machine.recount()
         return machine
 
     def become(self, other: ClusterStateMachine) -> ClusterStateMachine:
-        """All parts that hold this machine see the other one's state from now on. Returns the old
-        state as a machine."""
+        """Take over the state of `other` in place, so that all references to this object see it.
+        Returns the old state."""
         was = ClusterStateMachine.__new__(ClusterStateMachine)
         vars(was).update(vars(self))
         vars(self).update(vars(other))
         return was
 
     def free(self) -> None:
-        """Free the memory in steps, when nothing uses this machine any more."""
+        """Free the memory in steps, when this state machine is no longer used."""
         self.namespace.free()
         self.references.free()
 

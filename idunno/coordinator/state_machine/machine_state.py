@@ -17,25 +17,25 @@ from idunno.coordinator.state_machine.state.block_references import References
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, Leaps, time_before, with_leap
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
-from idunno.coordinator.state_machine.state.recent_requests import Recent
+from idunno.coordinator.state_machine.state.recent_requests import RecentRequests
 from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.wire.calls import Actor
 
 
-class Asked(msgspec.Struct, frozen=True, gc=False):
-    """The actor that asked, and the id of its request."""
+class Caller(msgspec.Struct, frozen=True, gc=False):
+    """The actor that sent a command, and its request id."""
 
     actor: Actor
     request: str
 
 
-class _Answer(Protocol):
+class _Result(Protocol):
     @property
     def changed(self) -> bool: ...
 
 
-D = TypeVar("D", bound=_Answer)
+D = TypeVar("D", bound=_Result)
 
 
 class MachineState:
@@ -44,8 +44,7 @@ class MachineState:
     def __init__(self) -> None:
         self.now_ms = 0
         self.leaps: Leaps = ()
-        # If not 0: ignore stamps from here on, up to VOID_MS later. They were given before the time
-        # was set back.
+        # If not 0: ignore stamps from here on for VOID_MS. They predate setting the time back.
         self.void_from_ms = 0
         self.roster = Roster()
         self.namespace = Namespace()
@@ -53,11 +52,11 @@ class MachineState:
         self.applications = Applications()
         self.ledger = Ledger()
         self.references = References()
-        self.recent = Recent()
+        self.recent = RecentRequests()
         self.effects: list[e.Effect] = []
 
-    def pass_to(self, stamp_ms: int) -> None:
-        """Machine time is at least `stamp_ms` from now on."""
+    def advance_time(self, stamp_ms: int) -> None:
+        """Advance state machine time to `stamp_ms`, unless it is later already."""
         if stamp_ms <= self.now_ms:
             return
         if self.roster.machine_version >= 5:
@@ -68,7 +67,7 @@ class MachineState:
         self.now_ms = stamp_ms
 
     def since(self, age_ms: int, now_ms: int) -> int:
-        """The machine time from which the cluster has run for `age_ms`, when it is `now_ms` now."""
+        """The state machine time that lies `age_ms` of cluster uptime before `now_ms`."""
         return time_before(with_leap(self.leaps, self.now_ms, now_ms), now_ms, age_ms)
 
     def is_orphan(self, name: str) -> bool:
@@ -92,47 +91,46 @@ class MachineState:
         name = description_name(model)
         return name if self.roster.machine_version >= 5 and self.namespace.find(name) is not None else None
 
-    def asked_versions(self, model: str) -> list[int]:
-        """The versions that must answer at once, also while another one serves: those that
-        applications name, and the one in a rollout. Rising."""
-        trial = self.registry.trial(model)
-        return sorted({*self.applications.versions(model), *([trial.version] if trial is not None else [])})
+    def pinned_versions(self, model: str) -> list[int]:
+        """The versions that must stay loaded beside the serving one, in ascending order: those that
+        applications pin, and the canary or shadow."""
+        rollout = self.registry.rollout(model)
+        return sorted({*self.applications.versions(model), *([rollout.version] if rollout is not None else [])})
 
     # -- for the handlers --------------------------------------------------------------------------
 
-    def tell(self, effect: e.Effect) -> None:
+    def emit(self, effect: e.Effect) -> None:
         self.effects.append(effect)
 
-    def told(self, done: D, effect: e.Effect) -> D:
-        """Returns `done`, and tells the effect if something changed."""
+    def emit_if(self, done: D, effect: e.Effect) -> D:
+        """Emit the effect if `done` changed something. Returns `done`."""
         if done.changed:
-            self.tell(effect)
+            self.emit(effect)
         return done
 
-    def once(self, command: c.Command, what: str, asked: Asked, do: Callable[[], Done]) -> Done:
-        """Do `do()`, unless this very request did it before. Then only answer that nothing
-        changed."""
+    def once(self, command: c.Command, what: str, caller: Caller, do: Callable[[], Done]) -> Done:
+        """Call `do()`, unless this request is a retry. A retry changes nothing."""
         kind = c.REPEATED_AS[type(command)]
-        if self.recent.answered(kind, what, asked.actor.name, asked.request):
+        if self.recent.has(kind, what, caller.actor.name, caller.request):
             return Done(changed=False)
         done = do()
-        self.recent.keep(kind, what, asked.actor.name, asked.request)
+        self.recent.add(kind, what, caller.actor.name, caller.request)
         return done
 
     def remove_files(self, names: list[str]) -> None:
         for name, versions in self.namespace.remove(names):
-            self.tell(e.FileDeleted(name, versions))
-            self.unrefer(versions, name)
+            self.emit(e.FileDeleted(name, versions))
+            self.release_blocks(versions, name)
 
-    def unrefer(self, versions: Iterable[VersionRecord], name: str = "") -> None:
-        """These versions are gone for good. `name`: the name of their file. It matters only for
-        files of jobs, which never enter the trash."""
+    def release_blocks(self, versions: Iterable[VersionRecord], name: str = "") -> None:
+        """Release the blocks of these purged versions. `name`: their file's name, which matters
+        only for files of jobs. Those never enter the trash."""
         for record in versions:
             self.references.remove(stored_blocks(record), only_reader(name, record.owner))
 
 
-Handlers: TypeAlias = dict[type[Any], Callable[[MachineState, Any, Asked], msgspec.Struct]]
-"""By the type of the command."""
+Handlers: TypeAlias = dict[type[Any], Callable[[MachineState, Any, Caller], msgspec.Struct]]
+"""Command handlers by command type."""
 
 
 def only_reader(name: str, owner: str) -> str | None:

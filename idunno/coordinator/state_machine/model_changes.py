@@ -1,5 +1,4 @@
-# What commands about models and applications do. The
-# rules of machine.py hold here.
+# Command handlers for models and applications. The rules of machine.py apply.
 from __future__ import annotations
 
 from functools import partial
@@ -9,7 +8,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, NotFound
 from idunno.base.latency import check_timing
-from idunno.coordinator.state_machine.machine_state import Asked, Handlers, MachineState
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, check_application, variants
@@ -20,17 +19,17 @@ from idunno.coordinator.state_machine.state.block_references import model_blocks
 
 
 def _needs(machine: MachineState, model: str, version: int) -> bool:
-    return machine.ledger.needs(model, version) or machine.applications.names(model, version)
+    return machine.ledger.needs(model, version) or machine.applications.pins(model, version)
 
 
-def _deploy(machine: MachineState, command: c.Deploy, asked: Asked) -> msgspec.Struct:
+def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec.Struct:
     for node in command.assign:
         machine.roster.node(node)
     old = machine.registry.versions(command.model)
     done = machine.registry.deploy(
         command,
-        asked.actor.name,
-        asked.request,
+        caller.actor.name,
+        caller.request,
         machine.roster.name,
         machine.namespace,
         machine.now_ms,
@@ -38,28 +37,28 @@ def _deploy(machine: MachineState, command: c.Deploy, asked: Asked) -> msgspec.S
         partial(_needs, machine),
     )
     if done.changed:
-        machine.tell(e.ModelChanged(command.model))
-        _follow_versions(machine, command.model, old)
+        machine.emit(e.ModelChanged(command.model))
+        _update_references(machine, command.model, old)
     return done
 
 
-def _rollback(machine: MachineState, command: c.Rollback, asked: Asked) -> msgspec.Struct:
+def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msgspec.Struct:
     for node in command.assign:
         machine.roster.node(node)
     old = machine.registry.versions(command.model)
     done = machine.registry.rollback(
-        command, asked.request, machine.roster.name, machine.now_ms, partial(_needs, machine)
+        command, caller.request, machine.roster.name, machine.now_ms, partial(_needs, machine)
     )
     if done.changed:
-        machine.tell(e.ModelChanged(command.model))
-        _follow_versions(machine, command.model, old)
+        machine.emit(e.ModelChanged(command.model))
+        _update_references(machine, command.model, old)
     return done
 
 
-def _undeploy(machine: MachineState, command: c.Undeploy, asked: Asked) -> Done:
+def _undeploy(machine: MachineState, command: c.Undeploy, caller: Caller) -> Done:
     def undeploy() -> Done:
         machine.registry.get(command.model)
-        machine.applications.check_unnamed(command.model)
+        machine.applications.check_unpinned(command.model)
         waiting = [job.job for job in machine.ledger.unfinished() if job.model == command.model]
         if waiting:
             raise Conflict(
@@ -70,26 +69,26 @@ def _undeploy(machine: MachineState, command: c.Undeploy, asked: Asked) -> Done:
         done = machine.registry.undeploy(command.model)
         if (description := machine.description(command.model)) is not None:
             machine.remove_files([description])
-        machine.tell(e.ModelChanged(command.model))
-        _follow_versions(machine, command.model, old)
+        machine.emit(e.ModelChanged(command.model))
+        _update_references(machine, command.model, old)
         return done
 
-    return machine.once(command, command.model, asked, undeploy)
+    return machine.once(command, command.model, caller, undeploy)
 
 
-def _set_loaded(machine: MachineState, command: c.SetLoaded, asked: Asked) -> Done:
+def _set_loaded(machine: MachineState, command: c.SetLoaded, caller: Caller) -> Done:
     def set_loaded() -> Done:
         for node in command.assign:
             machine.roster.node(node)
-        done = machine.registry.set_loaded(command, asked.actor.name, machine.roster.name, machine.now_ms)
-        return machine.told(done, e.ModelChanged(command.model))
+        done = machine.registry.set_loaded(command, caller.actor.name, machine.roster.name, machine.now_ms)
+        return machine.emit_if(done, e.ModelChanged(command.model))
 
-    return machine.once(command, command.model, asked, set_loaded)
+    return machine.once(command, command.model, caller, set_loaded)
 
 
-def _follow_versions(machine: MachineState, model: str, old: list[ModelRecord]) -> None:
-    """The model had the versions `old`. Count the blocks of the new ones, and remove the files
-    that a client put only for those that are gone."""
+def _update_references(machine: MachineState, model: str, old: list[ModelRecord]) -> None:
+    """Reference the blocks of versions that are not in `old`. Release those of dropped versions,
+    and remove the files that were uploaded only for them."""
     now = machine.registry.versions(model)
     for record in now:
         if all(one.version != record.version for one in old):
@@ -104,81 +103,85 @@ def _follow_versions(machine: MachineState, model: str, old: list[ModelRecord]) 
             kept.add(file.name)
 
 
-def _assign(machine: MachineState, command: c.Assign, asked: Asked) -> Done:
+def _assign(machine: MachineState, command: c.Assign, caller: Caller) -> Done:
     machine.roster.node(command.node)
     done = machine.registry.assign(command.model, command.version, command.node, machine.roster.name, machine.now_ms)
-    return machine.told(done, e.ModelChanged(command.model))
+    return machine.emit_if(done, e.ModelChanged(command.model))
 
 
-def _unassign(machine: MachineState, command: c.Unassign, asked: Asked) -> Done:
+def _unassign(machine: MachineState, command: c.Unassign, caller: Caller) -> Done:
     done = machine.registry.unassign(command.model, command.version, command.node, command.reason, machine.roster.name)
-    return machine.told(done, e.ModelChanged(command.model))
+    return machine.emit_if(done, e.ModelChanged(command.model))
 
 
-def _report_worker(machine: MachineState, command: c.ReportWorker, asked: Asked) -> msgspec.Struct:
+def _report_worker(machine: MachineState, command: c.ReportWorker, caller: Caller) -> msgspec.Struct:
     done = machine.registry.report(command, machine.roster.name, machine.now_ms)
-    return machine.told(done, e.ModelChanged(command.model))
+    return machine.emit_if(done, e.ModelChanged(command.model))
 
 
-def _count_queries(machine: MachineState, command: c.CountQueries, asked: Asked) -> Done:
+def _count_queries(machine: MachineState, command: c.CountQueries, caller: Caller) -> Done:
     for _, timing in command.timings:
         check_timing(timing)
     for model, timing in command.timings:
-        machine.registry.count_queries(model, timing.count, timing)
+        machine.registry.count_rows(model, timing.count, timing)
     return Done()
 
 
-def _set_batch_size(machine: MachineState, command: c.SetBatchSize, asked: Asked) -> Done:
+def _set_batch_size(machine: MachineState, command: c.SetBatchSize, caller: Caller) -> Done:
     model = command.model
     return machine.once(
         command,
         model,
-        asked,
-        lambda: machine.told(machine.registry.set_batch_size(model, command.batch_size), e.ModelChanged(model)),
+        caller,
+        lambda: machine.emit_if(machine.registry.set_batch_size(model, command.batch_size), e.ModelChanged(model)),
     )
 
 
-def _promote(machine: MachineState, command: c.Promote, asked: Asked) -> Done:
-    told = e.ModelChanged(command.model)
-    return machine.once(command, command.model, asked, lambda: machine.told(machine.registry.promote(command), told))
+def _promote(machine: MachineState, command: c.Promote, caller: Caller) -> Done:
+    effect = e.ModelChanged(command.model)
+    return machine.once(
+        command, command.model, caller, lambda: machine.emit_if(machine.registry.promote(command), effect)
+    )
 
 
-def _configure(machine: MachineState, command: c.Configure, asked: Asked) -> Done:
-    told = e.ModelChanged(command.model)
-    return machine.once(command, command.model, asked, lambda: machine.told(machine.registry.configure(command), told))
+def _configure(machine: MachineState, command: c.Configure, caller: Caller) -> Done:
+    effect = e.ModelChanged(command.model)
+    return machine.once(
+        command, command.model, caller, lambda: machine.emit_if(machine.registry.configure(command), effect)
+    )
 
 
 # -- applications ----------------------------------------------------------------------------------
 
 
-def _set_application(machine: MachineState, command: c.SetApplication, asked: Asked) -> Done:
+def _set_application(machine: MachineState, command: c.SetApplication, caller: Caller) -> Done:
     def set_application() -> Done:
         check_application(command.application)
         old = machine.applications.find(command.application.name)
         if old is not None and command.only_new:
             raise Conflict(f"application {old.name} already exists")
-        new = msgspec.structs.replace(command.application, owner=old.owner if old else asked.actor.name)
+        new = msgspec.structs.replace(command.application, owner=old.owner if old else caller.actor.name)
         for variant in variants(new):
             if variant.version:
-                _check_may_be_named(machine, variant.model, variant.version)
+                _check_pinnable(machine, variant.model, variant.version)
         if new == old:
             return Done(changed=False)
         machine.applications.set(new)
         return _application_changed(machine, new.name, old, new)
 
-    return machine.once(command, command.application.name, asked, set_application)
+    return machine.once(command, command.application.name, caller, set_application)
 
 
-def _remove_application(machine: MachineState, command: c.RemoveApplication, asked: Asked) -> Done:
+def _remove_application(machine: MachineState, command: c.RemoveApplication, caller: Caller) -> Done:
     def remove() -> Done:
         old = machine.applications.get(command.name)
         machine.applications.remove(command.name)
         return _application_changed(machine, command.name, old)
 
-    return machine.once(command, command.name, asked, remove)
+    return machine.once(command, command.name, caller, remove)
 
 
-def _check_may_be_named(machine: MachineState, model: str, version: int) -> None:
+def _check_pinnable(machine: MachineState, model: str, version: int) -> None:
     serving, record = machine.registry.get(model), machine.registry.version(model, version)
     if record is None:
         kept = ", ".join(map(str, sorted(one.version for one in machine.registry.versions(model))))
@@ -189,8 +192,8 @@ def _check_may_be_named(machine: MachineState, model: str, version: int) -> None
 
 def _application_changed(machine: MachineState, name: str, *records: ApplicationRecord | None) -> Done:
     for model in dict.fromkeys(one.model for record in records for one in variants(record) if one.version):
-        machine.tell(e.ModelChanged(model))
-    machine.tell(e.ApplicationChanged(name))
+        machine.emit(e.ModelChanged(model))
+    machine.emit(e.ApplicationChanged(name))
     return Done()
 
 

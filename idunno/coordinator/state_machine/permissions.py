@@ -196,7 +196,7 @@ def _new_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
             if found is not None:
                 _owner(f"{kind} {one}", found.owner, actor, "choose another name")
     endpoint = machine.applications.find(ENDPOINT + name)
-    if endpoint is not None and endpoint.owner != actor.name:  # an admin would not notice who answers
+    if endpoint is not None and endpoint.owner != actor.name:  # an admin would not notice whose model responds
         raise Conflict(
             f"an endpoint of {endpoint.owner} gets Hydro-serving's requests for {name}: choose another name, or "
             f"`idunno app rm {endpoint.name}`"

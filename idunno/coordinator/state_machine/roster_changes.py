@@ -1,5 +1,4 @@
-# What commands about nodes, users, keys and time do.
-# The rules of machine.py hold here.
+# Command handlers for nodes, users, keys and time. The rules of machine.py apply.
 from __future__ import annotations
 
 from typing import Final
@@ -8,7 +7,7 @@ import msgspec
 
 from idunno.base.errors import Conflict
 from idunno.base.ids import Index
-from idunno.coordinator.state_machine.machine_state import Asked, Handlers, MachineState
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.results import Done
@@ -16,50 +15,50 @@ from idunno.coordinator.state_machine.state.leaps import VOID_MS, with_leap
 from idunno.coordinator.state_machine.state.roster import TOKEN_KEPT_MS
 
 
-def _genesis(machine: MachineState, command: c.Genesis, asked: Asked) -> Done:
-    return machine.told(machine.roster.begin(command, machine.now_ms), e.RosterChanged())
+def _genesis(machine: MachineState, command: c.Genesis, caller: Caller) -> Done:
+    return machine.emit_if(machine.roster.begin(command, machine.now_ms), e.RosterChanged())
 
 
-def _add_node(machine: MachineState, command: c.AddNode, asked: Asked) -> msgspec.Struct:
-    return machine.told(machine.roster.add_node(command.node, command.token, machine.now_ms), e.RosterChanged())
+def _add_node(machine: MachineState, command: c.AddNode, caller: Caller) -> msgspec.Struct:
+    return machine.emit_if(machine.roster.add_node(command.node, command.token, machine.now_ms), e.RosterChanged())
 
 
-def _update_node(machine: MachineState, command: c.UpdateNode, asked: Asked) -> Done:
-    return machine.told(machine.roster.update_node(command, machine.now_ms), e.RosterChanged())
+def _update_node(machine: MachineState, command: c.UpdateNode, caller: Caller) -> Done:
+    return machine.emit_if(machine.roster.update_node(command, machine.now_ms), e.RosterChanged())
 
 
-def _set_presence(machine: MachineState, command: c.SetPresence, asked: Asked) -> Done:
+def _set_presence(machine: MachineState, command: c.SetPresence, caller: Caller) -> Done:
     done = machine.roster.set_presence(command.node, command.presence, command.boot, command.reason, machine.now_ms)
-    return machine.told(done, e.RosterChanged())
+    return machine.emit_if(done, e.RosterChanged())
 
 
-def _remove_node(machine: MachineState, command: c.RemoveNode, asked: Asked) -> Done:
+def _remove_node(machine: MachineState, command: c.RemoveNode, caller: Caller) -> Done:
     def remove() -> Done:
         machine.roster.remove_node(command.node)
-        machine.tell(e.RosterChanged())
+        machine.emit(e.RosterChanged())
         for model in machine.registry.remove_node(command.node, machine.roster.name):
-            machine.tell(e.ModelChanged(model))
+            machine.emit(e.ModelChanged(model))
         return Done()
 
-    return machine.once(command, command.node, asked, remove)
+    return machine.once(command, command.node, caller, remove)
 
 
-def _pause_node(machine: MachineState, command: c.PauseNode, asked: Asked) -> Done:
+def _pause_node(machine: MachineState, command: c.PauseNode, caller: Caller) -> Done:
     def pause() -> Done:
-        return machine.told(machine.roster.pause(command, asked.actor.name, machine.now_ms), e.RosterChanged())
+        return machine.emit_if(machine.roster.pause(command, caller.actor.name, machine.now_ms), e.RosterChanged())
 
-    return machine.once(command, command.node, asked, pause)
-
-
-def _renew_cluster_key(machine: MachineState, command: c.RenewClusterKey, asked: Asked) -> Done:
-    return machine.told(machine.roster.renew_key(command.cluster_key), e.RosterChanged())
+    return machine.once(command, command.node, caller, pause)
 
 
-def _raise_version(machine: MachineState, command: c.RaiseVersion, asked: Asked) -> Done:
-    return machine.told(machine.roster.raise_version(command.version), e.RosterChanged())
+def _renew_cluster_key(machine: MachineState, command: c.RenewClusterKey, caller: Caller) -> Done:
+    return machine.emit_if(machine.roster.renew_key(command.cluster_key), e.RosterChanged())
 
 
-def _set_time_back(machine: MachineState, command: c.SetTimeBack, asked: Asked) -> Done:
+def _raise_version(machine: MachineState, command: c.RaiseVersion, caller: Caller) -> Done:
+    return machine.emit_if(machine.roster.raise_version(command.version), e.RosterChanged())
+
+
+def _set_time_back(machine: MachineState, command: c.SetTimeBack, caller: Caller) -> Done:
     to_ms = command.to_ms
     if not 0 < to_ms < machine.now_ms:
         raise Conflict(f"machine time is {machine.now_ms} ms: it can only be set back, so not to {to_ms}")
@@ -74,51 +73,51 @@ def _set_time_back(machine: MachineState, command: c.SetTimeBack, asked: Asked) 
     machine.roster.set_time_back(machine.now_ms, to_ms, undone)
     for part in (machine.namespace, machine.registry, machine.ledger):
         part.set_time_back(to_ms)
-    # Entries that the leader stamped before this one was applied are still on their way, and
-    # their stamps are ignored. The next stamp of an idle cluster may be later than all of
-    # these, and then it counts.
+    # Entries that the leader stamped before this one was applied are still in flight, and their
+    # stamps are ignored. The next stamp of an idle cluster may be later than all of these, and then
+    # it counts.
     machine.void_from_ms = max((machine.now_ms + to_ms) // 2, machine.now_ms - VOID_MS // 2)
     machine.now_ms = to_ms
     return Done()
 
 
-def _take_digest(machine: MachineState, command: c.TakeDigest, asked: Asked) -> Done:
-    machine.tell(e.DigestDue())
+def _take_digest(machine: MachineState, command: c.TakeDigest, caller: Caller) -> Done:
+    machine.emit(e.DigestDue())
     return Done()
 
 
-def _confirm_digest(machine: MachineState, command: c.ConfirmDigest, asked: Asked) -> Done:
-    machine.tell(e.DigestTold(Index(command.index), command.digest))
+def _confirm_digest(machine: MachineState, command: c.ConfirmDigest, caller: Caller) -> Done:
+    machine.emit(e.DigestTold(Index(command.index), command.digest))
     return Done()
 
 
-def _add_user(machine: MachineState, command: c.AddUser, asked: Asked) -> msgspec.Struct:
-    return machine.told(machine.roster.add_user(command.user, command.token, machine.now_ms), e.RosterChanged())
+def _add_user(machine: MachineState, command: c.AddUser, caller: Caller) -> msgspec.Struct:
+    return machine.emit_if(machine.roster.add_user(command.user, command.token, machine.now_ms), e.RosterChanged())
 
 
-def _revoke_user(machine: MachineState, command: c.RevokeUser, asked: Asked) -> Done:
+def _revoke_user(machine: MachineState, command: c.RevokeUser, caller: Caller) -> Done:
     def revoke() -> Done:
-        done = machine.told(machine.roster.revoke_user(command.name, machine.now_ms), e.RosterChanged())
+        done = machine.emit_if(machine.roster.revoke_user(command.name, machine.now_ms), e.RosterChanged())
         if machine.roster.user(command.name) is None:
-            machine.told(machine.namespace.retention.free(command.name), e.RetentionChanged())
+            machine.emit_if(machine.namespace.retention.free(command.name), e.RetentionChanged())
         return done
 
-    return machine.once(command, command.name, asked, revoke)
+    return machine.once(command, command.name, caller, revoke)
 
 
-def _add_token(machine: MachineState, command: c.AddToken, asked: Asked) -> Done:
-    return machine.roster.add_token(command.token, asked.actor.name, machine.since(TOKEN_KEPT_MS, machine.now_ms))
+def _add_token(machine: MachineState, command: c.AddToken, caller: Caller) -> Done:
+    return machine.roster.add_token(command.token, caller.actor.name, machine.since(TOKEN_KEPT_MS, machine.now_ms))
 
 
-def _revoke_token(machine: MachineState, command: c.RevokeToken, asked: Asked) -> Done:
+def _revoke_token(machine: MachineState, command: c.RevokeToken, caller: Caller) -> Done:
     done, token = machine.roster.revoke_token(command.token, machine.now_ms), machine.roster.token(command.token)
-    return machine.told(done, e.RosterChanged()) if token is not None and token.user else done
+    return machine.emit_if(done, e.RosterChanged()) if token is not None and token.user else done
 
 
-def _add_key(machine: MachineState, command: c.AddKey, asked: Asked) -> Done:
+def _add_key(machine: MachineState, command: c.AddKey, caller: Caller) -> Done:
     before_ms = machine.since(TOKEN_KEPT_MS, machine.now_ms)
-    done = machine.roster.add_key(command.key, command.user, asked.actor.name, machine.now_ms, before_ms)
-    return machine.told(done, e.RosterChanged())
+    done = machine.roster.add_key(command.key, command.user, caller.actor.name, machine.now_ms, before_ms)
+    return machine.emit_if(done, e.RosterChanged())
 
 
 HANDLERS: Final[Handlers] = {

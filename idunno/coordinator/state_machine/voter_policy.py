@@ -3,11 +3,11 @@
 #
 # Rule 1: The number of voters is the largest odd number that is at most min(7, nodes of the
 #         roster). Only one voter joins or goes at a time. A node may join only if it has the log
-#         and the CA's key, and answers.
+#         and the CA's key, and responds.
 # Rule 2: A voter that has been silent for a minute is replaced: first another node joins, then the
 #         silent one goes. If no other node can join, the silent one goes only if the remaining
 #         voters can then lose one more, and never below three voters.
-# Rule 3: A step is taken only if a majority that answers now could commit its outcome.
+# Rule 3: A step is taken only if a majority that responds now could commit its outcome.
 # Rule 4: Only nodes that leave or are removed can reduce the voters to fewer than three.
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from typing import Final
 from idunno.base.ids import NodeId
 
 VOTERS_MAX: Final = 7
-"""Seven voters go on when three die. More voters would only slow down every commit."""
-VOTERS_LEAST: Final = 3
-"""Deaths alone never leave fewer voters. One that is left alone would be its own majority, and go
-on by itself when a split of the network only hides the others."""
+"""Seven voters survive three failures. More voters would only slow down every commit."""
+VOTERS_MIN: Final = 3
+"""Failures alone never reduce the voters below this. A single voter would be its own majority, and
+would continue alone during a network partition."""
 
 
 def voters_of(nodes: int) -> int:
@@ -51,36 +51,36 @@ def next_change(
     """The next step towards the right voters; None when there is none to take now.
 
     `roster`: all nodes in the order in which they joined. `ready`: learners that may vote at once.
-    `silent`: voters that have not answered for too long. `away`: voters that do not answer now.
+    `silent`: voters that have not responded for too long. `away`: voters that do not respond now.
     `leaving`: nodes that are about to go for good.
     """
     staying = [node for node in roster if node not in leaving]
     wanted, count = voters_of(len(staying)), len(voters)
-    able = [node for node in staying if node in ready and node not in voters]
+    candidates = [node for node in staying if node in ready and node not in voters]
     going = sorted(node for node in voters if node in leaving or node not in roster)
     going.sort(key=lambda node: node == leader)
     dead = [node for node in roster if node in voters and node in silent and node not in going and node != leader]
-    answer = {node for node in voters if node == leader or (node not in away and node not in silent)}
+    responsive = {node for node in voters if node == leader or (node not in away and node not in silent)}
 
-    def goes(nodes: list[NodeId], why: str) -> Change | None:
+    def remove_one(nodes: list[NodeId], why: str) -> Change | None:
         """Remove the first of these voters that can be spared."""
         for node in nodes:
-            if len(answer - {node}) > (count - 1) // 2:
+            if len(responsive - {node}) > (count - 1) // 2:
                 return Change(node, False, why)
         return None
 
-    useful = going or dead or count % 2 == 0 or (len(able) >= 2 and count < wanted)
-    if able and useful and count <= wanted and len(answer) + 1 > (count + 1) // 2:
+    useful = going or dead or count % 2 == 0 or (len(candidates) >= 2 and count < wanted)
+    if candidates and useful and count <= wanted and len(responsive) + 1 > (count + 1) // 2:
         gone = going or dead
         why = f"in the place of {gone[0]}" if gone else f"{len(staying)} nodes are to have {wanted} voters"
-        return Change(able[0], True, why)
+        return Change(candidates[0], True, why)
     if going:
-        return goes(going, "it leaves for good") or goes(dead, "it is silent, and another leaves")
+        return remove_one(going, "it leaves for good") or remove_one(dead, "it is silent, and another leaves")
     if count > wanted:
         spare = [node for node in reversed(roster) if node in voters and node != leader]
-        return goes([*dead, *spare], f"{len(staying)} nodes are to have {wanted} voters")
+        return remove_one([*dead, *spare], f"{len(staying)} nodes are to have {wanted} voters")
     # If one silent voter of an even number is removed, or two of an odd number, the remaining
     # voters can lose one more.
-    if dead and count > VOTERS_LEAST and (count % 2 == 0 or (len(dead) >= 2 and count - 2 >= VOTERS_LEAST)):
-        return goes(dead, "it is silent, and nobody can take its place")
+    if dead and count > VOTERS_MIN and (count % 2 == 0 or (len(dead) >= 2 and count - 2 >= VOTERS_MIN)):
+        return remove_one(dead, "it is silent, and nobody can take its place")
     return None

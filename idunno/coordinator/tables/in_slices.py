@@ -1,5 +1,4 @@
-# Work on a million things that does not keep other threads
-# waiting.
+# Processes millions of items in slices, so that other threads are not blocked.
 #
 # Rule 1: One call into the interpreter's own code (a sort, the freeing of a table) holds the
 #         interpreter's lock from beginning to end: half a second for a million names. So the work

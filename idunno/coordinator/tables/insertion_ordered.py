@@ -1,5 +1,4 @@
-# A table in the order of insertion that finds its
-# oldest item at once.
+# An insertion-ordered table that finds its oldest item in constant time.
 #
 # Rule 1: The table is a list of small tables, the oldest first. In one large table, removed items
 #         leave holes at its front, and every search for the oldest item passes all of them: 1 ms a
@@ -26,7 +25,7 @@ V = TypeVar("V")
 
 class _Part(msgspec.Struct, gc=False, eq=False):
     # The garbage collector does not search this class, nor a table with a million references to it.
-    number: int  # rising
+    number: int  # ascending
     captures: int  # how many captures there were before `items`; later ones hold this very dict
     items: dict[Any, Any]
 

@@ -1,5 +1,4 @@
-# A million names in order, to which a name is added as
-# fast as to a thousand.
+# A sorted set of names, in which an insert is as fast at a million names as at a thousand.
 #
 # Rule 1: The names are in parts, each a sorted list: the leaves of a B+-tree below a root that is
 #         one list. In a single sorted list, each new name moves half of all others: 0.2 ms at a

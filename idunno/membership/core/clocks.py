@@ -14,12 +14,11 @@ from idunno.membership.core.messages import State
 
 SKEW_TO_TELL_MS: Final = 1_000
 RECENT_MS: Final = 10_000
-"""Only answers that are this young count. Neighbours are asked twice a second, the others in
-turns."""
+"""Older responses are ignored. Neighbours are asked twice a second, the others in turns."""
 
 
 def recent_clocks(members: Iterable[Member], now_ms: int) -> list[int]:
-    """What the wall clocks of living members show now, for those that answered a probe lately.
+    """What the wall clocks of living members show now, for those that responded to a probe lately.
     `now_ms`: the detector's time."""
     return [
         member.clock_ms + now_ms

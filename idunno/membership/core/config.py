@@ -1,5 +1,4 @@
-# The detector's times, each with its reason. Values that
-# contradict each other fail at the start, with the numbers.
+# The detector's timing, with reasons. Inconsistent values are rejected at startup.
 from __future__ import annotations
 
 import msgspec

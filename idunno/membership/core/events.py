@@ -46,7 +46,7 @@ class Received(msgspec.Struct, frozen=True):
 
 
 class TcpProbed(msgspec.Struct, frozen=True):
-    """A member answered the ProbeTcp of this `seq`."""
+    """A member responded to the ProbeTcp of this `seq`."""
 
     node: NodeId
     seq: int
@@ -91,8 +91,8 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class ProbeTcp(msgspec.Struct, frozen=True):
-    """Ask this member for any answer over TCP. If one comes within `timeout_ms`, feed TcpProbed
-    with the same `seq`."""
+    """Probe this member over TCP. If it responds within `timeout_ms`, feed TcpProbed with the same
+    `seq`."""
 
     node: NodeId
     address: str
@@ -138,7 +138,7 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class Announced(msgspec.Struct, frozen=True):
-    """All members that were told have answered, or the time for it is over."""
+    """All members that were told have responded, or the wait timed out."""
 
     told: int
     answered: int

@@ -1,8 +1,8 @@
-# How a member tells the others that it stops or leaves.
+# Announces to the other members that this one stops or leaves.
 #
-# Rule 1: a few members are told directly, and again after each `retry_ms` until they answer. Gossip
-#         does the rest.
-# Rule 2: it is over when all of them have answered, at the latest after `announce_ms`, because an
+# Rule 1: a few members are told directly, and again after each `retry_ms` until they respond.
+#         Gossip does the rest.
+# Rule 2: it is over when all of them have responded, at the latest after `announce_ms`, because an
 #         exit must not hang on dead members.
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from idunno.membership.core.outgoing import Voice
 class Farewell:
     def __init__(self, config: SwimConfig, rng: random.Random, book: Book, voice: Voice) -> None:
         self._config, self._rng, self._book, self._voice = config, rng, book, voice
-        self.told: dict[NodeId, bool] = {}  # members that were told -> whether they have answered
+        self.told: dict[NodeId, bool] = {}  # members that were told -> whether they have responded
         self._seq = 0
         self._retell_ms = 0
         self._end_ms: int | None = None

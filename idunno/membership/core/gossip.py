@@ -1,5 +1,4 @@
-# The news that every message carries, and members that are drawn
-# at random to hear it.
+# The updates that are piggybacked on messages, and the random choice of their recipients.
 #
 # Rule 1: there is one piece of news for each member, the newest. So the number of members bounds
 #         the queue.

@@ -1,5 +1,4 @@
-# How much this node may trust itself, and how long a
-# suspect may defend itself.
+# This node's own health score, and the time that a suspect gets to refute a suspicion.
 #
 # Rule 1: (LHA-Probe) whatever speaks against this node raises its score: a probe to which not even
 #         a helper replied, a suspicion of this node that it had to refute, or an own timer that

@@ -11,7 +11,7 @@ from idunno.membership.core.messages import MemberView, Rumor, State
 from idunno.membership.core.states import NEVER_HEARD, Version, word
 
 DETOURS_TO_TELL: Final = 3
-"""After so many probes in a row that are answered only by a detour, the view says so. At 20 % loss
+"""After so many probes in a row that succeed only indirectly, the view reports it. At 20 % loss
 that happens to one probe in a thousand."""
 
 
@@ -34,8 +34,8 @@ class Member(msgspec.Struct):
     looked: bool = False
     mark: int = 0  # its part of the list's digest; 0: there is nothing to tell of it
     named: str = ""  # the address that the roster named last
-    detours: int = 0  # probes in a row that it did not answer directly
-    detour: str = ""  # how it did answer
+    detours: int = 0  # probes in a row without a direct response
+    detour: str = ""  # how it responded instead
     # Its wall clock minus the detector's own, which cannot be set, as last estimated.
     clock_ms: int | None = None
     clock_seen_ms: int = 0  # when that was

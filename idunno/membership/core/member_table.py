@@ -1,5 +1,4 @@
-# What this node believes of all members, and the only place
-# where a belief changes.
+# This node's view of all members. Every change of a member's state goes through here.
 #
 # Rule 1: only `become` changes a state, along the table of states.py. It also updates everything
 #         that is derived from the state: the ring, the sets of living and of absent members,

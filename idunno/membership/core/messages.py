@@ -148,7 +148,7 @@ class PingReq(msgspec.Struct, frozen=True, tag_field="k", tag="q", omit_defaults
 
 class Relayed(msgspec.Struct, frozen=True, tag_field="k", tag="r", omit_defaults=True, rename=_KEYS):
     """The result of a PingReq: a response of `target`, or none so far. The latter is Lifeguard's
-    nack, by which the asker knows that it is well itself."""
+    nack, by which the caller knows that it is well itself."""
 
     seq: Number
     target: Id

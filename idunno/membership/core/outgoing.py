@@ -1,5 +1,4 @@
-# The messages that this node sends. Each introduces the node
-# and carries the news that fits.
+# Builds outgoing messages. Each identifies this node and piggybacks as much gossip as fits.
 #
 # Rule 1: a suspect, or a member that counts as dead, is told so before all else (Lifeguard's buddy
 #         system). A node that stops says that before all else, too.
@@ -12,8 +11,8 @@ from idunno.membership.core.member_table import Book
 from idunno.membership.core.messages import Ack, Gossip, Ping, PingReq, Relayed, Rumor, State, WholeList
 
 LIST_PIECES_MAX = 64
-"""How many datagrams answer a request for the list. They hold about 1,000 members: 80 KB, to a node
-that holds the cluster key."""
+"""The most datagrams sent in response to a request for the list. They hold about 1,000 members: 80
+KB, to a node that holds the cluster key."""
 
 
 class Voice:

@@ -1,15 +1,14 @@
-# Asks a member whether it lives: directly, through others, and
-# over TCP.
+# Probes whether a member is alive: directly, through other members, and over TCP.
 #
 # Rule 1: a probe goes through steps. First the member is pinged. After retry_ms it is pinged again,
 #         and `helpers` members are asked to ping it. After tcp_ms it is asked over TCP. After
-#         probe_ms the probe has failed, and look_ms later that is said. Any answer on any way ends
-#         the probe at once.
+#         probe_ms the probe has failed, and look_ms later that is reported. A response by any route
+#         ends the probe at once.
 # Rule 2: each step waits its whole time after the one before was really taken, times the health's
 #         stretch. So a process that was held up does not take the verdict for granted.
 # Rule 3: there is at most one probe of a member at a time, so a stretched probe also comes round
 #         less often.
-# Rule 4: a helper answers in any case: with the target's response, or with a nack at 80 % of the
+# Rule 4: a helper responds in any case: with the target's response, or with a nack at 80 % of the
 #         time that it has.
 from __future__ import annotations
 
@@ -31,7 +30,7 @@ PROBES_MAX: Final = 64
 """How many probes may be open at once. The ring needs about five, and eight suspects may be watched
 besides."""
 RELAYS_MAX: Final = 256
-"""How many pings may be sent for others and not answered yet."""
+"""How many pings may be in flight on behalf of others."""
 
 
 class Probe(msgspec.Struct):
@@ -47,7 +46,7 @@ class Probe(msgspec.Struct):
 class _Relay(msgspec.Struct):
     target: NodeId
     asker: str  # address
-    seq: int  # the asker's
+    seq: int  # the caller's
     nack_ms: int
 
 
@@ -121,11 +120,11 @@ class Prober:
         probe.helpers = len(helpers)
         out += [self._voice.ping_req(helper, probe.seq, member) for helper in helpers]
 
-    # -- answers -----------------------------------------------------------------------------------
+    # -- responses ---------------------------------------------------------------------------------
 
     def acked(self, member: Member, seq: int, now_ms: int, out: list[Output]) -> int | None:
-        """An Ack of the member itself. If it answers a probe, returns how many ms ago that began:
-        the round trip took at most as long."""
+        """An Ack of the member itself. If it belongs to a probe, returns how many ms ago that
+        began: the round trip took at most as long."""
         member.detours = 0
         relay = self._relays.get(seq)
         if relay is not None and relay.target == member.node:

@@ -1,4 +1,4 @@
-# Which member watches which.
+# The ring that determines which members monitor each other.
 #
 # Rule 1: members sorted by id form a ring. A node watches its predecessor, its successor and its
 #         super-successor among the Active ones, so every Active member is watched by three others.

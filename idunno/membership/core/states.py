@@ -1,5 +1,4 @@
-# Tables of a member's states, of which may follow which, and of
-# which statement replaces which.
+# A member's states, their allowed transitions, and which report overrides which.
 #
 # Rule 1: a statement's version is (boot, incarnation). Only the member itself raises either, so the
 #         higher version is the newer truth. At the same version the worse news wins (SWIM, section

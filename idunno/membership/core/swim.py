@@ -200,8 +200,8 @@ class Swim:
             self._gossip(now_ms, out)
 
     def _was_held_up(self, late_ms: int, now_ms: int) -> None:
-        """Answers and refutations may lie unread, so this silence convicts no member. It also shows
-        that this node is not well."""
+        """Responses and refutations may be unread, so this silence convicts no member. It also
+        shows that this node is not well."""
         self.counters["late-ticks"] += 1
         self.health.worse()
         self._prober.drop_all()
@@ -368,7 +368,7 @@ class Swim:
         if said > member.version or (said < member.version and far_above(member.version, said)):
             restarted = NEVER_HEARD[0] < member.version[0] < event.boot
             member.name, member.address = message.name, message.address
-            self._prober.drop(event.sender)  # what it did not answer before proves nothing any more
+            self._prober.drop(event.sender)  # the probes that it missed before prove nothing any more
             if restarted:
                 reason = f"restarted (boot {event.boot})"
             elif member.state is State.UNKNOWN:
@@ -414,7 +414,7 @@ class Swim:
         self._believe(member, rumor, version, accusers, event, now_ms, out)
 
     def _too_soon(self, member: Member, now_ms: int) -> bool:
-        """Whether a suspect has had less than half of T_FAIL to answer here. A verdict of others
+        """Whether a suspect has had less than half of T_FAIL to respond here. A verdict of others
         does not count yet then."""
         return member.state is State.SUSPICIOUS and now_ms - member.since_ms < self.config.t_fail_ms // 2
 
@@ -442,7 +442,7 @@ class Swim:
         reason = reasons[state]
         if state is State.FAILED:
             accusers = (event.sender,)
-            # The member is told, and may answer, before this node believes it.
+            # The member is told, and may respond, before this node believes it.
             if member.state is State.ACTIVE:
                 state = State.SUSPICIOUS
         # It was restarted or has refuted, so it has heard another member since it was asked.
@@ -478,7 +478,7 @@ class Swim:
         if rumor.state is State.FAILED:
             self.book.recant(now_ms)
         self._gossip_ms = now_ms
-        if not isinstance(event.message, Ping | WholeList):  # they are answered anyway
+        if not isinstance(event.message, Ping | WholeList):  # they get a response anyway
             out.append(self._voice.gossip(event.source, self.members.get(event.sender)))
 
     def _tcp_probed(self, node: NodeId, seq: int, out: list[Output]) -> None:

@@ -158,7 +158,7 @@ class Relay:
         began_s = loop.time()
         while True:
             record = self._machine.registry.get(batch.model)
-            if not record.unloaded_by and batch.version in self._machine.asked_versions(batch.model):
+            if not record.unloaded_by and batch.version in self._machine.pinned_versions(batch.model):
                 record = self._machine.registry.version(batch.model, batch.version) or record
             elif record.state == "failed" or record.unloaded_by:
                 record = self._machine.registry.serving(batch.model)  # raises the reason

@@ -59,7 +59,7 @@ class GatewayRoutes:
         """None: the model is gone."""
         registry, before = self._machine.registry, self._versions.pop(model, {})
         serving = registry.find(model)
-        numbers = [] if serving is None else [serving.version, *self._machine.asked_versions(model)]
+        numbers = [] if serving is None else [serving.version, *self._machine.pinned_versions(model)]
         versions: dict[int, _Version] = {}
         for number in dict.fromkeys(numbers):
             if (record := registry.version(model, number)) is not None:
@@ -74,7 +74,7 @@ class GatewayRoutes:
             return None
         self._versions[model] = versions
         first, *others = map(self._route, versions.values())
-        found = registry.trial(model)
+        found = registry.rollout(model)
         rollout = (found.version, found.percent) if found is not None else None
         return msgspec.structs.replace(first, others=tuple(others), rollout=rollout)
 

@@ -203,9 +203,9 @@ class StatusService:
 
 def unready_models(machine: ClusterStateMachine) -> Iterator[UnreadyModel]:
     for serving in machine.registry.models():
-        rollout = machine.registry.trial(serving.model)
+        rollout = machine.registry.rollout(serving.model)
         tried = machine.registry.version(serving.model, rollout.version) if rollout is not None else None
-        newest = tried or machine.registry.coming(serving.model) or serving
+        newest = tried or machine.registry.pending(serving.model) or serving
         has_failed = newest.state == "failed"
         if has_failed or (newest.state == "undeployed" and not newest.workers and not newest.unloaded_by):
             oldest = min(versions_that_can_serve(machine, newest.model), default=newest.version)

@@ -60,7 +60,7 @@ class Clocks:
         own_ms, self._own_ms = self._own_ms, clocks[0] - steady_ms
         if own_ms is not None and abs(set_ms := self._own_ms - own_ms) > SKEW_TO_TELL_MS:
             log.warning("the clock of this machine was set", extra={"by": _signed(set_ms), "now": iso_time(clocks[0])})
-        if change_ms := self._clock.look(clocks, self._members(), steady_ms):
+        if change_ms := self._clock.observe(clocks, self._members(), steady_ms):
             log.warning("the cluster's time follows the nodes' clocks", extra={"by": _signed(change_ms)})
         self._clock.now_ms(self._machine.now_ms, steady_ms)  # it may have been set back
 

@@ -72,7 +72,7 @@ class ApplicationCalls:
         names = {name}
         if not name:
             names = {record.name for record in machine.applications.each()}
-            names |= {record.model for record in machine.registry.each() if machine.registry.trial(record.model)}
+            names |= {record.model for record in machine.registry.each() if machine.registry.rollout(record.model)}
         found = [one for each in sorted(names) for one in _named(machine, each)][max(0, call.request.skip) :]
         rows, more = page(msgspec.structs.replace(one, reason=_reason(machine, one)) for one in found)
         return Applications(rows, more, call.actor.name)
@@ -81,7 +81,7 @@ class ApplicationCalls:
         model = call.request.model
         await self._propose(c.Promote(model, call.request.percent), call)
         machine = await self._cluster.read(left_s(call))
-        newest = machine.registry.trial(model) or machine.registry.coming(model) or machine.registry.get(model)
+        newest = machine.registry.rollout(model) or machine.registry.pending(model) or machine.registry.get(model)
         return awaited_info(machine, model, newest.version)
 
     async def stored(self, call: Call[ByVersion]) -> StoredModel:
@@ -126,7 +126,7 @@ def check_raised(machine: ClusterStateMachine) -> None:
 def _named(machine: ClusterStateMachine, name: str) -> Iterator[Application]:
     if (record := machine.applications.find(name)) is not None:
         yield application_of(record)
-    if (trial := machine.registry.trial(name)) is not None:
+    if (trial := machine.registry.rollout(name)) is not None:
         tried = trial_of(name, trial.version, trial.percent)
         yield msgspec.structs.replace(tried, owner=machine.registry.get(name).owner)
 

@@ -68,7 +68,7 @@ class StatsCalls:
                     rate=of_jobs.get(record.model, 0.0) + of_requests.get(record.model, 0.0),
                     queries_done=leading.counts.queries_done(record.model),
                     workers=sum(1 for worker in model_info(machine, record).workers if worker.state == "ready"),
-                    waiting=machine.ledger.unanswered(record.model) + queued[record.model],
+                    waiting=machine.ledger.pending_rows(record.model) + queued[record.model],
                 )
                 for record in machine.registry.models()
             ]
@@ -180,7 +180,7 @@ def subject(
     model = machine.registry.find(what)
     if model is not None:
         why = model_waits_for(machine, model, dispatch) or waits_for_memory(dispatch, what, model.version, spread)
-        busy = Work(machine, dispatch).all_busy(what) if machine.ledger.unanswered(what) else ""
+        busy = Work(machine, dispatch).all_busy(what) if machine.ledger.pending_rows(what) else ""
         return what, why or coming_says(machine, model) or busy
     try:
         node = machine.roster.resolve(what)

@@ -93,7 +93,7 @@ class Autoscaler:
     ) -> Version:
         key, turns = (record.model, record.version), self._dispatch.turns
         serves = self._serving.get(record.model) == record.version
-        queries = self._cluster.machine.ledger.unanswered(record.model) if serves else 0
+        queries = self._cluster.machine.ledger.pending_rows(record.model) if serves else 0
         tried = {worker.node for worker in record.workers}
         return Version(
             key=key,

@@ -93,7 +93,7 @@ class ModelHolders:
     def gets_requests(self, record: ModelRecord) -> bool:
         """Whether requests go to this version."""
         machine = self._cluster.machine
-        asked = machine.registry.get(record.model).version, *machine.asked_versions(record.model)
+        asked = machine.registry.get(record.model).version, *machine.pinned_versions(record.model)
         return record.version in asked and not record.unloaded_by
 
     def arrange(self) -> None:
@@ -122,7 +122,7 @@ class ModelHolders:
         """What to change now about the workers that hold this version."""
         model, version = record.model, record.version
         machine, paused = self._cluster.machine, self._dispatch.paused
-        coming, retried = machine.registry.coming(model), self._may_retry.pop((model, version), set())
+        coming, retried = machine.registry.pending(model), self._may_retry.pop((model, version), set())
         if not self.gets_requests(record) and (coming is None or version != coming.version):
             if not machine.ledger.needs(model, version):
                 serving = machine.registry.get(model).version

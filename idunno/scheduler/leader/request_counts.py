@@ -38,7 +38,7 @@ class RequestCounts:
     def queries_done(self, model: str) -> int:
         """Of jobs and requests."""
         more = self._unwritten.get(model)
-        return self._cluster.machine.registry.queries_done(model) + (more.count if more is not None else 0)
+        return self._cluster.machine.registry.rows_done(model) + (more.count if more is not None else 0)
 
     def timing(self, model: str) -> Timing:
         """Of jobs and requests."""

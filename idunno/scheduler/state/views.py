@@ -89,8 +89,8 @@ def shown_state(record: ModelRecord) -> str:
 def awaited_info(machine: ClusterStateMachine, model: str, version: int) -> ModelInfo:
     """What a caller that waits for this version gets. Released clients take a later version to mean
     that theirs was replaced. Raises NotFound."""
-    serving, coming = machine.registry.get(model), machine.registry.coming(model)
-    if (trial := machine.registry.trial(model)) is not None:
+    serving, coming = machine.registry.get(model), machine.registry.pending(model)
+    if (trial := machine.registry.rollout(model)) is not None:
         coming = machine.registry.version(model, trial.version)
     if coming is not None and coming.version == version:
         return model_info(machine, coming)
@@ -116,8 +116,10 @@ def versions_that_can_serve(machine: ClusterStateMachine, model: str) -> list[in
 
 def coming_says(machine: ClusterStateMachine, serving: ModelRecord) -> str:
     """What becomes of the version that is to take the place of this one; "" when there is none."""
-    trial = machine.registry.trial(serving.model)
-    coming = machine.registry.version(serving.model, trial.version) if trial else machine.registry.coming(serving.model)
+    trial = machine.registry.rollout(serving.model)
+    coming = (
+        machine.registry.version(serving.model, trial.version) if trial else machine.registry.pending(serving.model)
+    )
     if coming is None or coming.version == serving.version:
         return ""
     if trial is not None and coming.state == "deployed":

@@ -67,7 +67,7 @@ class FileCalls:
         while response.more and response.versions:
             try:
                 response = await asker.ask(VERSIONS, Versions(name, before=rows[-1].version))
-            except NotFound:  # the file was deleted meanwhile: answer with the versions found
+            except NotFound:  # the file was deleted meanwhile: return the versions found
                 break
             rows += response.versions
         return rows

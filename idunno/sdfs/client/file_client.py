@@ -73,8 +73,8 @@ it was in progress."""
 ABORT_S: Final = 5.0
 """For ending a put that has failed: the user is still waiting for its error."""
 CANCELLED_S: Final = 2.0
-"""The same after a cancellation: long enough for a cluster that answers, short for a user who waits
-for the end."""
+"""The same after a cancellation: long enough for a cluster that responds, short for a user who
+waits for the end."""
 REASON_MAX: Final = 200  # characters
 
 

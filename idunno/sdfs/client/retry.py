@@ -1,9 +1,9 @@
-# One operation's requests to a cluster in which nodes die. They are
-# repeated through other nodes until the operation's time is over (wire/attempts.py).
+# Retries an operation's requests through other nodes until it times out (wire/attempts.py).
 #
 # Rule 1: every request here either only reads or carries the put's id, so it may be sent twice.
-# Rule 2: an operation consists of several requests. It remembers for all of them which answers were
-#         lost, and says so (DeadlineExceeded) when it gives up, whatever the last attempt said.
+# Rule 2: an operation consists of several requests. It remembers for all of them which responses
+#         were lost, and says so (DeadlineExceeded) when it gives up, whatever the last attempt
+#         said.
 from __future__ import annotations
 
 import asyncio
@@ -21,7 +21,7 @@ from idunno.wire.calls import A, Actor, Method, Q, Stream
 ATTEMPT_S: Final = 10.0
 """For one attempt. After this, another node is asked instead of a frozen one."""
 PATIENCE_S: Final = 60.0
-"""For an operation's first request: a cluster that is being restarted answers within this."""
+"""For an operation's first request: a cluster that is being restarted responds within this."""
 Waits = Callable[[IdunnoError, float], None]
 """Told after each failed attempt why a request waits, and for how many seconds it has."""
 
@@ -102,14 +102,14 @@ class Asker:
         patience_s: float = math.inf,
         final: bool = True,
     ) -> A:
-        """Send a request until it is answered.
+        """Send a request until it gets a response.
 
-        Raises what the handler raised if a repetition cannot help, otherwise, at the end of the
-        time, the reason of the failure. After a response was lost, a refusal becomes
-        DeadlineExceeded (`doubt`), unless `final` is False because the caller goes on.
+        Raises what the handler raised if a repetition cannot help, otherwise, on timeout, the
+        reason of the failure. After a response was lost, a refusal becomes DeadlineExceeded
+        (`doubt`), unless `final` is False because the caller goes on.
 
         `patience_s`: for an operation's first request. A transfer may take an hour, but if nothing
-        answers at all the user hears it sooner.
+        responds at all the user learns that sooner.
         """
         patient_until_s = self._loop.time() + patience_s
         attempts = Attempts(

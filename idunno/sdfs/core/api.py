@@ -1,5 +1,4 @@
-# The calls of clients about files. They are promised: fields may be added,
-# and none goes or changes.
+# The public RPCs for files. They are stable: fields may be added, but not removed or changed.
 #
 # Clients send `file.*` to any node. `block.*` moves content.
 from __future__ import annotations
@@ -55,7 +54,7 @@ class WriteBlock(msgspec.Struct, frozen=True):
     size: int
     chain: list[NodeId]
     term: int
-    # Set by entry nodes: no node may answer that it has the block already, because the sender must
+    # Set by entry nodes: no node may respond that it has the block already, because the sender must
     # show that it has the bytes.
     whole: bool = False
 

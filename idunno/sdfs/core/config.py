@@ -1,4 +1,4 @@
-# The file store's numbers, each with its unit and reason.
+# The file store's settings, each with its unit and reason.
 from __future__ import annotations
 
 from dataclasses import dataclass

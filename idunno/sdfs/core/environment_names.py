@@ -1,4 +1,4 @@
-# Where the packages of models lie in the store.
+# The names of models' packages in the store.
 #
 # Rule 1: the folder of an environment follows from the blocks of requirements.txt and wheels/. So
 #         the leader knows which ones are needed without reading a file, and nobody's wheels can get

@@ -1,4 +1,4 @@
-# Remembers which of this node's blocks open puts may still commit.
+# Tracks this node's blocks that an open put may still commit.
 #
 # Rule 1: a block is pinned for its put before its first byte is taken, or before the node says that
 #         it has the block.

@@ -1,5 +1,5 @@
-# Where the files of trainings lie in the store. What a training
-# is given, and the model that it makes, lie among the files of its model.
+# The names of a training's files in the store. Its inputs and the model that it produces are stored
+# among the files of its model.
 from __future__ import annotations
 
 from typing import Final

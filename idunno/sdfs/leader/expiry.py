@@ -3,7 +3,7 @@
 #
 # Rule 1: commands name explicit versions and entries, so a leader that is deposed in the middle has
 #         proposed nothing wrong.
-# Rule 2: machine time stands still while there are no commands, so the stamp of the next one
+# Rule 2: state machine time stands still while there are no commands, so the stamp of the next one
 #         decides what is due. Ages do not grow while the cluster is off, nor when a clock is set
 #         (leaps.py).
 # Rule 3: a file that was put for a job or a model is removed a day later if neither holds it.
@@ -173,7 +173,8 @@ class Expiry:
         return proposed
 
     def _since(self, machine: ClusterStateMachine, age_ms: int) -> int:
-        """The machine time of `age_ms` ago: whatever happened before it is older than that."""
+        """The state machine time of `age_ms` ago: whatever happened before it is older than
+        that."""
         return machine.since(age_ms, max(machine.now_ms, self._coordinator.now_ms()))
 
     async def _propose(self, command: Command) -> tuple[Any, int]:

@@ -1,7 +1,7 @@
 # The part of the file store that only the coordinator's leader runs.
 # It knows where blocks are, and where they may go.
 #
-# Rule 1: a node answers these calls only while it leads (NotLeader otherwise). All that it knows
+# Rule 1: a node serves these calls only while it leads (NotLeader otherwise). All that it knows
 #         belongs to its term (block_map.py).
 # Rule 2: it aborts open puts of which it no longer hears, because their clients are gone.
 #         Everything else about puts is in the state machine.
@@ -321,8 +321,8 @@ class Leading:
 
     def _is_given_up(self, put: OpenPut, now_ms: int) -> bool:
         heard_ms = max(put.started_ms, self._begun_ms, self._heard_ms.get(put.put, 0))
-        # This is machine time, because no client is gone when a clock was set or the cluster was
-        # off.
+        # This is state machine time, because no client is gone when a clock was set or the cluster
+        # was off.
         since = self._coordinator.machine.since
         return heard_ms < since(self._config.put_silent_max_ms, now_ms) or put.started_ms < since(
             self._config.put_open_max_ms, now_ms

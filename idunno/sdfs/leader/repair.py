@@ -151,8 +151,8 @@ class Repairing:
             if record.presence == "present" and was != "present":
                 self._heard_ms[record.node] = self._now_ms()  # from now on it has to report
             if record.presence == "stopped" and was != "stopped":
-                # A new leader counts from when the machine knew of it, as far as machine time has
-                # gone on since.
+                # A new leader counts from when the state machine knew of it, as far as state
+                # machine time has gone on since.
                 age_ms = max(0, self._coordinator.machine.now_ms - record.since_ms) if was is None else 0
                 self._stopped_ms[record.node] = self._now_ms() - age_ms
             if record.presence != "stopped":

@@ -1,5 +1,4 @@
-# Asks nodes whether they have really stored the blocks of a put. A
-# commit does not rely on the client's word.
+# Verifies that nodes have stored the blocks of a put, so that a commit need not trust the client.
 #
 # Rule 1: while a node passes a client's block on (block_transfer.py) it hears which nodes of the
 #         chain have stored it, and remembers that until the commit. Then each of those nodes is
@@ -39,8 +38,8 @@ there."""
 ASK_S: Final = 10.0
 """For one request: its node has to read CHECKED_MAX blocks at worst."""
 STILL_S: Final = 3.0
-"""For the check whether a node still has blocks, which it answers from memory. A node that has
-just died is not waited for any longer."""
+"""For the check whether a node still has blocks, which needs no disk access. A node that has just
+died is not waited for any longer."""
 
 
 class Witness:
@@ -121,7 +120,7 @@ class Witness:
     async def _ask(
         self, node: NodeId, put: str, blocks: list[BlockId], timeout_s: float, *, still: bool
     ) -> dict[BlockId, int]:
-        """The sizes of the blocks that the node attests. A node that does not answer attests
+        """The sizes of the blocks that the node attests. A node that does not respond attests
         nothing."""
         loop, attested = asyncio.get_running_loop(), dict[BlockId, int]()
         end_s = loop.time() + timeout_s

@@ -280,7 +280,7 @@ class DataNode:
 
     @asynccontextmanager
     async def _turn(self, call: Call[ReadBlock]) -> AsyncIterator[None]:
-        """One of the places for blocks on their way to clients."""
+        """A slot for a block that is being sent to a client."""
         telling = tasks.begin(self._tell_of_life(call), "tell a reader to wait") if self._sends.locked() else None
         try:
             async with self._sends:

@@ -1,5 +1,5 @@
-# The two places a block goes to while a node receives it: its own disk,
-# and the rest of the chain.
+# The two destinations of a block that a node receives: its own disk, and the next node in the
+# chain.
 #
 # Rule 1: either may fail at any moment without holding up the other: the error is kept, and later
 #         bytes are dropped.

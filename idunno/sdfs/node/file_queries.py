@@ -1,8 +1,7 @@
 # The calls that look at files: stat, ls, versions, where, store.
 #
-# Rule 1: answers about names and versions are linearizable: they include everything that was
-#         acknowledged before. Answers about the place of blocks are what the leader knows at the
-#         moment.
+# Rule 1: responses about names and versions are linearizable: they include everything that was
+#         acknowledged before. Block locations are what the leader knows at the moment.
 # Rule 2: every response fits one message. Long ones come in pages, and `more` says that there are
 #         more.
 from __future__ import annotations

@@ -4,7 +4,7 @@
 #         the log.
 # Rule 2: a stream has at most BATCH contents. They are on the disk before the next batch is asked
 #         for.
-# Rule 3: a missing content is waited for as long as a node that may have it does not answer. When
+# Rule 3: a missing content is waited for as long as a node that may have it does not respond. When
 #         all nodes have said that they lack it, it is lost: that is logged, and nothing waits.
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class SmallCopies:
         """Get these contents onto this node's disk, synced. Asks `sources` one after another for
         what is still missing.
 
-        Raises Unavailable when some are missing and not every source has answered, DiskFailed.
+        Raises Unavailable when some are missing and not every source has responded, DiskFailed.
         """
         missing: dict[BlockId, None] = {}
         for number, block in enumerate(blocks, 1):

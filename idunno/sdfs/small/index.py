@@ -1,4 +1,4 @@
-# The index of where the small store's contents lie.
+# The index of content locations in the small store.
 #
 # Rule 1: a content has one place that counts. After it was rewritten, its old place is known
 #         until that segment is removed: if the newer copy is found bad, the old place counts again.

@@ -1,5 +1,4 @@
-# Keeps segments of small contents open that are read often,
-# until they are removed.
+# Keeps frequently read segments of the small store open until they are removed.
 from __future__ import annotations
 
 from collections import Counter

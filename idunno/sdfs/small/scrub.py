@@ -7,7 +7,7 @@
 #         `renew`). The rest counts as missing.
 # Rule 3: when something was lost since the last pass, also at a start or during a read, the
 #         contents that the state machine refers to and that are missing here are fetched from other
-#         nodes (fetch.py). Nodes that do not answer are asked again, less and less often. Contents
+#         nodes (fetch.py). Nodes that do not respond are asked again, less and less often. Contents
 #         that no node has are not asked for again. No pass waits for any of this.
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ log = logging.getLogger("idunno.sdfs")
 
 RETRY_S: Final = 30.0
 RETRY_S_MAX: Final = 3_600.0
-"""Each try looks through the machine and asks for everything that is missing: seconds of work for a
-million contents."""
+"""Each try looks through the state machine and asks for everything that is missing: seconds of work
+for a million contents."""
 
 Paced = Callable[[int], Awaitable[None]]
 """Called with the number of bytes read. Waits as long as the set rate demands."""
@@ -106,7 +106,7 @@ class SmallScrubber:
                 wait_s = min(2 * wait_s, RETRY_S_MAX)
 
     async def _fetch_lacking(self) -> bool:
-        """Fetch what is missing. Returns whether all nodes that may have it have answered."""
+        """Fetch what is missing. Returns whether all nodes that may have it have responded."""
         lacking = await all_lacking(self._coordinator.machine, self._small)
         try:
             if lacking:

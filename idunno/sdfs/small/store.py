@@ -477,7 +477,7 @@ class SmallStore:
     @contextlib.contextmanager
     def pinned(self) -> Iterator[None]:
         """Within this context no sweep begins. Readers need that for what an older state of the
-        machine refers to."""
+        state machine refers to."""
         self._pins += 1
         try:
             yield

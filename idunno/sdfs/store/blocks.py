@@ -466,7 +466,7 @@ class BlockStore:
 
 
 class BlockWriter:
-    """One block on its way to the disk. `append` its bytes in order, then `finish`; whatever
+    """A block that is being written to disk. `append` its bytes in order, then `finish`; whatever
     happens, `close` it.
 
     The next batch is gathered while one is hashed and written. So a writer holds at most 2 *

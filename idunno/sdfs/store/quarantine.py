@@ -1,5 +1,4 @@
-# Keeps block files whose content is not what their names say, in
-# quarantine/ of the data directory.
+# Moves blocks that do not match their hash to quarantine/ in the data directory.
 #
 # Rule 1: one wrong read says little, because a cable or a memory module may be at fault. A block
 #         that is read wrongly twice comes here.

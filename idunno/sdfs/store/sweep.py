@@ -116,7 +116,7 @@ class Sweeper:
         return removed
 
     def _ended(self) -> bool:
-        """Whether puts that wrote here have ended, as far as this node's machine knows."""
+        """Whether puts that wrote here have ended, as far as this node's state machine knows."""
         namespace = self._coordinator.machine.namespace
         return not all(map(namespace.is_open, self._blocks.pins.puts()))
 

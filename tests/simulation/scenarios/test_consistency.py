@@ -34,7 +34,7 @@ def test_a_put_that_a_retry_does_again_is_seen(monkeypatch: pytest.MonkeyPatch) 
     def forgets(self: Namespace, put: str, name: str, owner: str) -> Any:
         return None
 
-    monkeypatch.setattr(Namespace, "_made_by", forgets)
+    monkeypatch.setattr(Namespace, "_version_of_put", forgets)
 
     def worlds() -> None:  # it is seen in 6 of 14
         for seed in range(1, 13):

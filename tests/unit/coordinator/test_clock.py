@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.coordinator.clock import HOLD_MS, NEVER_SET_MS, PATIENCE_MS, SLOWER, ClusterClock
+from idunno.coordinator.clock import HOLD_MS, NEVER_SET_MS, SLEW_DIVISOR, STARTUP_WAIT_MS, ClusterClock
 
 TODAY = 1_798_000_000_000
 DAY, YEAR = 86_400_000, 365 * 86_400_000
@@ -23,7 +23,7 @@ class Watch:
 
     def run(self, ms: int) -> None:
         for _ in range(0, ms, 1_000):
-            self.clock.look([self.true_ms + off for off in self.off], self.members, self.steady_ms)
+            self.clock.observe([self.true_ms + off for off in self.off], self.members, self.steady_ms)
             before_ms, self.machine_ms = self.machine_ms, self.clock.now_ms(self.machine_ms, self.steady_ms)
             assert self.machine_ms >= before_ms, "it goes back"
             self.steady_ms += 1_000
@@ -53,7 +53,7 @@ def test_one_node_alone_follows_its_clock_but_not_a_moment_of_madness() -> None:
 def test_a_board_without_a_battery_goes_on_from_the_log_until_its_clock_is_set() -> None:
     watch = Watch(-TODAY)
     watch.run(300_000)
-    assert abs(watch.wrong_ms + DAY) < 300_000 // SLOWER + 5_000
+    assert abs(watch.wrong_ms + DAY) < 300_000 // SLEW_DIVISOR + 5_000
     watch.off = [0]
     watch.run(2_000)
     assert watch.wrong_ms == 0
@@ -78,7 +78,7 @@ def test_a_leader_that_is_wrong_waits_for_the_others_clocks() -> None:
     watch.run(1_000)
     assert watch.wrong_ms == 0
     alone = Watch(0, members=3)
-    alone.run(PATIENCE_MS + 2_000)
+    alone.run(STARTUP_WAIT_MS + 2_000)
     assert alone.wrong_ms == 0
 
 
@@ -89,7 +89,7 @@ def test_a_wrong_clock_that_was_alone_for_long_gives_way_to_the_others(before: t
     for clocks, seconds in ((before, 20), ((10 * YEAR,), 100), ((10 * YEAR, 0, 0), 1)):
         for _ in range(seconds if clocks else 0):
             steady_ms += 1_000
-            clock.look([TODAY + steady_ms + off for off in clocks], 3, steady_ms)
+            clock.observe([TODAY + steady_ms + off for off in clocks], 3, steady_ms)
             now_ms = clock.now_ms(TODAY, steady_ms)
     assert now_ms == TODAY + steady_ms
 
@@ -99,8 +99,8 @@ def test_time_that_is_ahead_goes_slower_until_the_clocks_have_caught_up() -> Non
     watch.run(1_000)
     watch.off = [-300_000] * 3  # they were all ahead by five minutes, and are set right
     watch.run(HOLD_MS + 60_000)
-    assert -60_000 // SLOWER - 1_000 < watch.wrong_ms < 0
-    watch.run(300_000 * SLOWER)
+    assert -60_000 // SLEW_DIVISOR - 1_000 < watch.wrong_ms < 0
+    watch.run(300_000 * SLEW_DIVISOR)
     assert watch.wrong_ms == -300_000
 
 

@@ -333,7 +333,7 @@ async def test_a_call_ends_once_however_often_the_leader_changes() -> None:
         world.lead(leader)
     with pytest.raises(ConnectionLost, match="lost the leadership"):
         await asker
-    assert (ended, asker.cancelling(), node._asked) == (["cancelled"], 0, {})
+    assert (ended, asker.cancelling(), node._leader_calls) == (["cancelled"], 0, {})
 
 
 async def test_a_leader_that_lives_on_its_reserve_begins_nothing_and_still_deletes() -> None:

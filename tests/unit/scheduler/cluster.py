@@ -120,7 +120,7 @@ class World:
         self.node = Actor(node_id(1), Role.NODE)
         self.do(genesis(min(3, nodes)), self.node)
         for i in range(4, nodes + 1):
-            self.machine.roster._keep_node(node_record(i))
+            self.machine.roster._store_node(node_record(i))
         for i in range(1, nodes + 1):
             self.nodes[node_id(i)] = Node(self, node_id(i), config or SchedulerConfig())
             self.nodes[node_id(i)].service.start()

@@ -105,7 +105,7 @@ async def test_every_query_is_answered_once_whatever_happens(seed: int) -> None:
             record, counts = world.machine.ledger.job(job), world.machine.ledger.counts(job)
             assert record.state == "success", f"seed {seed}: {job} is {record.state} {record.reason} after {step}"
             assert counts.done == record.queries == (30 + n if n else 31)
-        assert sum(world.machine.registry.queries_done(m) for m in "ab") == 31 + 31 + 32 + 33
+        assert sum(world.machine.registry.rows_done(m) for m in "ab") == 31 + 31 + 32 + 33
         leading = world.leader.service.leading() if world.leader is not None else None
         assert leading is not None
         assert leading.dispatch.leases == {}

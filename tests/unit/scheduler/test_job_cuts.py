@@ -41,7 +41,7 @@ async def work(world, took_us, rng=None):
     outputs = (await world.call(OUTPUTS, JobRequest("j1"))).outputs
     queries = world.machine.ledger.job("j1").queries
     assert [0, *(one.last for one in outputs)] == [*(one.first for one in outputs), queries]
-    assert world.machine.registry.queries_done("digits") == queries
+    assert world.machine.registry.rows_done("digits") == queries
     assert world.leader.service.leading().dispatch.leases == {}
     return outputs
 

@@ -1,9 +1,9 @@
-# The applications: names under which models answer in
-# stages, side by side, or within a bound of time (docs/guides/pipelines.md).
+# Applications: named compositions of models, in stages, in parallel, or with a latency SLO
+# (docs/guides/pipelines.md).
 #
-# Rule 1: A variant names a model, never an application. So there are no circles.
-# Rule 2: A version that is named by its number exists, and stays for as long as it is named. A
-#         variant without a number asks whichever version serves, and its model may be missing.
+# Rule 1: A variant names a model, never an application. So there are no cycles.
+# Rule 2: A version that a variant pins by number exists, and is kept while it is pinned. A variant
+#         without a number calls the serving version, and its model may be missing.
 # Rule 3: Every method either raises and has changed nothing, or has done all of it.
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ VARIANTS_MAX: Final = 16
 LABELS_MAX: Final = 16
 TEXT_MAX: Final = 256
 DEFAULT_MAX: Final = 1_024
-"""Characters of a default answer."""
+"""The limit for a default output, in characters."""
 WEIGHT_MAX: Final = 1_000_000
 LATENCY_MAX_US: Final = 300_000_000
 CACHE_MAX_S: Final = 30 * 86_400
@@ -31,7 +31,7 @@ INPUT_TYPES: Final = ("bytes", "integers", "floats", "doubles", "strings")
 
 class VariantRecord(Record, frozen=True):
     model: str
-    version: int = 0  # 0: the one that serves
+    version: int = 0  # 0: the serving version
     weight: int = 1
     shadow: bool = False
     when: str = ""
@@ -64,12 +64,12 @@ def variants(record: ApplicationRecord | None) -> Iterator[VariantRecord]:
 class Applications:
     def __init__(self, records: Iterable[ApplicationRecord] = ()) -> None:
         self._records: dict[str, ApplicationRecord] = {}
-        self._named: dict[str, dict[int, set[str]]] = {}  # the applications, by model and version
+        self._pins: dict[str, dict[int, set[str]]] = {}  # the applications, by model and version
         for record in records:
             self._add(record)
 
     def capture(self) -> Iterator[Row]:
-        """The present state as rows for a snapshot."""
+        """The current state as rows for a snapshot."""
         return (("application", record, 10 + 2 * sum(1 for _ in variants(record))) for record in self.each())
 
     def find(self, name: str) -> ApplicationRecord | None:
@@ -83,20 +83,20 @@ class Applications:
         return record
 
     def each(self) -> list[ApplicationRecord]:
-        """By name."""
+        """All applications, sorted by name."""
         return [record for _, record in sorted(self._records.items())]
 
     def versions(self, model: str) -> list[int]:
-        """The versions of the model that applications name by their number, rising."""
-        return sorted(self._named.get(model, ()))
+        """The versions of the model that applications pin, in ascending order."""
+        return sorted(self._pins.get(model, ()))
 
-    def names(self, model: str, version: int) -> bool:
-        return version in self._named.get(model, ())
+    def pins(self, model: str, version: int) -> bool:
+        return version in self._pins.get(model, ())
 
-    def check_unnamed(self, model: str) -> None:
-        """Raises Conflict if the model must stay."""
+    def check_unpinned(self, model: str) -> None:
+        """Raises Conflict if an application pins a version of the model."""
         for version in self.versions(model):
-            name = min(self._named[model][version])
+            name = min(self._pins[model][version])
             raise Conflict(
                 f"application {name} names version {version} of model {model}: change it, or `idunno app rm {name}`"
             )
@@ -111,27 +111,27 @@ class Applications:
 
     def remove(self, name: str) -> None:
         """Raises NotFound."""
-        for model, version in _numbered(self.get(name)):
-            by_version = self._named[model]
+        for model, version in _pinned_versions(self.get(name)):
+            by_version = self._pins[model]
             by_version[version].remove(name)
             if not by_version[version]:
                 del by_version[version]
             if not by_version:
-                del self._named[model]
+                del self._pins[model]
         del self._records[name]
 
     def _add(self, record: ApplicationRecord) -> None:
         self._records[record.name] = record
-        for model, version in _numbered(record):
-            self._named.setdefault(model, {}).setdefault(version, set()).add(record.name)
+        for model, version in _pinned_versions(record):
+            self._pins.setdefault(model, {}).setdefault(version, set()).add(record.name)
 
 
-def _numbered(record: ApplicationRecord) -> Iterable[tuple[str, int]]:
+def _pinned_versions(record: ApplicationRecord) -> Iterable[tuple[str, int]]:
     return dict.fromkeys((variant.model, variant.version) for variant in variants(record) if variant.version)
 
 
 def check_application(record: ApplicationRecord) -> None:
-    """Check all that needs no look at the models. Raises InvalidArgument."""
+    """Check everything that does not depend on the models. Raises InvalidArgument."""
     check_label("application", record.name)
     try:
         _check_settings(record)
@@ -142,14 +142,14 @@ def check_application(record: ApplicationRecord) -> None:
 
 
 def _check_settings(record: ApplicationRecord) -> None:
-    _within("the number of stages", len(record.stages), 0 if record.default else 1, STAGES_MAX)
-    _within("the number of labels", len(record.labels), 0, LABELS_MAX)
-    _within("the latency bound in microseconds", record.latency_us, 0, LATENCY_MAX_US)
-    _within("the time in the cache in seconds", record.cache_s, 0, CACHE_MAX_S)
-    _within("the length of the default output", len(record.default), 0, DEFAULT_MAX)
+    _check_range("the number of stages", len(record.stages), 0 if record.default else 1, STAGES_MAX)
+    _check_range("the number of labels", len(record.labels), 0, LABELS_MAX)
+    _check_range("the latency bound in microseconds", record.latency_us, 0, LATENCY_MAX_US)
+    _check_range("the time in the cache in seconds", record.cache_s, 0, CACHE_MAX_S)
+    _check_range("the length of the default output", len(record.default), 0, DEFAULT_MAX)
     for name, text in record.labels:
         check_label("label", name)
-        _within(f"the length of label {name}", len(text), 0, TEXT_MAX)
+        _check_range(f"the length of label {name}", len(text), 0, TEXT_MAX)
     if record.input_type not in ("", *INPUT_TYPES):
         raise InvalidArgument(f"the input type is {record.input_type[:40]!r}: use one of {', '.join(INPUT_TYPES)}")
 
@@ -158,13 +158,13 @@ def _check_stage(stage: StageRecord, number: int) -> None:
     what = f"stage {number}"
     if stage.mode not in MODES:
         raise InvalidArgument(f"{what} has the mode {stage.mode[:40]!r}: use one of {', '.join(MODES)}")
-    _within(f"the number of variants in {what}", len(stage.variants), 1, VARIANTS_MAX)
-    _within(f"the length of the output of {what}", len(stage.output), 0, TEXT_MAX)
+    _check_range(f"the number of variants in {what}", len(stage.variants), 1, VARIANTS_MAX)
+    _check_range(f"the length of the output of {what}", len(stage.output), 0, TEXT_MAX)
     for variant in stage.variants:
         check_label("model", variant.model)
-        _within(f"the version of {variant.model}", variant.version, 0, 1 << 62)
-        _within(f"the weight of {variant.model}", variant.weight, 1, WEIGHT_MAX)
-        _within(f"the length of `when` of {variant.model}", len(variant.when), 0, TEXT_MAX)
+        _check_range(f"the version of {variant.model}", variant.version, 0, 1 << 62)
+        _check_range(f"the weight of {variant.model}", variant.weight, 1, WEIGHT_MAX)
+        _check_range(f"the length of `when` of {variant.model}", len(variant.when), 0, TEXT_MAX)
         if variant.when and stage.mode != "choose":
             raise InvalidArgument(f"{variant.model} has a `when`, but {what} has the mode {stage.mode}, not choose")
         if (variant.shadow or variant.weight != 1) and stage.mode != "split":
@@ -180,6 +180,6 @@ def _check_stage(stage: StageRecord, number: int) -> None:
         raise InvalidArgument(f"{what} names a version twice")
 
 
-def _within(what: str, value: int, low: int, high: int) -> None:
+def _check_range(what: str, value: int, low: int, high: int) -> None:
     if not low <= value <= high:
         raise InvalidArgument(f"{what} is {value}: it must be {low} to {high}")

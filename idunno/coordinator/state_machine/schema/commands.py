@@ -121,8 +121,8 @@ class RaiseVersion(Record, frozen=True, tag="raise-version"):
 
 
 class SetTimeBack(Record, frozen=True, tag="set-time-back"):
-    """Machine time is ahead, because clocks were wrong. It goes on from `to_ms`, and nothing counts
-    as made later than that."""
+    """State machine time is ahead, because clocks were wrong. It goes on from `to_ms`, and nothing
+    counts as made later than that."""
 
     to_ms: int
 
@@ -132,8 +132,8 @@ class TakeDigest(Record, frozen=True, tag="take-digest"):
 
 
 class ConfirmDigest(Record, frozen=True, tag="confirm-digest"):
-    """The digest that the machine has after entry `index`. A node with another digest must not be
-    trusted."""
+    """The digest that the state machine has after entry `index`. A node with another digest must
+    not be trusted."""
 
     index: int
     digest: bytes  # 32 bytes
@@ -226,8 +226,8 @@ class Deploy(Record, frozen=True, tag="deploy"):
     workers_min: int
     workers_max: int
     assign: tuple[NodeId, ...]  # the first workers
-    # From state machine version 5 on. The version does not take the place of the one that serves:
-    # it is in a rollout, and answers so many percent of the requests. 0: it is a shadow.
+    # From state machine version 5 on. Deploy the version as a canary with this percentage of the
+    # requests, or as a shadow if 0.
     trial: int | None = None
 
 
@@ -264,8 +264,8 @@ class Rollback(Record, frozen=True, tag="rollback"):
 
 
 class SetLoaded(Record, frozen=True, tag="set-loaded"):
-    """Let the model answer nothing until it is loaded again; or load it again, on the workers that
-    it has left, or else on those in `assign`."""
+    """Unload the model, or load it again: on its remaining workers, or else on those in
+    `assign`."""
 
     model: str
     loaded: bool
@@ -298,7 +298,7 @@ class ReportWorker(Record, frozen=True, tag="report-worker"):
 
 
 class CountQueries(Record, frozen=True, tag="count-queries"):
-    """These models have answered requests, whose queries took so long."""
+    """Add the processing times of online requests to these models' statistics."""
 
     timings: tuple[tuple[str, Timing], ...]
 
@@ -335,18 +335,17 @@ class SubmitJob(Record, frozen=True, tag="submit-job"):
 
 
 class SubmitRequest(Record, frozen=True, tag="submit-request"):
-    """A durable request: a job of one query, whose input was put under the job's own name."""
+    """A durable request: a job of one row, whose input was put under the job's own name."""
 
     job: str
     name: str  # of a model or an application
     input_version: int
     input_kind: str
-    digest: str  # of the input: a retry has the same
+    digest: str  # the input's digest, which a retry must repeat
 
 
 class PlanJob(Record, frozen=True, tag="plan-job"):
-    """The number of queries in the input (a worker's child counted them), and the number in each
-    task."""
+    """The number of rows in the input, as a runner counted them, and the number in each task."""
 
     job: str
     queries: int
@@ -358,7 +357,7 @@ class PlanJob(Record, frozen=True, tag="plan-job"):
 
 class CutJob(Record, frozen=True, tag="cut-job"):
     """Make the tasks from `from_task` on void, as far as nothing has happened to them or to later
-    ones, and cut their queries into new tasks."""
+    ones, and cut their rows into new tasks."""
 
     job: str
     cuts: int  # how many there were before, so that a repeated command changes nothing
@@ -505,16 +504,17 @@ REPEATED_AS: Final[dict[type[Any], str]] = {
     SubmitJob: "SubmitJob",
     ForgetJob: "ForgetJob",
 }
-"""The beginning of the key by which the machine finds a repeated request (recent_requests.py). Keys
-are part of the replicated state: a class may be renamed, but its text here must never change."""
+"""The prefix of the key by which the state machine finds a repeated request (recent_requests.py).
+Keys are part of the replicated state: a class may be renamed, but its text here must never
+change."""
 
 
 class Entry(Record, frozen=True):
     """A log entry's payload."""
 
     format: int
-    # The leader's time when it proposed the entry (clock.py). An older stamp never sets machine
-    # time back.
+    # The leader's time when it proposed the entry (clock.py). An older stamp never sets state
+    # machine time back.
     stamp_ms: int
     actor: str
     role: str

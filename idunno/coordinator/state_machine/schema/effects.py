@@ -1,12 +1,11 @@
-# What an applied command means for the soft parts of a node.
+# Effects: the events that an applied command emits to the node's unreplicated components.
 #
-# Rule 1: The state machine reports its effects; nobody asks for them. The small-block store, the
+# Rule 1: The state machine reports its effects; nothing polls for them. The small-block store, the
 #         scheduler, the locator and the node's own settings follow the state machine by them, and
 #         need not scan it.
-# Rule 2: Every node's state machine reports the same effects. Each follower decides whether it acts
-#         on them on every node, only on the leader, or only on the node concerned.
-# Rule 3: A restart replays the log, so an effect may come again. Followers must be able to take it
-#         twice without harm.
+# Rule 2: Every node's state machine reports the same effects. Each subscriber decides whether it
+#         acts on them on every node, only on the leader, or only on the node concerned.
+# Rule 3: A restart replays the log, so an effect may come again. Subscribers must be idempotent.
 from __future__ import annotations
 
 from typing import TypeAlias
@@ -28,7 +27,7 @@ class RosterChanged(_Effect, frozen=True):
 
 
 class KeepSmall(_Effect, frozen=True):
-    """Keep this content in the node's small-block store, because the machine holds only its
+    """Keep this content in the node's small-block store, because the state machine holds only its
     name."""
 
     block: BlockId
@@ -75,18 +74,18 @@ class JobChanged(_Effect, frozen=True):
     """A job's state, counts or tasks changed, or it was forgotten and is gone."""
 
     job: str
-    # An attempt at this task ended; PLANNING: an attempt to count the job's queries.
+    # An attempt at this task ended; PLANNING: an attempt to count the job's rows.
     task: int | None = None
 
 
 class JobsReplaced(_Effect, frozen=True):
-    """The machine of a snapshot took the place of this one. Any job may be gone, or in a state that
-    it never had before."""
+    """A snapshot replaced the state. Any job may be gone, or in a state that it never had
+    before."""
 
 
 class TaskCompleted(_Effect, frozen=True):
-    """For rates: this many queries of a model were answered at this machine time. For the
-    scheduler: by whom, and how many of them with an error."""
+    """For rates: this many rows of a model were processed at this state machine time. For the
+    scheduler: by which node, and how many had an error."""
 
     job: str
     task: int
@@ -98,11 +97,11 @@ class TaskCompleted(_Effect, frozen=True):
 
 
 class DigestDue(_Effect, frozen=True):
-    """Take the digest of the machine as it is now."""
+    """Take the digest of the state machine as it is now."""
 
 
 class DigestTold(_Effect, frozen=True):
-    """The digest that the machine should have after entry `of`."""
+    """The digest that the state machine should have after entry `of`."""
 
     of: Index
     digest: bytes

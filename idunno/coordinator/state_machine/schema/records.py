@@ -4,8 +4,8 @@
 # Rule 1: These types are the format of the log and of snapshots. So a field is never renamed, and
 #         never gets another meaning. A new field needs a default and a raised state machine
 #         version. Unknown fields are an error here, unlike in RPC.
-# Rule 2: Records hold only whole numbers, text, bytes and lists of them. There are no floats and no
-#         sets. Times are machine time in ms since 1970.
+# Rule 2: Records hold only integers, strings, bytes and lists of them. There are no floats and no
+#         sets. Times are state machine time in ms since 1970.
 from __future__ import annotations
 
 from typing import Final, TypeVar
@@ -18,9 +18,9 @@ from idunno.base.ids import BlockId, NodeId
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
 STATE_MACHINE_VERSION: Final = 5
-"""The newest state machine version that this release knows. What an entry of the log may say
-depends on the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all
-nodes know the next one."""
+"""The newest state machine version that this release knows. Which log entries are allowed depends
+on the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes
+know the next one."""
 BLOCK_BYTES_MAX: Final = 8 * 1024 * 1024
 SMALL_BYTES_MAX: Final = 4 * 1024
 """Contents up to this size are part of the command itself. Then one entry of the log stores them,
@@ -49,7 +49,7 @@ class Record(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
 R = TypeVar("R", bound=Record)
 
 MOMENTS: Final = ("at_ms", "created_ms", "deleted_ms", "finished_ms", "since_ms", "started_ms", "submitted_ms")
-"""The fields of records that say when something happened."""
+"""The timestamp fields of records."""
 
 
 def not_after(record: R, now_ms: int) -> R:
@@ -59,7 +59,7 @@ def not_after(record: R, now_ms: int) -> R:
 
 
 class Pause(Record, frozen=True):
-    """For as long as it holds, the node gets no work. It still stores files and votes."""
+    """A paused node gets no work. It still stores files and votes."""
 
     by: str  # who paused the node
     since_ms: int
@@ -82,12 +82,12 @@ class NodeRecord(Record, frozen=True):
     # SHA-256 of its public key (SPKI, DER). The same key may enrol again, and gets the same
     # response.
     key: bytes = b""
-    certificate: bytes = b""  # PEM; this is that answer
+    certificate: bytes = b""  # PEM; returned again to the same key
     pause: Pause | None = None  # the last one, which may be over; from state machine version 5 on
 
 
 def may_work(node: NodeRecord, now_ms: int) -> bool:
-    """Whether the node may get work now: no pause holds. `now_ms`: machine time."""
+    """Whether the node may get work now: it is not paused at this state machine time."""
     return node.pause is None or 0 < node.pause.until_ms <= now_ms
 
 
@@ -110,12 +110,12 @@ class TokenRecord(Record, frozen=True):
     created_by: str = ""
     revoked: bool = False
     # These two are written from state machine version 5 on.
-    user: str = ""  # the one for whom a key acts, with the role that this user has then
-    requests_per_s: int = 0  # that a node answers for a key; 0: no limit
+    user: str = ""  # the user that a key acts as, with that user's current role
+    requests_per_s: int = 0  # a key's rate limit on each node; 0: no limit
 
 
 KEY_ROLE: Final = "http"
-"""Of keys. No token for it lets anybody in, so a key never does."""
+"""The role of HTTP keys. No token with this role can join or log in."""
 
 
 class Block(Record, frozen=True):
@@ -177,25 +177,24 @@ class ModelRecord(Record, frozen=True):
     runtime: str  # the kind of model: what workers need to serve it
     files: tuple[ModelFile, ...]
     workers_wanted: int  # 0: every worker
-    batch_size: int  # queries in each task; 0: chosen from the measured cost
+    batch_size: int  # rows per task; 0: chosen from the measured cost
     weight: int  # thousandths
     workers_min: int
     workers_max: int  # 0: no bound
-    state: str  # undeployed | deployed | failed
+    state: str  # undeployed (also while loading) | deployed | failed
     created_ms: int
     request: str
     workers: tuple[WorkerRecord, ...] = ()
     failures: tuple[str, ...] = ()  # why workers could not set it up; at most FAILURES_KEPT
     reason: str = ""
-    # The version that served before this one first did; 0: none, NEVER_SERVED: this one has not
-    # served yet, which is noted from state machine version 5 on. It is lower than `version`, so
-    # rollbacks end.
+    # The previous serving version, which a rollback returns to; 0: none. NEVER_SERVED (from state
+    # machine version 5 on): this version has not served yet. Always lower than `version`, so a
+    # chain of rollbacks ends.
     before: int = 0
-    # Who wants it to answer nothing, until it is loaded again; written from state machine version 5
-    # on.
+    # The user who unloaded it; written from state machine version 5 on.
     unloaded_by: str = ""
-    # For how long nobody could answer while it was set up, because the only worker of the version
-    # that served had no room for both; written from state machine version 5 on.
+    # How long the model was unavailable while this version loaded, because its only worker had no
+    # memory for both versions; written from state machine version 5 on.
     outage_ms: int = 0
     # Other workers would repeat the last of `failures`; written from state machine version 5 on.
     failure_is_final: bool = False
@@ -217,20 +216,20 @@ class Attempt(Record, frozen=True):
 
 class TaskRecord(Record, frozen=True):
     task: int
-    first: int  # queries [first, last) of the job's input, in input order
+    first: int  # rows [first, last) of the job's input, in input order
     last: int
     # Ready | success | failed | void ("waiting" is a ready task with a lease, which the log lacks).
     state: str
     attempts: tuple[Attempt, ...] = ()  # the attempts that ended without a result
     output: Output | None = None
-    done: int = 0  # queries answered with an output
-    errors: int = 0  # queries answered with an error of their own
+    done: int = 0  # rows with an output
+    errors: int = 0  # rows with a row error
     node: NodeId | None = None  # the node that completed it
 
 
 class Cut(Record, frozen=True):
-    """A job's queries from `first` on make tasks of `task_queries` each, numbered from `task` on.
-    The tasks [void_from, task) had these queries before."""
+    """A repartitioning: the rows from `first` on form tasks of `task_queries` rows, numbered from
+    `task` on. They replace the tasks [void_from, task)."""
 
     void_from: int
     task: int
@@ -257,8 +256,8 @@ class JobRecord(Record, frozen=True):
     reason: str = ""
     plan_attempts: tuple[Attempt, ...] = ()
     # These two are written from state machine version 5 on.
-    rules: str = ""  # by which the input was counted, and all its tasks are read; "": the first release's
-    note: str = ""  # what the user must hear about how the input was read
+    rules: str = ""  # the parsing rules for the input and all its tasks; "": the first release's
+    note: str = ""  # a warning about how the input was read
     # How long the job is kept after its end; 0: until a user forgets it. Written from
     # state machine version 5 on.
     kept_ms: int = 0
@@ -267,5 +266,5 @@ class JobRecord(Record, frozen=True):
     digest: str = ""
     number: int = 0
     # These two are written from state machine version 5 on.
-    call_us: int = 0  # what a call of the model costs without any query, as measured at planning
-    cuts: tuple[Cut, ...] = ()  # those after the plan
+    call_us: int = 0  # what a call of the model costs without any row, as measured at planning
+    cuts: tuple[Cut, ...] = ()  # repartitionings after the initial plan

@@ -1,5 +1,4 @@
-# How the parts of the state machine give their contents to a
-# snapshot: in rows, each with its weight.
+# The rows in which the state machine's parts write a snapshot. A row's weight estimates its size.
 #
 # Rule 1: A part's `capture` copies its tables at once, but not their items, and large tables not at
 #         all (insertion_ordered.py). It gives the rows later, as they were at that moment. Records

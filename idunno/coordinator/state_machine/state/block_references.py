@@ -1,13 +1,13 @@
 # How many things refer to each block. The sweep and
 # the repair start from this.
 #
-# Rule 1: Each mention counts once: by a version (in a file or in the trash), by a model's files, by
-#         a job's input. Contents of small files are not blocks, and do not count here.
+# Rule 1: Each reference counts once: by a version (in a file or in the trash), by a model's files,
+#         by a job's input. Contents of small files are not blocks, and do not count here.
 # Rule 2: The counts follow from the other parts, and are never in a snapshot. `recount` gives the
 #         same counts as the log did.
 # Rule 3: A command costs a step for each block that it names itself, and nothing else.
-# Rule 4: If only files of jobs mention a block, only the clients of these jobs may read it
-#         (docs/concepts/roles.md). So the client is noted for each such mention.
+# Rule 4: If only files of jobs reference a block, only the clients of these jobs may read it
+#         (docs/concepts/roles.md). So the client is noted for each such reference.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
@@ -24,16 +24,16 @@ _SIZE_MASK: Final = (1 << _SIZE_BITS) - 1
 class References:
     def __init__(self) -> None:
         # count << 24 | size: one small integer for each block, because there may be millions
-        self._held: dict[BlockId, int] = {}
+        self._counts: dict[BlockId, int] = {}
         self._freed: dict[BlockId, None] = {}
-        # How often files of jobs mention the block, by client.
+        # How often files of jobs reference the block, by client.
         self._private: dict[BlockId, dict[str, int]] = {}
 
     def add(self, blocks: Iterable[Block], private_to: str | None = None) -> None:
-        """Count a mention of these blocks. `private_to`: the job's client, if a file of a job
-        mentions them."""
+        """Count a reference to these blocks. `private_to`: the job's client, if a file of a job
+        references them."""
         for block in blocks:
-            self._held[block.block] = self._held.get(block.block, block.size & _SIZE_MASK) + (1 << _SIZE_BITS)
+            self._counts[block.block] = self._counts.get(block.block, block.size & _SIZE_MASK) + (1 << _SIZE_BITS)
             if private_to is not None:
                 owners = self._private.setdefault(block.block, {})
                 owners[private_to] = owners.get(private_to, 0) + 1
@@ -42,11 +42,11 @@ class References:
         for block in blocks:
             if private_to is not None:
                 self._forget_private(block.block, private_to)
-            left = self._held[block.block] - (1 << _SIZE_BITS)
+            left = self._counts[block.block] - (1 << _SIZE_BITS)
             if left >> _SIZE_BITS:
-                self._held[block.block] = left
+                self._counts[block.block] = left
             else:
-                del self._held[block.block]
+                del self._counts[block.block]
                 self._freed[block.block] = None
 
     def _forget_private(self, block: BlockId, owner: str) -> None:
@@ -59,14 +59,13 @@ class References:
 
     def free(self) -> None:
         """Free the memory in steps, when nothing uses these references any more."""
-        free(self._held)
+        free(self._counts)
 
-    def is_for(self, block: BlockId, user: str) -> bool:
-        """Whether a user may read the block: something mentions it that belongs to the user, or
-        that everybody may read."""
+    def is_readable_by(self, block: BlockId, user: str) -> bool:
+        """Whether the user may read the block: it has a public reference, or one of this user."""
         owners = self._private.get(block)
         if owners is None or user in owners:
-            return block in self._held
+            return block in self._counts
         return self.count(block) > sum(owners.values())
 
     def freed(self) -> tuple[BlockId, ...]:
@@ -74,33 +73,33 @@ class References:
         happened."""
         if not self._freed:
             return ()
-        gone = tuple(block for block in self._freed if block not in self._held)
+        gone = tuple(block for block in self._freed if block not in self._counts)
         self._freed.clear()
         return gone
 
     def __eq__(self, other: object) -> bool:
         """Whether the same things refer to the same blocks."""
-        return isinstance(other, References) and (self._held, self._private) == (other._held, other._private)
+        return isinstance(other, References) and (self._counts, self._private) == (other._counts, other._private)
 
     __hash__ = None  # type: ignore[assignment]
 
     def __contains__(self, block: BlockId) -> bool:
-        return block in self._held
+        return block in self._counts
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._counts)
 
     def __iter__(self) -> Iterator[BlockId]:
-        """Every block, in the order of the first mentions. Do not hold the iterator across
+        """Every block, in the order of the first references. Do not hold the iterator across
         awaits."""
-        return iter(self._held)
+        return iter(self._counts)
 
     def size(self, block: BlockId) -> int:
         """The block's size in bytes; 0 when nothing refers to it."""
-        return self._held.get(block, 0) & _SIZE_MASK
+        return self._counts.get(block, 0) & _SIZE_MASK
 
     def count(self, block: BlockId) -> int:
-        return self._held.get(block, 0) >> _SIZE_BITS
+        return self._counts.get(block, 0) >> _SIZE_BITS
 
 
 def model_blocks(record: ModelRecord | None) -> Iterator[Block]:

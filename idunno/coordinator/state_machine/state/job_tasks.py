@@ -6,7 +6,7 @@
 #         at once costs no more than that byte: the namespace has its output under a name that
 #         follows from its number. Older jobs keep a record of each task that ended, as release
 #         0.1.0 does.
-# Rule 3: A task number never gets other queries. When a job is repartitioned, the old tasks become
+# Rule 3: A task number never gets other rows. When a job is repartitioned, the old tasks become
 #         void, and the new ones get the numbers after them.
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ import msgspec
 from idunno.coordinator.state_machine.schema.records import Cut, JobRecord, Record, TaskRecord
 
 TASKS_MAX: Final = 1_000_000
-"""Of one job, void ones included."""
+"""The limit of tasks per job, including void tasks."""
 PART_TASKS: Final = 1_024
 """Tasks that have a record are held in parts of this many task numbers. The first change of a part
 after a capture copies the part, in 10 us."""
@@ -30,26 +30,26 @@ _CODE: Final = {name: code for code, name in _STATE.items()}
 
 class JobState(Record, frozen=True):
     record: JobRecord
-    task_queries: int = 0  # queries a task, by the plan; 0 while planning
-    tasks: tuple[TaskRecord, ...] = ()  # tasks to which something has happened, rising
+    task_queries: int = 0  # rows per task in the initial plan; 0 while planning
+    tasks: tuple[TaskRecord, ...] = ()  # the tasks that have a record, in order
     # The state of each task up to the last one that ended; only of jobs that keep no record of a
     # task that succeeded at once. If the job has several rows, the first one has them.
     states: bytes = b""
 
 
-class Rest(NamedTuple):
+class Remainder(NamedTuple):
     """The end of a job that may be repartitioned."""
 
-    task: int  # its first one
+    task: int  # the first task that would be replaced
     queries: int
-    numbers: int  # that are left for new tasks
+    numbers: int  # how many task numbers are left
 
 
-class HeldJob:
-    __slots__ = ("captures", "cuts", "done", "errors", "failed", "own", "parts", "record", "states", "success")
+class JobEntry:
+    __slots__ = ("captures", "cuts", "done", "errors", "failed", "parts", "record", "states", "success", "unshared")
 
     def __init__(self, state: JobState, captures: int = 0) -> None:
-        # How many captures there were before this object; later ones hold this very object.
+        # The capture count at creation. Any later capture refers to this object.
         self.captures = captures
         self.record = state.record
         self.plan(state.task_queries)
@@ -60,7 +60,7 @@ class HeldJob:
             self._put_states(state.states)
 
     @property
-    def is_brief(self) -> bool:
+    def is_compact(self) -> bool:
         """Whether tasks that succeeded at once have no record."""
         return self.record.kept_ms > 0
 
@@ -71,7 +71,7 @@ class HeldJob:
 
     @property
     def tasks(self) -> int:
-        """How many there are, without the void ones."""
+        """The number of tasks, excluding void tasks."""
         return len(self.states) - sum(cut.task - cut.void_from for cut in self.record.cuts)
 
     @property
@@ -79,46 +79,46 @@ class HeldJob:
         return self.tasks - self.success - self.failed
 
     def plan(self, task_queries: int) -> None:
-        """Make the tasks for the queries and cuts of the record."""
+        """Make the tasks for the rows and cuts of the record."""
         self.cuts = (Cut(0, 0, 0, task_queries), *self.record.cuts)
         self.states = bytearray()
-        # The records of tasks, by number // PART_TASKS. `own` has a bit for each part that is not
-        # shared with a copy of this job.
+        # The records of tasks, by number // PART_TASKS. `unshared` has a bit for each part that is
+        # not shared with a copy of this job.
         self.parts: list[dict[int, TaskRecord]] = []
-        self.own = 0
+        self.unshared = 0
         for cut in self.cuts:
             self._add_tasks(cut)
 
-    def rest(self, from_task: int) -> Rest:
-        """From that task on, or from a later one after which nothing has happened."""
+    def rest(self, from_task: int) -> Remainder:
+        """The untouched tasks at the end of the job, from `from_task` at the earliest."""
         last_record = next((max(part) for part in reversed(self.parts) if part), -1)
         task = max(from_task, last_record + 1, len(self.states.rstrip(b"\0")), self.cuts[-1].task)
         queries = self.record.queries - self.task(task).first if task < len(self.states) else 0
-        return Rest(task, queries, TASKS_MAX - len(self.states))
+        return Remainder(task, queries, TASKS_MAX - len(self.states))
 
-    def cut(self, rest: Rest, task_queries: int) -> None:
+    def cut(self, rest: Remainder, task_queries: int) -> None:
         cut = Cut(rest.task, len(self.states), self.record.queries - rest.queries, task_queries)
         self.record, self.cuts = msgspec.structs.replace(self.record, cuts=(*self.record.cuts, cut)), (*self.cuts, cut)
         self._add_tasks(cut)
 
     def task_at(self, query: int) -> int:
-        """The task that has this query. There is none with the number if there is no such query."""
+        """The number of the task that has this row. It is out of range if the row is."""
         cut = next(cut for cut in reversed(self.cuts) if cut.first <= query)
         return cut.task + (query - cut.first) // max(1, cut.task_queries)
 
-    def copy(self, captures: int) -> HeldJob:
+    def copy(self, captures: int) -> JobEntry:
         """A copy that can be changed while a capture holds this object. The parts are shared until
         they are changed."""
-        new = object.__new__(HeldJob)
+        new = object.__new__(JobEntry)
         for name in self.__slots__:
             setattr(new, name, getattr(self, name))
-        new.states, new.parts, new.own, new.captures = self.states.copy(), self.parts.copy(), 0, captures
+        new.states, new.parts, new.unshared, new.captures = self.states.copy(), self.parts.copy(), 0, captures
         return new
 
     def task(self, number: int) -> TaskRecord:
-        known = self.parts[number // PART_TASKS].get(number)
-        if known is not None:
-            return known
+        record = self.parts[number // PART_TASKS].get(number)
+        if record is not None:
+            return record
         cut = next(cut for cut in reversed(self.cuts) if cut.task <= number)
         first = cut.first + (number - cut.task) * cut.task_queries
         last = min(first + cut.task_queries, self.record.queries)
@@ -126,8 +126,8 @@ class HeldJob:
         return TaskRecord(number, first, last, _STATE[state], done=last - first if state == SUCCESS else 0)
 
     def put(self, task: TaskRecord) -> None:
-        """The task was ready, and is now as `task` says."""
-        if not self.is_brief:
+        """Store the new record of a task that was ready."""
+        if not self.is_compact:
             self._put_record(task)
             return
         if task.state == "success" and not task.errors and not task.attempts:
@@ -137,16 +137,16 @@ class HeldJob:
         else:
             self._put_record(msgspec.structs.replace(task, output=None))
 
-    def touched(self) -> Iterator[TaskRecord]:
-        """The tasks that have a record, in order. Each part is sorted by itself, so that no step
+    def task_records(self) -> Iterator[TaskRecord]:
+        """The tasks that have a record, in order. Each part is sorted separately, so that no step
         takes long, even with a million tasks."""
         for part in self.parts:
             for number in sorted(part):
                 yield part[number]
 
-    def brief_states(self) -> bytes:
+    def compact_states(self) -> bytes:
         """As in JobState."""
-        return bytes(self.states).rstrip(b"\0") if self.is_brief else b""
+        return bytes(self.states).rstrip(b"\0") if self.is_compact else b""
 
     def _add_tasks(self, cut: Cut) -> None:
         self.states[cut.void_from :] = bytes([VOID]) * (cut.task - cut.void_from)
@@ -155,8 +155,8 @@ class HeldJob:
 
     def _put_record(self, task: TaskRecord) -> None:
         part = task.task // PART_TASKS
-        if not self.own >> part & 1:
-            self.own |= 1 << part
+        if not self.unshared >> part & 1:
+            self.unshared |= 1 << part
             self.parts[part] = self.parts[part].copy()
         self.parts[part][task.task] = task
         self.states[task.task] = _CODE[task.state]
@@ -172,7 +172,7 @@ class HeldJob:
         queries = sum(
             states.count(SUCCESS, cut.task, end) * cut.task_queries for cut, end in zip(self.cuts, ends, strict=True)
         )
-        if self.states[-1] == SUCCESS:  # the last task may have fewer queries than the others
+        if self.states[-1] == SUCCESS:  # the last task may have fewer rows than the others
             queries -= (last.first - self.record.queries) % last.task_queries
         self.done = queries - self.errors
 

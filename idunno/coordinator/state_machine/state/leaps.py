@@ -1,17 +1,15 @@
-# Leaps of machine time, during which the cluster did not run,
-# and ages that leave them out.
+# Leaps: jumps of state machine time during which the cluster did not run. Ages exclude them.
 #
 # Rule 1: A leader stamps the log at least every hour (machine_digests.py). If two stamps are
 #         further apart than LEAP_MS, the cluster was off or asleep, or a clock was set. What
 #         happened before does not get older by that time.
-# Rule 2: Leaps are whole numbers, and their count has a fixed bound, because they are part of the
-#         state machine.
+# Rule 2: Leaps are part of the state machine, so they are integers, and their number is bounded.
 from __future__ import annotations
 
 from typing import Final
 
 Leaps = tuple[tuple[int, int], ...]
-"""The leaps, oldest first: machine time at the end of each, and its length in ms."""
+"""The leaps, oldest first: state machine time at the end of each, and its length in ms."""
 
 LEAP_MS: Final = 2 * 3_600_000
 LEAPS_MAX: Final = 100
@@ -33,7 +31,7 @@ def with_leap(leaps: Leaps, from_ms: int, to_ms: int) -> Leaps:
 
 
 def time_before(leaps: Leaps, now_ms: int, age_ms: int) -> int:
-    """The machine time from which the cluster has run for `age_ms` until now."""
+    """The state machine time that lies `age_ms` of cluster uptime before `now_ms`."""
     then_ms = now_ms - age_ms
     for end_ms, length_ms in reversed(leaps):
         if then_ms >= end_ms:
@@ -43,8 +41,7 @@ def time_before(leaps: Leaps, now_ms: int, age_ms: int) -> int:
 
 
 def time_after(leaps: Leaps, then_ms: int, age_ms: int) -> int:
-    """The machine time at which something that happened at `then_ms` is `age_ms` old, if no further
-    leap comes."""
+    """When an event of `then_ms` reaches the age `age_ms`, unless there is another leap."""
     due_ms = then_ms + age_ms
     for end_ms, length_ms in leaps:
         if then_ms < end_ms and end_ms - length_ms < due_ms:

@@ -7,7 +7,7 @@
 #         A failed attempt counts only if it names how many attempts had ended before it.
 # Rule 3: A job may have a million tasks, so no method here walks over all of them (job_tasks.py).
 # Rule 4: Every method either raises and has changed nothing, or has done all of it.
-# Rule 5: A durable request is a job with one task from its beginning. No worker gets a lease for it
+# Rule 5: A durable request is a job with one task from the start. No worker gets a lease for it
 #         (features/durable/service.py), so it is not among the `unfinished` jobs.
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ from idunno.coordinator.state_machine.state.job_tasks import (
     SUCCESS,
     TASKS_MAX,
     VOID,
-    HeldJob,
+    JobEntry,
     JobState,
-    Rest,
+    Remainder,
     task_count,
 )
 
@@ -61,23 +61,22 @@ JOBS_MAX: Final = 100_000
 """The limit for all jobs. Finished jobs count until they are forgotten."""
 REQUESTS_MAX: Final = JOBS_MAX // 2
 """The limit for durable requests, which leaves room for other jobs."""
-CUTS_MAX: Final = 32  # of one job
+CUTS_MAX: Final = 32  # repartitionings per job
 QUERIES_MAX: Final = 10**12
 ATTEMPTS_ALLOWED: Final = 3
 KIND_CHARACTERS_MAX: Final = 64
 ERROR_MAX: Final = 1_000  # characters kept of an attempt's error
 KEPT_MS: Final = 30 * 86_400_000
-"""How long a finished job is kept that was submitted under state machine version 5."""
+"""How long a finished job is kept, if it was submitted under state machine version 5 or later."""
 REQUEST_KEPT_MS: Final = 86_400_000
-PLANNING: Final = -1  # the task number that stands for counting a job's queries
+PLANNING: Final = -1  # the task number that stands for counting a job's rows
 
-_STATES_WEIGHT: Final = 1_000  # so many states are as heavy in a snapshot as one record
+_STATES_WEIGHT: Final = 1_000  # this many task states weigh as much as one snapshot record
 FINISHED: Final = ("success", "failed", "cancelled")
 
 
 class Counts(msgspec.Struct, frozen=True):
-    """The number of tasks by state, and of answered queries: `done` with an output, `errors` with
-    an error of their own."""
+    """Tasks by state, and processed rows: `done` with an output, `errors` with a row error."""
 
     tasks: int = 0
     ready: int = 0
@@ -92,81 +91,79 @@ class LedgerState(Record, frozen=True):
 
 
 class _Totals:
-    """The totals of all unfinished jobs, so that nobody has to walk over a hundred thousand jobs
-    for them."""
+    """Running totals of the unfinished jobs, so that no caller iterates over 100,000 jobs."""
 
     __slots__ = ("failed", "ready", "success", "unanswered")
 
     def __init__(self) -> None:
         self.ready = self.success = self.failed = 0  # tasks
-        self.unanswered: dict[str, int] = {}  # model -> queries; models with 0 queries are left out
+        self.pending_rows: dict[str, int] = {}  # model -> rows; models with 0 rows are left out
 
-    def add(self, held: HeldJob, sign: int) -> None:
+    def add(self, entry: JobEntry, sign: int) -> None:
         """Add the job to the totals (1), or take it out (-1). Each change of a job has to be made
         between the two: take it out, change it, add it again."""
-        if held.record.digest:
+        if entry.record.digest:
             return
-        ready, size = held.ready, max(cut.task_queries for cut in held.cuts)
+        ready, size = entry.ready, max(cut.task_queries for cut in entry.cuts)
         self.ready += sign * ready
-        self.success += sign * held.success
-        self.failed += sign * held.failed
-        # The error of a failed task answers its queries. The last task may have fewer queries than
-        # the others.
-        model, unanswered = held.record.model, held.record.queries - held.done - held.errors
-        left = self.unanswered.pop(model, 0) + sign * min(unanswered, ready * size)
+        self.success += sign * entry.success
+        self.failed += sign * entry.failed
+        # The rows of a failed task are not pending. The last task may be smaller.
+        model, pending_rows = entry.record.model, entry.record.queries - entry.done - entry.errors
+        left = self.pending_rows.pop(model, 0) + sign * min(pending_rows, ready * size)
         if left:
-            self.unanswered[model] = left
+            self.pending_rows[model] = left
 
 
 class Ledger:
     def __init__(self, state: LedgerState | None = None) -> None:
         jobs = state.jobs if state is not None else ()
-        self._jobs = {job.record.job: HeldJob(job) for job in jobs}
+        self._jobs = {job.record.job: JobEntry(job) for job in jobs}
         # client -> jobs, in the order in which they were submitted
-        self._of_client: dict[str, dict[str, None]] = {}
+        self._by_client: dict[str, dict[str, None]] = {}
         for name, job in self._jobs.items():
-            self._of_client.setdefault(job.record.client, {})[name] = None
+            self._by_client.setdefault(job.record.client, {})[name] = None
         self._captures = 0
         self._unfinished: dict[str, None] = {}
         self._requests: dict[str, None] = {}  # all durable requests, in their order
         self._open_requests: dict[str, dict[str, None]] = {}  # by model or application
         for name, job in self._jobs.items():
             if job.record.digest:
-                self._list_request(job.record)
+                self._index_request(job.record)
             elif job.record.state not in FINISHED:
                 self._unfinished[name] = None
         self._totals = _Totals()
         # How many unfinished jobs each version of a model has.
-        self._of_version: Counter[tuple[str, int]] = Counter()
+        self._jobs_per_version: Counter[tuple[str, int]] = Counter()
         for name in self._unfinished:
             self._totals.add(self._jobs[name], 1)
-            self._of_version[_version(self._jobs[name].record)] += 1
+            self._jobs_per_version[_version(self._jobs[name].record)] += 1
 
     def state(self) -> LedgerState:
         return LedgerState(
             tuple(
-                JobState(job.record, job.task_queries, tuple(job.touched()), job.brief_states())
+                JobState(job.record, job.task_queries, tuple(job.task_records()), job.compact_states())
                 for job in self._jobs.values()
             )
         )
 
     def capture(self) -> Iterator[Row]:
-        """The present state as rows for a snapshot."""
+        """The current state as rows for a snapshot."""
         self._captures += 1
         return _rows(list(self._jobs.values()))
 
-    def _own(self, job: str) -> HeldJob:
-        """The job, ready to be changed: a copy of it if a capture holds the original."""
-        held = self._job(job)
-        if held.captures != self._captures:
-            held = self._jobs[job] = held.copy(self._captures)
-        return held
+    def _writable(self, job: str) -> JobEntry:
+        """The job, copied first if a snapshot in progress refers to it."""
+        entry = self._job(job)
+        if entry.captures != self._captures:
+            entry = self._jobs[job] = entry.copy(self._captures)
+        return entry
 
     # -- reading -----------------------------------------------------------------------------------
 
     def find(self, job: str) -> JobRecord | None:
-        held = self._jobs.get(job)
-        return held.record if held is not None else None
+        entry = self._jobs.get(job)
+        return entry.record if entry is not None else None
 
     def job(self, job: str) -> JobRecord:
         """Raises NotFound."""
@@ -180,13 +177,13 @@ class Ledger:
     def newest(self, limit: int, client: str | None = None) -> list[str]:
         """The newest jobs of all clients or of one, at most `limit`, the oldest of them first.
         O(limit)."""
-        names = self._jobs if client is None else self._of_client.get(client, {})
+        names = self._jobs if client is None else self._by_client.get(client, {})
         return list(islice(reversed(names), limit))[::-1]
 
     def listed(self, limit: int, client: str | None = None) -> list[str]:
-        """As `newest`, but durable requests take at most half of the places: those of a day would
+        """As `newest`, but durable requests take at most half of the list: one day's requests would
         hide all other jobs."""
-        names = self._jobs if client is None else self._of_client.get(client, {})
+        names = self._jobs if client is None else self._by_client.get(client, {})
         requests = count()
         shown = (job for job in reversed(names) if job not in self._requests or next(requests) < limit // 2)
         return list(islice(shown, limit))[::-1]
@@ -202,24 +199,24 @@ class Ledger:
         return (self._jobs[job].record for jobs in self._open_requests.values() for job in islice(jobs, limit))
 
     def counts(self, job: str) -> Counts:
-        held = self._job(job)
-        return Counts(held.tasks, held.ready, held.success, held.failed, held.done, held.errors)
+        entry = self._job(job)
+        return Counts(entry.tasks, entry.ready, entry.success, entry.failed, entry.done, entry.errors)
 
     def unfinished_tasks(self) -> Counts:
         """The counts of all unfinished jobs together. O(1)."""
         t = self._totals
         return Counts(t.ready + t.success + t.failed, t.ready, t.success, t.failed)
 
-    def unanswered(self, model: str) -> int:
-        """How many queries of the model's unfinished jobs have no response yet. O(1)."""
-        return self._totals.unanswered.get(model, 0)
+    def pending_rows(self, model: str) -> int:
+        """How many rows of the model's unfinished jobs are not processed yet. O(1)."""
+        return self._totals.pending_rows.get(model, 0)
 
     def needs(self, model: str, version: int) -> bool:
         """Whether an unfinished job belongs to that version of the model. O(1)."""
-        return (model, version) in self._of_version
+        return (model, version) in self._jobs_per_version
 
     def task_queries(self, job: str) -> int:
-        """The number of queries in each task of the plan (the last may have fewer); 0 while
+        """The number of rows in each task of the plan (the last may have fewer); 0 while
         planning."""
         return self._job(job).task_queries
 
@@ -227,12 +224,12 @@ class Ledger:
         """The plan, if the job was not repartitioned."""
         return self._job(job).cuts[-1]
 
-    def rest(self, job: str, from_task: int) -> Rest:
-        """What a cut from that task on would take. This looks at one byte for each task, in C."""
+    def rest(self, job: str, from_task: int) -> Remainder:
+        """What a cut from that task on would replace. Scans one byte per task, in C."""
         return self._job(job).rest(from_task)
 
     def task_numbers(self, job: str) -> int:
-        """How many are in use, those of void tasks included."""
+        """How many task numbers are in use, including void tasks."""
         return len(self._job(job).states)
 
     def task_at(self, job: str, query: int) -> int:
@@ -240,46 +237,46 @@ class Ledger:
 
     def task(self, job: str, task: int) -> TaskRecord:
         """Raises NotFound."""
-        held = self._job(job)
-        if not 0 <= task < len(held.states):
-            raise NotFound(f"job {job} has {len(held.states)} tasks, but no task {task}")
-        return held.task(task)
+        entry = self._job(job)
+        if not 0 <= task < len(entry.states):
+            raise NotFound(f"job {job} has {len(entry.states)} tasks, but no task {task}")
+        return entry.task(task)
 
     def tasks(self, job: str) -> Iterator[TaskRecord]:
         """All tasks in order. Do not hold the iterator across awaits."""
-        held = self._job(job)
-        return (held.task(number) for number, state in enumerate(held.states) if state != VOID)
+        entry = self._job(job)
+        return (entry.task(number) for number, state in enumerate(entry.states) if state != VOID)
 
     def next_ready(self, job: str, after: int = -1) -> int:
         """The lowest ready task above `after`; -1: there is none. This searches one byte for each
         task, in C. Raises NotFound."""
-        held = self._job(job)
-        return held.states.find(READY, after + 1) if held.record.state == "running" else -1
+        entry = self._job(job)
+        return entry.states.find(READY, after + 1) if entry.record.state == "running" else -1
 
     def ended(self, job: str, first: int = 0) -> Iterator[TaskRecord]:
         """The tasks from number `first` on that succeeded or failed, in order. This searches one
         byte for each task twice, in C. Do not hold the iterator across awaits. Raises NotFound."""
-        held = self._job(job)
-        numbers = merge(_each(held.states, SUCCESS, first), _each(held.states, FAILED, first))
-        return map(held.task, numbers)
+        entry = self._job(job)
+        numbers = merge(_positions(entry.states, SUCCESS, first), _positions(entry.states, FAILED, first))
+        return map(entry.task, numbers)
 
-    def _job(self, job: str) -> HeldJob:
-        held = self._jobs.get(job)
-        if held is None:
+    def _job(self, job: str) -> JobEntry:
+        entry = self._jobs.get(job)
+        if entry is None:
             raise NotFound(f"there is no job {job[:80]!r}; see `idunno jobs`")
-        return held
+        return entry
 
     def set_time_back(self, to_ms: int) -> None:
-        """Machine time goes on from `to_ms`."""
+        """State machine time is set back to `to_ms`."""
         for name, job in list(self._jobs.items()):
             if max(job.record.submitted_ms, job.record.finished_ms) > to_ms:
-                held = self._own(name)
-                held.record = not_after(held.record, to_ms)
+                entry = self._writable(name)
+                entry.record = not_after(entry.record, to_ms)
 
     # -- life of a job -----------------------------------------------------------------------------
 
-    def submitted(self, command: SubmitJob, client: str) -> JobResult | None:
-        """The job that this submit made before; None if it made none. Raises Conflict when the id
+    def retried_submit(self, command: SubmitJob, client: str) -> JobResult | None:
+        """The job that an earlier attempt of this submit created, if any. Raises Conflict if the id
         belongs to another job."""
         old = self.find(command.job)
         if old is None:
@@ -290,16 +287,9 @@ class Ledger:
         return JobResult(old.job, old.state, changed=False)
 
     def submit(
-        self,
-        command: SubmitJob,
-        client: str,
-        model: ModelRecord,
-        given: VersionRecord,
-        now_ms: int,
-        kept_ms: int,
+        self, command: SubmitJob, client: str, model: ModelRecord, source: VersionRecord, now_ms: int, kept_ms: int
     ) -> JobResult:
-        """Add a new job. `given`: the version of the input. `kept_ms`: as in JobRecord. Ask
-        `submitted` first."""
+        """Add a new job. Call `retried_submit` first. `kept_ms`: as in JobRecord."""
         check_label("job", command.job)
         if not 0 <= command.batch_size <= 1_000_000:
             raise InvalidArgument(
@@ -307,8 +297,8 @@ class Ledger:
             )
         if not 1 <= len(command.input_kind) <= KIND_CHARACTERS_MAX:
             raise InvalidArgument(f"{command.input_kind[:80]!r} is not a kind of input")
-        self._check_room()
-        self._jobs[command.job] = HeldJob(
+        self._check_capacity()
+        self._jobs[command.job] = JobEntry(
             JobState(
                 JobRecord(
                     job=command.job,
@@ -317,10 +307,10 @@ class Ledger:
                     model_version=model.version,
                     input_name=command.input_name,
                     input_version=command.input_version,
-                    input_size=given.size,
+                    input_size=source.size,
                     input_kind=command.input_kind,
-                    input_blocks=given.blocks,
-                    input_small=given.small,
+                    input_blocks=source.blocks,
+                    input_small=source.small,
                     batch_size=command.batch_size or model.batch_size,
                     state="planning",
                     submitted_ms=now_ms,
@@ -330,12 +320,12 @@ class Ledger:
             self._captures,
         )
         self._unfinished[command.job] = None
-        self._of_version[command.model, model.version] += 1
-        self._of_client.setdefault(client, {})[command.job] = None
+        self._jobs_per_version[command.model, model.version] += 1
+        self._by_client.setdefault(client, {})[command.job] = None
         return JobResult(command.job, "planning")
 
-    def requested(self, command: SubmitRequest, client: str) -> JobResult | None:
-        """As `submitted`, for a durable request."""
+    def retried_request(self, command: SubmitRequest, client: str) -> JobResult | None:
+        """As `retried_submit`, for a durable request."""
         old = self.find(command.job)
         if old is None:
             return None
@@ -343,8 +333,8 @@ class Ledger:
             raise Conflict(f"this key was used for another request, job {command.job}: a new request needs a new key")
         return JobResult(old.job, old.state, changed=False)
 
-    def submit_request(self, command: SubmitRequest, client: str, given: VersionRecord, now_ms: int) -> JobResult:
-        """Add a durable request. Ask `requested` first."""
+    def submit_request(self, command: SubmitRequest, client: str, source: VersionRecord, now_ms: int) -> JobResult:
+        """Add a durable request. Call `retried_request` first."""
         check_label("job", command.job)
         check_request("input", command.digest)
         if len(command.input_kind) > KIND_CHARACTERS_MAX:
@@ -354,7 +344,7 @@ class Ledger:
                 f"there are {REQUESTS_MAX} durable requests, which is the limit: each is forgotten a day after its "
                 "answer, or by `idunno forget JOB`"
             )
-        self._check_room()
+        self._check_capacity()
         last = next(reversed(self._requests), None)
         record = JobRecord(
             job=command.job,
@@ -363,10 +353,10 @@ class Ledger:
             model_version=0,
             input_name=input_name(command.job),
             input_version=command.input_version,
-            input_size=given.size,
+            input_size=source.size,
             input_kind=command.input_kind,
-            input_blocks=given.blocks,
-            input_small=given.small,
+            input_blocks=source.blocks,
+            input_small=source.small,
             batch_size=1,
             state="running",
             submitted_ms=now_ms,
@@ -375,18 +365,18 @@ class Ledger:
             digest=command.digest,
             number=self.job(last).number + 1 if last is not None else 0,
         )
-        held = self._jobs[command.job] = HeldJob(JobState(record), self._captures)
-        held.plan(1)
-        self._list_request(record)
-        self._of_client.setdefault(client, {})[command.job] = None
+        entry = self._jobs[command.job] = JobEntry(JobState(record), self._captures)
+        entry.plan(1)
+        self._index_request(record)
+        self._by_client.setdefault(client, {})[command.job] = None
         return JobResult(command.job, "running")
 
-    def _list_request(self, record: JobRecord) -> None:
+    def _index_request(self, record: JobRecord) -> None:
         self._requests[record.job] = None
         if record.state not in FINISHED:
             self._open_requests.setdefault(record.model, {})[record.job] = None
 
-    def _check_room(self) -> None:
+    def _check_capacity(self) -> None:
         if len(self._jobs) >= JOBS_MAX:
             raise Exhausted(
                 f"there are {JOBS_MAX} jobs, which is the limit; `idunno forget JOB` removes a finished one"
@@ -395,9 +385,9 @@ class Ledger:
     def plan(self, command: PlanJob, now_ms: int) -> JobResult:
         """Cut the job into tasks. Only the first plan counts. A plan for a job that is planned,
         cancelled or gone changes nothing."""
-        held = self._jobs.get(command.job)
-        if held is None or held.record.state != "planning":
-            return JobResult(command.job, held.record.state if held is not None else "", changed=False)
+        entry = self._jobs.get(command.job)
+        if entry is None or entry.record.state != "planning":
+            return JobResult(command.job, entry.record.state if entry is not None else "", changed=False)
         if not 0 <= command.queries <= QUERIES_MAX or not 1 <= command.task_queries <= QUERIES_MAX:
             raise InvalidArgument(f"{command.queries} queries cannot be planned in tasks of {command.task_queries}")
         tasks = task_count(command.queries, command.task_queries)
@@ -406,46 +396,46 @@ class Ledger:
             raise InvalidArgument(
                 f"job {command.job} would have {tasks} tasks, at most {TASKS_MAX}: at least {least} queries a task"
             )
-        held = self._own(command.job)
-        held.record = msgspec.structs.replace(
-            held.record,
+        entry = self._writable(command.job)
+        entry.record = msgspec.structs.replace(
+            entry.record,
             state="running",
             queries=command.queries,
             rules=command.rules[:RULES_CHARACTERS_MAX],
             note=command.note[:NOTE_CHARACTERS_MAX],
             call_us=max(0, command.call_us),
         )
-        held.plan(command.task_queries)
-        self._totals.add(held, 1)  # while the job was in planning, it had nothing to count
-        self._finish_if_done(held, now_ms)
-        return JobResult(command.job, held.record.state)
+        entry.plan(command.task_queries)
+        self._totals.add(entry, 1)  # while the job was in planning, it had nothing to count
+        self._finish_if_done(entry, now_ms)
+        return JobResult(command.job, entry.record.state)
 
     def cut(self, command: CutJob) -> Done:
-        """Cut the rest of a running job again. Nothing changes if it was cut meanwhile, or if
+        """Repartition the rest of a running job. Nothing changes if it was cut meanwhile, or if
         nothing is left. Jobs in the form of release 0.1.0 cannot keep void tasks."""
-        held = self._jobs.get(command.job)
-        if held is None or held.record.state != "running" or held.record.digest or not held.is_brief:
+        entry = self._jobs.get(command.job)
+        if entry is None or entry.record.state != "running" or entry.record.digest or not entry.is_compact:
             return Done(changed=False)
-        rest, size = held.rest(command.from_task), command.task_queries
-        if command.cuts != len(held.record.cuts) or not rest.queries:
+        rest, size = entry.rest(command.from_task), command.task_queries
+        if command.cuts != len(entry.record.cuts) or not rest.queries:
             return Done(changed=False)
         if not 1 <= size <= QUERIES_MAX or task_count(rest.queries, size) > rest.numbers or command.cuts >= CUTS_MAX:
             raise InvalidArgument(
                 f"{rest.queries} queries of job {command.job} cannot be cut into tasks of {size}: a job has at most "
                 f"{TASKS_MAX} tasks and {CUTS_MAX} cuts"
             )
-        held = self._own(command.job)
-        self._totals.add(held, -1)
-        held.cut(rest, size)
-        self._totals.add(held, 1)
+        entry = self._writable(command.job)
+        self._totals.add(entry, -1)
+        entry.cut(rest, size)
+        self._totals.add(entry, 1)
         return Done()
 
     def cancel(self, job: str, by: str, now_ms: int) -> JobResult:
         """Cancel the job. Idempotent; a job that has finished stays as it is."""
-        held = self._job(job)
-        if held.record.state in FINISHED:
-            return JobResult(job, held.record.state, changed=False)
-        self._finish(self._own(job), "cancelled", f"cancelled by {by}", now_ms)
+        entry = self._job(job)
+        if entry.record.state in FINISHED:
+            return JobResult(job, entry.record.state, changed=False)
+        self._finish(self._writable(job), "cancelled", f"cancelled by {by}", now_ms)
         return JobResult(job, "cancelled")
 
     def forget(self, job: str) -> JobRecord:
@@ -455,33 +445,38 @@ class Ledger:
             raise Conflict(f"job {job} is {record.state}; cancel it first: `idunno cancel {job}`")
         del self._jobs[job]
         self._requests.pop(job, None)
-        of_client = self._of_client[record.client]
+        of_client = self._by_client[record.client]
         del of_client[job]
         if not of_client:
-            del self._of_client[record.client]
+            del self._by_client[record.client]
         return record
 
     # -- tasks -------------------------------------------------------------------------------------
 
-    def refused(self, job: str, task: int) -> TaskResult | None:
-        """Why a completion or failure of that task comes too late; None when it does not. Raises
-        NotFound when there is no such task."""
-        held = self._jobs.get(job)
-        if held is None:
+    def late_result(self, job: str, task: int) -> TaskResult | None:
+        """The result for a report on that task that comes too late; None if it is in time. Raises
+        NotFound if there is no such task."""
+        entry = self._jobs.get(job)
+        if entry is None:
             return TaskResult(job, task, "", counted=False, why="the job was forgotten")
-        if held.record.state == "cancelled":
-            return TaskResult(job, task, "", counted=False, why=f"the job was {held.record.reason}")
-        if held.record.state == "planning":
+        if entry.record.state == "cancelled":
+            return TaskResult(job, task, "", counted=False, why=f"the job was {entry.record.reason}")
+        if entry.record.state == "planning":
             return TaskResult(job, task, "", counted=False, why="the job is not planned yet")
-        now = self.task(job, task)
-        if now.state == "ready":
+        current = self.task(job, task)
+        if current.state == "ready":
             return None
         return TaskResult(
-            job, task, now.state, counted=False, duplicate=now.state == "success", why=f"the task is {now.state}"
+            job,
+            task,
+            current.state,
+            counted=False,
+            duplicate=current.state == "success",
+            why=f"the task is {current.state}",
         )
 
     def check_completion(self, command: CompleteTask) -> None:
-        """Raises InvalidArgument unless every query of the task is answered."""
+        """Raises InvalidArgument unless the counts cover every row of the task."""
         task = self.task(command.job, command.task)
         queries = task.last - task.first
         if command.done < 0 or command.errors < 0 or command.done + command.errors != queries:
@@ -495,17 +490,17 @@ class Ledger:
             )
 
     def complete(self, command: CompleteTask, output: Output, now_ms: int) -> TaskResult:
-        """Store the result of the task. Ask `refused` and `check_completion` first."""
-        held = self._own(command.job)
+        """Store the result of the task. Call `late_result` and `check_completion` first."""
+        entry = self._writable(command.job)
         task = msgspec.structs.replace(
-            held.task(command.task),
+            entry.task(command.task),
             state="success",
             output=output,
             done=command.done,
             errors=command.errors,
             node=command.node,
         )
-        self._put(held, task, now_ms)
+        self._put(entry, task, now_ms)
         return TaskResult(command.job, command.task, "success", counted=True)
 
     def fail_attempt(self, command: FailAttempt, now_ms: int) -> TaskResult:
@@ -513,84 +508,86 @@ class Ledger:
         the planning) fails."""
         if command.task == PLANNING:
             return self._fail_planning(command, now_ms)
-        late = self.refused(command.job, command.task)
+        late = self.late_result(command.job, command.task)
         if late is not None:
             return late
-        held = self._own(command.job)
-        task = held.task(command.task)
+        entry = self._writable(command.job)
+        task = entry.task(command.task)
         if command.attempt != len(task.attempts):
             why = f"{len(task.attempts)} attempts have ended, but this was number {command.attempt}"
             return TaskResult(command.job, command.task, task.state, counted=False, why=why)
         attempts = (*task.attempts, _attempt(command.node, command.error))
-        over = command.fatal or len(attempts) >= ATTEMPTS_ALLOWED
-        self._put(held, msgspec.structs.replace(task, attempts=attempts, state="failed" if over else "ready"), now_ms)
-        return TaskResult(command.job, command.task, "failed" if over else "ready", counted=True)
+        is_final = command.fatal or len(attempts) >= ATTEMPTS_ALLOWED
+        self._put(
+            entry, msgspec.structs.replace(task, attempts=attempts, state="failed" if is_final else "ready"), now_ms
+        )
+        return TaskResult(command.job, command.task, "failed" if is_final else "ready", counted=True)
 
     def _fail_planning(self, command: FailAttempt, now_ms: int) -> TaskResult:
-        held = self._jobs.get(command.job)
-        if held is None or held.record.state != "planning":
-            why = f"the job is {held.record.state}" if held is not None else "the job was forgotten"
+        entry = self._jobs.get(command.job)
+        if entry is None or entry.record.state != "planning":
+            why = f"the job is {entry.record.state}" if entry is not None else "the job was forgotten"
             return TaskResult(command.job, PLANNING, "", counted=False, why=why)
-        if command.attempt != len(held.record.plan_attempts):
-            why = f"{len(held.record.plan_attempts)} attempts have ended, but this was number {command.attempt}"
+        if command.attempt != len(entry.record.plan_attempts):
+            why = f"{len(entry.record.plan_attempts)} attempts have ended, but this was number {command.attempt}"
             return TaskResult(command.job, PLANNING, "ready", counted=False, why=why)
-        attempts = (*held.record.plan_attempts, _attempt(command.node, command.error))
-        held = self._own(command.job)
-        held.record = msgspec.structs.replace(held.record, plan_attempts=attempts)
+        attempts = (*entry.record.plan_attempts, _attempt(command.node, command.error))
+        entry = self._writable(command.job)
+        entry.record = msgspec.structs.replace(entry.record, plan_attempts=attempts)
         if not command.fatal and len(attempts) < ATTEMPTS_ALLOWED:
             return TaskResult(command.job, PLANNING, "ready", counted=True)
-        self._finish(held, "failed", f"its input could not be read: {attempts[-1].error}", now_ms)
+        self._finish(entry, "failed", f"its input could not be read: {attempts[-1].error}", now_ms)
         return TaskResult(command.job, PLANNING, "failed", counted=True)
 
-    def _put(self, held: HeldJob, task: TaskRecord, now_ms: int) -> None:
-        self._totals.add(held, -1)
-        held.put(task)
-        self._totals.add(held, 1)
-        self._finish_if_done(held, now_ms)
+    def _put(self, entry: JobEntry, task: TaskRecord, now_ms: int) -> None:
+        self._totals.add(entry, -1)
+        entry.put(task)
+        self._totals.add(entry, 1)
+        self._finish_if_done(entry, now_ms)
 
-    def _finish_if_done(self, held: HeldJob, now_ms: int) -> None:
-        if held.ready:
+    def _finish_if_done(self, entry: JobEntry, now_ms: int) -> None:
+        if entry.ready:
             return
-        if not held.failed:
-            self._finish(held, "success", "", now_ms)
+        if not entry.failed:
+            self._finish(entry, "success", "", now_ms)
             return
-        first = held.task(held.states.find(FAILED))
-        reason = f"{held.failed} of {held.tasks} tasks failed: {first.attempts[-1].error}"
-        self._finish(held, "failed", reason, now_ms)
+        first = entry.task(entry.states.find(FAILED))
+        reason = f"{entry.failed} of {entry.tasks} tasks failed: {first.attempts[-1].error}"
+        self._finish(entry, "failed", reason, now_ms)
 
-    def _finish(self, held: HeldJob, state: str, reason: str, now_ms: int) -> None:
-        held.record = msgspec.structs.replace(held.record, state=state, reason=reason, finished_ms=now_ms)
-        if held.record.digest:
-            del self._open_requests[held.record.model][held.record.job]
-            if not self._open_requests[held.record.model]:
-                del self._open_requests[held.record.model]
+    def _finish(self, entry: JobEntry, state: str, reason: str, now_ms: int) -> None:
+        entry.record = msgspec.structs.replace(entry.record, state=state, reason=reason, finished_ms=now_ms)
+        if entry.record.digest:
+            del self._open_requests[entry.record.model][entry.record.job]
+            if not self._open_requests[entry.record.model]:
+                del self._open_requests[entry.record.model]
             return
-        del self._unfinished[held.record.job]
-        version = _version(held.record)
-        self._of_version[version] -= 1
-        if not self._of_version[version]:
-            del self._of_version[version]
-        self._totals.add(held, -1)
+        del self._unfinished[entry.record.job]
+        version = _version(entry.record)
+        self._jobs_per_version[version] -= 1
+        if not self._jobs_per_version[version]:
+            del self._jobs_per_version[version]
+        self._totals.add(entry, -1)
 
 
-def _rows(jobs: list[HeldJob]) -> Iterator[Row]:
+def _rows(jobs: list[JobEntry]) -> Iterator[Row]:
     yield "ledger", LedgerState(), 1
     for job in jobs:
-        states = job.brief_states()
-        for tasks, weight in runs(job.touched(), _weight):
+        states = job.compact_states()
+        for tasks, weight in runs(job.task_records(), _snapshot_weight):
             weight += len(job.record.input_blocks) + len(states) // _STATES_WEIGHT
             yield "job", JobState(job.record, job.task_queries, tasks, states), weight
             states = b""
 
 
-def _each(states: bytearray, state: int, at: int) -> Iterator[int]:
+def _positions(states: bytearray, state: int, at: int) -> Iterator[int]:
     """The positions of `state`, from `at` on."""
     while (at := states.find(state, at)) >= 0:
         yield at
         at += 1
 
 
-def _weight(task: TaskRecord) -> int:
+def _snapshot_weight(task: TaskRecord) -> int:
     return 1 + len(task.attempts) + (len(task.output.blocks) if task.output is not None else 0)
 
 

@@ -33,9 +33,9 @@ from idunno.coordinator.state_machine.state.namespace_state import (
     Deletion,
     File,
     FileState,
-    MadeBefore,
+    GoneVersion,
     NamespaceState,
-    made_before,
+    gone_version,
     rows_of,
 )
 from idunno.coordinator.state_machine.state.trash import Retention, Trash, TrashEntry
@@ -44,16 +44,16 @@ from idunno.coordinator.tables.insertion_ordered import Aged
 from idunno.coordinator.tables.sorted_names import OrderedNames
 
 OPEN_PUTS_MAX: Final = 10_000
-OPEN_PUTS_OF_ONE_MAX: Final = 2_000
-"""The limit for one user or node, so that none keeps the others from putting."""
+OWNER_OPEN_PUTS_MAX: Final = 2_000
+"""The limit of open puts per user or node, so that it cannot block the others' uploads."""
 TOMBSTONES_MAX: Final = 1_000_000
-"""Deleted names whose version numbers go on. Beyond this limit the name that was deleted longest
-ago is forgotten, and would begin at version 1 again."""
-PUTS_BURIED: Final = 64
-"""Puts that a name remembers without their versions: more than come and go, with deletes among
-them, while a client retries a put."""
+"""How many deleted names keep their version counter. Beyond this, the oldest is evicted, and would
+start at version 1 again."""
+GONE_PUTS_KEPT: Final = 64
+"""How many put ids a name remembers after their versions are gone. This exceeds the number of puts
+and deletes that can happen while a client retries a put."""
 
-RETRIED_MS: Final = 86_400_000
+RETRY_WINDOW_MS: Final = 86_400_000
 """No client retries a put after a day, because the put is aborted by then. The trash is usually
 purged later than that, and then nothing is remembered."""
 
@@ -66,22 +66,24 @@ class Namespace:
         self._tombstones = Aged[str, File]()
         self._names = OrderedNames([file.name for file in state.files])
         self._puts: dict[str, OpenPut] = {}
-        self._puts_of: dict[str, int] = {}  # by owner
+        self._puts_per_owner: dict[str, int] = {}  # by owner
         for put in state.puts:
             self._open(put)
         self.trash = Trash(state.trash, state.trash_last)
         self.retention = Retention(state.retention)
         # put -> name, version; also for versions that are in the trash or deleted
         expired = (entry for entry in self.trash.entries.values() if entry.expired)
-        self._made = {record.request: (entry.name, record.version) for entry in expired for record in entry.versions}
-        for kept, into in ((state.files, self._files), (state.tombstones, self._tombstones)):
+        self._put_versions = {
+            record.request: (entry.name, record.version) for entry in expired for record in entry.versions
+        }
+        for kept, table in ((state.files, self._files), (state.tombstones, self._tombstones)):
             for file in kept:
-                into[file.name] = File(file.last, version_list.of(file.versions), file.deletion)
+                table[file.name] = File(file.last, version_list.of(file.versions), file.deletion)
                 for before in file.deletion.puts if file.deletion is not None else ():
-                    self._made[before.put] = (file.name, before.version)
+                    self._put_versions[before.put] = (file.name, before.version)
                 for record in file.versions:
-                    self._made[record.request] = (file.name, record.version)
-        self._made.pop("", None)
+                    self._put_versions[record.request] = (file.name, record.version)
+        self._put_versions.pop("", None)
         # Files outside .idunno/
         self.files = sum(not name.startswith(SYSTEM) for name in self._names)
 
@@ -90,7 +92,7 @@ class Namespace:
         self._files.free()
         self._tombstones.free()
         self.trash.entries.free()
-        free(self._made)
+        free(self._put_versions)
         self._names.free()
 
     def state(self) -> NamespaceState:
@@ -107,7 +109,7 @@ class Namespace:
         )
 
     def capture(self) -> Iterator[Row]:
-        """The present state as rows for a snapshot."""
+        """The current state as rows for a snapshot."""
         self._captures += 1
         empty = NamespaceState(trash_last=self.trash.last)
         return rows_of(
@@ -119,20 +121,20 @@ class Namespace:
             self.retention.rules(),
         )
 
-    def _own(self, table: Aged[str, File], name: str) -> File:
-        """The file, ready to be changed: a copy of it if a capture holds the original."""
+    def _writable(self, table: Aged[str, File], name: str) -> File:
+        """The file, copied first if a snapshot in progress refers to it."""
         file = table[name]
         if file.captures != self._captures:
             file = table[name] = File(file.last, file.versions, file.deletion, self._captures)
         return file
 
     def set_time_back(self, to_ms: int) -> None:
-        """Machine time goes on from `to_ms`. Versions that were made later count as made at that
-        time, and keep their order."""
+        """State machine time is set back to `to_ms`. Versions that were made later count as made at
+        that time, and keep their order."""
         for table in (self._files, self._tombstones):
-            late = [name for name, file in table.items() if _made_until(file) > to_ms]
+            late = [name for name, file in table.items() if _last_change_ms(file) > to_ms]
             for name in late:
-                file = self._own(table, name)
+                file = self._writable(table, name)
                 file.versions = version_list.of(not_after(record, to_ms) for record in file.versions)
                 if file.deletion is not None:
                     puts = tuple(not_after(put, to_ms) for put in file.deletion.puts)
@@ -161,8 +163,8 @@ class Namespace:
         return file.versions[at]
 
     def as_of(self, name: str, at_ms: int) -> VersionRecord:
-        """The version that was current at that machine time. Raises NotFound, also when the current
-        version may have been one that is gone."""
+        """The version that was current at that state machine time. Raises NotFound, also when the
+        current version may have been one that is gone."""
         file = self._file(name)
         at = bisect_right(file.versions, at_ms, key=lambda record: record.created_ms)
         if at == 0:
@@ -172,7 +174,7 @@ class Namespace:
             last_gone = file.versions[at].version - 1
         else:  # no version newer than the current one has gone since the last delete
             last_gone = file.last if file.deletion is not None and at_ms < file.deletion.deleted_ms else 0
-        if found.version < last_gone and not at_ms < self._began_ms(name, file, found.version + 1):
+        if found.version < last_gone and not at_ms < self._creation_ms(name, file, found.version + 1):
             first_gone = found.version + 1
             gone = f"version {first_gone}" if first_gone == last_gone else f"versions {first_gone} to {last_gone}"
             raise NotFound(
@@ -181,10 +183,10 @@ class Namespace:
             )
         return found
 
-    def _began_ms(self, name: str, file: File, version: int) -> int:
-        """When a version was made that the file does not have any more; 0 when that is unknown."""
+    def _creation_ms(self, name: str, file: File, version: int) -> int:
+        """The creation time of a version that the file no longer has; 0 if unknown."""
         trash = (record for entry in self.trash.of(name) for record in entry.versions)
-        known = chain[VersionRecord | MadeBefore](trash, file.deletion.puts if file.deletion is not None else ())
+        known = chain[VersionRecord | GoneVersion](trash, file.deletion.puts if file.deletion is not None else ())
         return next((gone.created_ms for gone in known if gone.version == version), 0)
 
     def last(self, name: str, count: int, before: int | None = None) -> tuple[VersionRecord, ...]:
@@ -195,7 +197,7 @@ class Namespace:
         return tuple(versions[max(0, end - count) : end][::-1])
 
     def history(self, name: str) -> Sequence[VersionRecord]:
-        """All present versions, rising; () when there is no such file."""
+        """All present versions, ascending; () when there is no such file."""
         file = self._files.get(name)
         return file.versions if file is not None else ()
 
@@ -205,7 +207,7 @@ class Namespace:
 
         The system's own files are left out unless `system` is set or the prefix lies within them.
         """
-        begin = max(prefix, after + "\0")  # the least text that is greater than `after`
+        begin = max(prefix, after + "\0")  # the smallest string that is greater than `after`
         if system or prefix.startswith(SYSTEM):
             names = self._names.span(begin)
         else:
@@ -236,7 +238,7 @@ class Namespace:
 
     def made(self, put: str) -> tuple[str, int] | None:
         """The name and version that a put made, also if the version was deleted since."""
-        return self._made.get(put)
+        return self._put_versions.get(put)
 
     def _file(self, name: str) -> File:
         file = self._files.get(name)
@@ -247,7 +249,7 @@ class Namespace:
     # -- puts --------------------------------------------------------------------------------------
 
     def begin(self, command: BeginPut, owner: str, now_ms: int) -> PutOpen:
-        made = self._made_by(command.put, command.name, owner)
+        made = self._version_of_put(command.put, command.name, owner)
         if made is not None:
             return PutOpen(command.put, command.name, made)
         open_put = self._puts.get(command.put)
@@ -260,9 +262,9 @@ class Namespace:
         self._check_expected(command.name, command.if_version)
         if len(self._puts) >= OPEN_PUTS_MAX:
             raise Exhausted(f"{OPEN_PUTS_MAX} puts are open, which is the limit; try again when some have ended")
-        if self._puts_of.get(owner, 0) >= OPEN_PUTS_OF_ONE_MAX:
+        if self._puts_per_owner.get(owner, 0) >= OWNER_OPEN_PUTS_MAX:
             raise Exhausted(
-                f"{OPEN_PUTS_OF_ONE_MAX} puts of {owner} are open, which is the limit for a user; "
+                f"{OWNER_OPEN_PUTS_MAX} puts of {owner} are open, which is the limit for a user; "
                 "end some, or wait: abandoned ones are aborted after an hour"
             )
         self._open(OpenPut(command.put, command.name, owner, now_ms, command.if_version, command.node))
@@ -272,7 +274,7 @@ class Namespace:
         """`owner`: the actor that commits. The version belongs to the actor that began the put."""
         open_put = self._puts.get(command.put)
         if open_put is None:
-            made = self._made_by(command.put, command.name, owner)
+            made = self._version_of_put(command.put, command.name, owner)
             if made is not None:
                 return PutDone(command.name, made.version, made.size, made.created_ms)
             raise Conflict(f"put {command.put} of {command.name[:200]} is not open: it was aborted, or never begun")
@@ -284,7 +286,7 @@ class Namespace:
         return self.add(command.name, command.size, command.blocks, open_put.owner, command.put, now_ms, small=False)
 
     def put_small(self, command: PutSmall, owner: str, now_ms: int) -> PutDone:
-        made = self._made_by(command.put, command.name, owner)
+        made = self._version_of_put(command.put, command.name, owner)
         if made is not None:
             return PutDone(command.name, made.version, made.size, made.created_ms)
         check_request("put", command.put)
@@ -310,39 +312,39 @@ class Namespace:
 
     def _open(self, put: OpenPut) -> None:
         self._puts[put.put] = put
-        self._puts_of[put.owner] = self._puts_of.get(put.owner, 0) + 1
+        self._puts_per_owner[put.owner] = self._puts_per_owner.get(put.owner, 0) + 1
 
     def _close(self, put: str) -> bool:
         """Whether the put was open."""
         closed = self._puts.pop(put, None)
         if closed is None:
             return False
-        self._puts_of[closed.owner] -= 1
-        if not self._puts_of[closed.owner]:
-            del self._puts_of[closed.owner]
+        self._puts_per_owner[closed.owner] -= 1
+        if not self._puts_per_owner[closed.owner]:
+            del self._puts_per_owner[closed.owner]
         return True
 
     def add(
         self, name: str, size: int, blocks: tuple[Block, ...], owner: str, request: str, now_ms: int, *, small: bool
     ) -> PutDone:
         """Add a new version. The caller has done all checks. `request`: the put that made it, or ""
-        if no retry will ask for it."""
+        if no retry will look for it."""
         if name not in self._files:
-            buried = self._tombstones.pop(name)
-            self._files[name] = buried if buried is not None else File(0, (), None, self._captures)
+            tombstone = self._tombstones.pop(name)
+            self._files[name] = tombstone if tombstone is not None else File(0, (), None, self._captures)
             self._names.add(name)
             self.files += not name.startswith(SYSTEM)
-        file = self._own(self._files, name)
+        file = self._writable(self._files, name)
         file.last += 1
         record = VersionRecord(file.last, size, blocks, now_ms, owner, request, small)
         file.versions = version_list.and_one(file.versions, record)
         if request:
-            self._made[request] = (name, file.last)
+            self._put_versions[request] = (name, file.last)
         return PutDone(name, file.last, size, now_ms)
 
-    def _made_by(self, put: str, name: str, owner: str) -> VersionRecord | None:
+    def _version_of_put(self, put: str, name: str, owner: str) -> VersionRecord | None:
         """The version that this put made. It comes without blocks if it was deleted since."""
-        made = self._made.get(put)
+        made = self._put_versions.get(put)
         if made is None:
             return None
         if made[0] != name:
@@ -354,8 +356,8 @@ class Namespace:
                 return file.versions[at]
         expired = (r for entry in self.trash.of(name) if entry.expired for r in entry.versions)
         deleted = file.deletion.puts if file is not None and file.deletion is not None else ()
-        gone: VersionRecord | MadeBefore
-        for gone in chain[VersionRecord | MadeBefore](expired, deleted):
+        gone: VersionRecord | GoneVersion
+        for gone in chain[VersionRecord | GoneVersion](expired, deleted):
             if gone.version == made[1]:
                 return VersionRecord(gone.version, gone.size, (), gone.created_ms, owner, put)
         raise AssertionError(f"put {put} points to version {made[1]} of {name}, which is nowhere")
@@ -375,7 +377,7 @@ class Namespace:
     # -- removing ----------------------------------------------------------------------------------
 
     def deleted_by(self, name: str, request: str) -> FileGone | None:
-        """What this very request deleted before; None if it deleted nothing."""
+        """What this request deleted before; None if it deleted nothing."""
         file = self._files.get(name) or self._tombstones.get(name)
         if request == "" or file is None or file.deletion is None or file.deletion.request != request:
             return None
@@ -390,11 +392,11 @@ class Namespace:
         self, name: str, request: str, by: str, now_ms: int
     ) -> tuple[FileGone, tuple[VersionRecord, ...], list[VersionRecord]]:
         """Delete all versions. Also returns these versions, and those that are gone for good.
-        Raises NotFound. Ask `deleted_by` first."""
+        Raises NotFound. Call `deleted_by` first."""
         self._file(name)
-        file = self._own(self._files, name)
+        file = self._writable(self._files, name)
         versions = tuple(file.versions)
-        file.versions, file.deletion = (), Deletion(request, now_ms, len(versions), self._buried(name, file))
+        file.versions, file.deletion = (), Deletion(request, now_ms, len(versions), self._remember_deleted(name, file))
         self._files.pop(name)
         self._names.remove(name)
         self.files -= not name.startswith(SYSTEM)
@@ -406,23 +408,22 @@ class Namespace:
         if name.startswith(SYSTEM):
             return FileGone(name, len(versions)), versions, list(versions)
         self.trash.put(name, versions, now_ms, by, expired=False)
-        return FileGone(name, len(versions)), versions, self._gone(self.trash.overflow(), now_ms)
+        return FileGone(name, len(versions)), versions, self._finish_purge(self.trash.overflow(), now_ms)
 
-    def _buried(self, name: str, file: File) -> tuple[MadeBefore, ...]:
+    def _remember_deleted(self, name: str, file: File) -> tuple[GoneVersion, ...]:
         """The last puts of a file that is being deleted. The others are forgotten."""
-        there = tuple(made_before(version) for version in file.versions if version.request)
-        return self._bury(name, file, there)
+        return self._remember_puts(name, file, tuple(gone_version(one) for one in file.versions if one.request))
 
-    def _bury(self, name: str, file: File, there: tuple[MadeBefore, ...]) -> tuple[MadeBefore, ...]:
-        """The last puts that the name remembers without their versions, those of `there` included.
-        The others are forgotten."""
+    def _remember_puts(self, name: str, file: File, added: tuple[GoneVersion, ...]) -> tuple[GoneVersion, ...]:
+        """The last puts that the name remembers without their versions, including `added`. The
+        others are forgotten."""
         known = file.deletion.puts if file.deletion is not None else ()
         # Sort them, because an expired version may be purged after younger versions were deleted.
-        puts = tuple(sorted((*known, *there), key=lambda put: put.version))
-        for put in puts[:-PUTS_BURIED]:
-            if self._made.get(put.put) == (name, put.version):
-                del self._made[put.put]
-        return puts[-PUTS_BURIED:]
+        puts = tuple(sorted((*known, *added), key=lambda put: put.version))
+        for put in puts[:-GONE_PUTS_KEPT]:
+            if self._put_versions.get(put.put) == (name, put.version):
+                del self._put_versions[put.put]
+        return puts[-GONE_PUTS_KEPT:]
 
     def expire(self, name: str, numbers: tuple[int, ...], by: str, now_ms: int) -> tuple[Done, list[VersionRecord]]:
         """Move the versions with these numbers into the trash, except the current one. Also returns
@@ -433,26 +434,26 @@ class Namespace:
         kept, gone = version_list.without(file.versions, frozenset(numbers) - {file.versions[-1].version})
         if not gone:
             return Done(changed=False), []
-        file = self._own(self._files, name)
+        file = self._writable(self._files, name)
         file.versions = kept
         self.trash.put(name, gone, now_ms, by, expired=True)
-        return Done(), self._gone(self.trash.overflow(), now_ms)
+        return Done(), self._finish_purge(self.trash.overflow(), now_ms)
 
     def restore(self, name: str, owner: str | None = None) -> int:
         """Bring back what the trash holds of that name: the versions of one owner, or of all
         (None). Returns how many came back. Raises NotFound, Conflict, and PermissionDenied when all
         of them belong to others."""
-        there_are = self.trash.of(name)
-        if not there_are:
+        in_trash = self.trash.of(name)
+        if not in_trash:
             raise NotFound(f"the trash has no version of {name[:200]!r}; see `idunno trash ls`")
-        entries = [entry for entry in there_are if owner in (None, entry.owner)]
+        entries = [entry for entry in in_trash if owner in (None, entry.owner)]
         if not entries:
-            other = there_are[-1].owner
+            other = in_trash[-1].owner
             raise PermissionDenied(f"{name} in the trash belongs to {other}; ask {other} or an admin to restore it")
         there = self._files.get(name) or self._tombstones.get(name)
         known = there.versions if there is not None else ()
-        came = self._without_repeated_puts(name, _versions(entries))
-        versions = tuple(sorted([*came, *known], key=lambda record: record.version))
+        restored = self._without_repeated_puts(name, _versions(entries))
+        versions = tuple(sorted([*restored, *known], key=lambda record: record.version))
         for one, next_one in pairwise(versions):
             if one.version == next_one.version or one.created_ms > next_one.created_ms:
                 raise Conflict(
@@ -460,11 +461,11 @@ class Namespace:
                     "cannot be restored under that name"
                 )
         if name not in self._files:
-            buried = self._tombstones.pop(name)
-            self._files[name] = buried if buried is not None else File(0, (), None, self._captures)
+            tombstone = self._tombstones.pop(name)
+            self._files[name] = tombstone if tombstone is not None else File(0, (), None, self._captures)
             self._names.add(name)
             self.files += 1
-        file = self._own(self._files, name)
+        file = self._writable(self._files, name)
         file.versions, file.last = version_list.of(versions), max(file.last, versions[-1].version)
         if file.deletion is not None:
             # These puts are found in their versions again, so the deletion need not remember them.
@@ -472,16 +473,16 @@ class Namespace:
             puts = tuple(b for b in file.deletion.puts if b.version not in back)
             for before in file.deletion.puts:
                 if before not in puts:
-                    self._made.pop(before.put, None)
+                    self._put_versions.pop(before.put, None)
             file.deletion = Deletion(file.deletion.request, file.deletion.deleted_ms, file.deletion.versions, puts)
         for record in versions:
             if record.request:
-                self._made[record.request] = (name, record.version)
+                self._put_versions[record.request] = (name, record.version)
         for entry in entries:
             self.trash.take(entry.entry)
         return len(_versions(entries))
 
-    def _without_repeated_puts(self, name: str, came: list[VersionRecord]) -> list[VersionRecord]:
+    def _without_repeated_puts(self, name: str, restored: list[VersionRecord]) -> list[VersionRecord]:
         """The versions that come back, with at most one version for each put.
 
         If a forgotten put was repeated, it made a second version, and only that one counts. The
@@ -489,19 +490,21 @@ class Namespace:
         either version, and forgotten with either.
         """
         kept, made = list[VersionRecord](), dict[str, tuple[str, int]]()
-        for record in sorted(came, key=lambda record: record.version, reverse=True):
+        for record in sorted(restored, key=lambda record: record.version, reverse=True):
             this = (name, record.version)
-            counts = record.request and made.setdefault(record.request, self._made.get(record.request, this)) == this
+            counts = (
+                record.request and made.setdefault(record.request, self._put_versions.get(record.request, this)) == this
+            )
             kept.append(record if counts else msgspec.structs.replace(record, request=""))
         return kept
 
     def purge(self, numbers: tuple[int, ...], now_ms: int) -> list[VersionRecord]:
         """Take the entries with these numbers out of the trash for good. Returns their versions."""
         taken = [self.trash.take(number) for number in numbers]
-        return self._gone([entry for entry in taken if entry is not None], now_ms)
+        return self._finish_purge([entry for entry in taken if entry is not None], now_ms)
 
-    def _gone(self, entries: list[TrashEntry], now_ms: int) -> list[VersionRecord]:
-        """These entries have left the trash for good. Returns their versions."""
+    def _finish_purge(self, entries: list[TrashEntry], now_ms: int) -> list[VersionRecord]:
+        """Forget the puts of these purged entries. Returns their versions."""
         for entry in entries:
             if entry.expired:
                 self._forget_expired(entry, now_ms)
@@ -511,16 +514,16 @@ class Namespace:
         """Forget the puts of an entry that is gone. The name still remembers the last of them, as
         it does for deleted versions, if a client may retry them."""
         name = entry.name
-        made = [r for r in entry.versions if self._made.get(r.request) == (name, r.version)]
+        made = [r for r in entry.versions if self._put_versions.get(r.request) == (name, r.version)]
         table = self._files if name in self._files else self._tombstones
-        recent = [record for record in made if name in table and now_ms < record.created_ms + RETRIED_MS]
+        recent = [record for record in made if name in table and now_ms < record.created_ms + RETRY_WINDOW_MS]
         # They are in the order in which they were made.
         for record in made[: len(made) - len(recent)]:
-            del self._made[record.request]
+            del self._put_versions[record.request]
         if recent:
-            file = self._own(table, name)
+            file = self._writable(table, name)
             last = file.deletion if file.deletion is not None else Deletion("", 0, 0)
-            puts = self._bury(name, file, tuple(map(made_before, recent)))
+            puts = self._remember_puts(name, file, tuple(map(gone_version, recent)))
             file.deletion = msgspec.structs.replace(last, puts=puts)
 
     def below(self, prefix: str) -> list[str]:
@@ -551,16 +554,16 @@ class Namespace:
     def _forget_puts(self, file: File) -> None:
         """Forget which versions the file's puts made, also for deleted versions."""
         for before in file.deletion.puts if file.deletion is not None else ():
-            self._made.pop(before.put, None)
+            self._put_versions.pop(before.put, None)
         for record in file.versions:
-            self._made.pop(record.request, None)
+            self._put_versions.pop(record.request, None)
 
 
 def _versions(entries: list[TrashEntry]) -> list[VersionRecord]:
     return [record for entry in entries for record in entry.versions]
 
 
-def _made_until(file: File) -> int:
+def _last_change_ms(file: File) -> int:
     """When something last happened to the file."""
     made_ms = file.versions[-1].created_ms if file.versions else 0
     return max(made_ms, file.deletion.deleted_ms) if file.deletion is not None else made_ms

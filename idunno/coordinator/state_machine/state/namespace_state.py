@@ -16,7 +16,7 @@ from idunno.coordinator.state_machine.state.trash import RetentionRule, TrashEnt
 from idunno.coordinator.state_machine.state.version_list import Versions
 
 
-class MadeBefore(Record, frozen=True):
+class GoneVersion(Record, frozen=True):
     """A version that a put made, and that was deleted since, or has expired and was purged."""
 
     put: str
@@ -32,13 +32,13 @@ class Deletion(Record, frozen=True):
     request: str  # "" when there was no delete yet
     deleted_ms: int
     versions: int
-    puts: tuple[MadeBefore, ...] = ()
+    puts: tuple[GoneVersion, ...] = ()
 
 
 class FileState(Record, frozen=True):
     name: str
-    last: int  # the highest version number given so far
-    versions: tuple[VersionRecord, ...] = ()  # rising; () when the file is deleted
+    last: int  # the highest version number assigned so far
+    versions: tuple[VersionRecord, ...] = ()  # ascending; () when the file is deleted
     deletion: Deletion | None = None
 
 
@@ -57,12 +57,12 @@ class File(msgspec.Struct, gc=False):
     last: int
     versions: Versions
     deletion: Deletion | None
-    # How many captures there were before this object; later ones hold this very object.
+    # The capture count at creation. Any later capture refers to this object.
     captures: int = 0
 
 
-def made_before(record: VersionRecord) -> MadeBefore:
-    return MadeBefore(record.request, record.version, record.size, record.created_ms)
+def gone_version(record: VersionRecord) -> GoneVersion:
+    return GoneVersion(record.request, record.version, record.size, record.created_ms)
 
 
 def rows_of(
@@ -75,18 +75,18 @@ def rows_of(
 ) -> Iterator[Row]:
     yield "namespace", empty, 1
     for name, file in chain.from_iterable(part.items() for part in files):
-        for versions, weight in runs(file.versions, _weight):
+        for versions, weight in runs(file.versions, _snapshot_weight):
             yield "file", FileState(name, file.last, versions, file.deletion), weight
     for name, file in chain.from_iterable(part.items() for part in tombstones):
         yield "tombstone", FileState(name, file.last, (), file.deletion), 2
     for put in puts:
         yield "put", put, 1
     for entry in chain.from_iterable(part.values() for part in trash):
-        for versions, weight in runs(entry.versions, _weight):
+        for versions, weight in runs(entry.versions, _snapshot_weight):
             yield "trash", msgspec.structs.replace(entry, versions=versions), weight
     for rule in retention:
         yield "retention", rule, 1
 
 
-def _weight(record: VersionRecord) -> int:
+def _snapshot_weight(record: VersionRecord) -> int:
     return 1 + len(record.blocks)

@@ -1,11 +1,11 @@
 # Remembers the requests that removed or set
 # something.
 #
-# Rule 1: If a request made something, its id is stored with the thing made. If it removed or set
-#         something, there is no such place, so its id is kept here. Then a retry gets its response
-#         again instead of "not found", and undoes nothing that came since.
-# Rule 2: The number is bounded, and the oldest goes first. A retry comes within its caller's
-#         deadline, not ten thousand removals later.
+# Rule 1: If a request created something, its id is stored there. If it removed or set something,
+#         there is no such place, so its id is kept here. Then a retry gets its response again
+#         instead of "not found", and undoes nothing that came since.
+# Rule 2: The number is bounded, and the oldest id is evicted first. A retry comes within its
+#         caller's deadline, not ten thousand removals later.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -14,35 +14,34 @@ from typing import Final
 from idunno.coordinator.state_machine.schema.records import Record
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 
-ANSWERS_KEPT: Final = 10_000
+REQUESTS_KEPT: Final = 10_000
 
 
 class RecentState(Record, frozen=True):
     answered: tuple[str, ...] = ()  # oldest first
 
 
-class Recent:
+class RecentRequests:
     def __init__(self, state: RecentState | None = None) -> None:
-        self._answered: dict[str, None] = dict.fromkeys(state.answered if state is not None else ())
+        self._keys: dict[str, None] = dict.fromkeys(state.answered if state is not None else ())
 
-    def answered(self, kind: str, what: str, actor: str, request: str) -> bool:
-        """Whether this very request of this actor has removed or set `what` already. A request
-        without an id is never found."""
-        return request != "" and _key(kind, what, actor, request) in self._answered
+    def has(self, kind: str, what: str, actor: str, request: str) -> bool:
+        """Whether this request has already removed or set `what`. False if it has no id."""
+        return request != "" and _key(kind, what, actor, request) in self._keys
 
-    def keep(self, kind: str, what: str, actor: str, request: str) -> None:
+    def add(self, kind: str, what: str, actor: str, request: str) -> None:
         if request == "":
             return
-        self._answered[_key(kind, what, actor, request)] = None
-        if len(self._answered) > ANSWERS_KEPT:
-            del self._answered[next(iter(self._answered))]
+        self._keys[_key(kind, what, actor, request)] = None
+        if len(self._keys) > REQUESTS_KEPT:
+            del self._keys[next(iter(self._keys))]
 
     def state(self) -> RecentState:
-        return RecentState(tuple(self._answered))
+        return RecentState(tuple(self._keys))
 
     def capture(self) -> Iterator[Row]:
-        """The present state as rows for a snapshot."""
-        return _rows(tuple(self._answered))
+        """The current state as rows for a snapshot."""
+        return _rows(tuple(self._keys))
 
 
 def _rows(answered: tuple[str, ...]) -> Iterator[Row]:

@@ -1,19 +1,19 @@
 # The models: versions, settings, the workers assigned to
 # them, and whether they serve.
 #
-# Rule 1: Whether a model serves follows from its record alone (`judge`). It is computed after every
-#         change of the model's workers.
-# Rule 2: The versions of a model only rise, also after an undeploy, because workers cache by
-#         (model, version). When there are too many names, the model that was undeployed longest ago
-#         is forgotten. New models then begin above its versions.
-# Rule 3: A new version is set up beside the one that serves. The command that makes it `deployed`
-#         also lets it serve, so there is no state in between. Up to state machine version 4 a
-#         deploy replaces the old version at once, and unfinished jobs go on with the new one.
-# Rule 4: A version stays while an unfinished job belongs to it, or an application names it. Of the
-#         others the last ones that have served stay, for a rollback. One that never served goes
-#         with the next deploy.
-# Rule 5: A canary or shadow stands beside the one that serves until it is promoted. A rollback or
-#         the next deploy gives it up.
+# Rule 1: Whether a model serves is derived from its record alone (`with_derived_state`), after
+#         every change of its workers.
+# Rule 2: Version numbers only increase, even after an undeploy, because workers cache by (model,
+#         version). At MODELS_MAX names, the model that was undeployed longest ago is evicted. New
+#         models then start above its version numbers.
+# Rule 3: A new version loads beside the serving one. The command that makes it `deployed` also
+#         switches to it, so there is no state in between. Up to state machine version 4, a deploy
+#         replaces the old version at once, and unfinished jobs continue with the new one.
+# Rule 4: A version is kept while an unfinished job uses it or an application pins it. The latest
+#         versions that have served are kept for rollbacks. The next deploy drops a version that
+#         never served.
+# Rule 5: A rollout (canary or shadow) runs beside the serving version until it is promoted. A
+#         rollback or the next deploy abandons it.
 # Rule 6: Every method either raises and has changed nothing, or has done all of it.
 from __future__ import annotations
 
@@ -43,119 +43,108 @@ MODEL_FILES_MAX: Final = 1_000
 OUTAGE_MS_MAX: Final = 1 << 40  # so that the sum can always be encoded
 FAILURES_KEPT: Final = 16
 FAILURES_ALLOWED: Final = 3
-"""This many workers may fail to set a model up before the model counts as failed, because one or
-two workers may be out of order."""
+"""A model fails after this many failed setups, because one or two workers may be faulty."""
 DEPLOYS_REMEMBERED: Final = 8
 VERSIONS_KEPT: Final = 10
-"""Of one model, with the one that serves and the one that is being set up."""
+"""Versions kept per model, including the serving one and the one that is loading."""
 BATCH_SIZE_MAX: Final = 1_000_000
 WEIGHT_MAX: Final = 1_000_000  # thousandths: a thousand times the default
 ERROR_MAX: Final = 1_000  # characters kept of a model's own message
 NameOf: TypeAlias = Callable[[NodeId], str]
-Needs: TypeAlias = Callable[[str, int], bool]
+IsNeeded: TypeAlias = Callable[[str, int], bool]
 """Whether an unfinished job or an application needs that version of the model."""
 
 
-class Deployed(Record, frozen=True):
-    request: str
+class DeployRequest(Record, frozen=True):
+    request: str  # the request id of a deploy or rollback
     version: int
 
 
-class Trial(Record, frozen=True):
+class Rollout(Record, frozen=True):
     version: int
-    percent: int  # of the requests that it answers; 0: it is a shadow
+    percent: int  # its share of the requests; 0: it is a shadow
 
 
 class ModelState(Record, frozen=True):
     """A deployed model (`record`), or what is remembered of a model that was undeployed."""
 
     model: str
-    last: int  # the highest version given so far
-    # The version that serves. If none has served yet, the one that is being set up.
+    last: int  # the highest version number assigned so far
+    # The serving version, or the one that is loading if none has served yet.
     record: ModelRecord | None = None
-    deploys: tuple[Deployed, ...] = ()  # the last requests: a retry finds its version
-    queries_done: int = 0
+    deploys: tuple[DeployRequest, ...] = ()  # the latest ones, so that a retry finds its version
+    queries_done: int = 0  # rows processed
     timing: Timing = Timing()
     # These are written from state machine version 5 on.
-    others: tuple[ModelRecord, ...] = ()  # the other versions, rising
-    coming: int = 0  # the one of them that serves as soon as it is deployed; 0: none
-    trial: Trial | None = None
+    others: tuple[ModelRecord, ...] = ()  # the other versions, in ascending order
+    coming: int = 0  # the pending version, which takes over once it is deployed; 0: none
+    trial: Rollout | None = None  # the canary or shadow
 
 
 class RegistryState(Record, frozen=True):
     models: tuple[ModelState, ...] = ()  # in the order of their first deploy, or last undeploy
-    # The highest version of forgotten models: a new model may have the name of one.
+    # The highest version number of any evicted model: a new model may reuse its name.
     forgotten: int = 0
 
 
 class _Model:
-    __slots__ = ("coming", "deploys", "last", "others", "queries_done", "record", "timing", "trial")
+    __slots__ = ("deploys", "last", "others", "pending", "record", "rollout", "rows_done", "timing")
 
     def __init__(self, state: ModelState) -> None:
         self.last, self.record, self.deploys = state.last, state.record, state.deploys
-        self.queries_done, self.timing = state.queries_done, TimingTotal(state.timing)
+        self.rows_done, self.timing = state.queries_done, TimingTotal(state.timing)
         self.others = {record.version: record for record in state.others}
-        self.coming, self.trial = state.coming, state.trial
+        self.pending, self.rollout = state.coming, state.trial
+
+    def state(self, name: str) -> ModelState:
+        timing, others = self.timing.record(), tuple(self.others.values())
+        return ModelState(
+            name, self.last, self.record, self.deploys, self.rows_done, timing, others, self.pending, self.rollout
+        )
 
     def versions(self) -> list[ModelRecord]:
         return [self.record, *self.others.values()] if self.record is not None else []
 
     def put(self, record: ModelRecord) -> None:
-        """Take in a version's record. If it can serve now and was to serve, it does."""
+        """Store a version's record. The pending version takes over if it is deployed."""
         if self.record is None or self.record.version == record.version:
             first = record.before == NEVER_SERVED and record.state == "deployed"
             self.record = msgspec.structs.replace(record, before=0) if first else record
             return
         self.others[record.version] = record
-        if record.version == self.coming and record.state == "deployed":
-            old, before = self.record, record.before
-            before = old.version if before == NEVER_SERVED else before
+        if record.version == self.pending and record.state == "deployed":
+            old = self.record
+            previous = old.version if record.before == NEVER_SERVED else record.before
             del self.others[record.version]
-            self.record, self.coming = msgspec.structs.replace(record, before=before), 0
+            self.record, self.pending = msgspec.structs.replace(record, before=previous), 0
             self.others = dict(sorted((*self.others.items(), (old.version, old))))
 
-    def abandon(self, needs: Needs) -> None:
-        """Nothing takes the place of the version that serves, and none is in a rollout."""
-        coming = self.others.get(self.trial.version if self.trial is not None else self.coming)
-        self.coming, self.trial = 0, None
-        if coming is not None and coming.before == NEVER_SERVED and not needs(coming.model, coming.version):
-            del self.others[coming.version]
+    def abandon(self, is_needed: IsNeeded) -> None:
+        """Cancel the pending version or the rollout."""
+        pending = self.others.get(self.rollout.version if self.rollout is not None else self.pending)
+        self.pending, self.rollout = 0, None
+        if pending is not None and pending.before == NEVER_SERVED and not is_needed(pending.model, pending.version):
+            del self.others[pending.version]
 
 
 class Registry:
     def __init__(self, state: RegistryState | None = None) -> None:
         state = state if state is not None else RegistryState()
         self._models = {model.model: _Model(model) for model in state.models}
-        self._forgotten = state.forgotten
+        self._evicted_version_max = state.forgotten
 
     def state(self) -> RegistryState:
-        return RegistryState(
-            tuple(
-                ModelState(
-                    name,
-                    m.last,
-                    m.record,
-                    m.deploys,
-                    m.queries_done,
-                    m.timing.record(),
-                    tuple(m.others.values()),
-                    m.coming,
-                    m.trial,
-                )
-                for name, m in self._models.items()
-            ),
-            self._forgotten,
-        )
+        return RegistryState(tuple(m.state(name) for name, m in self._models.items()), self._evicted_version_max)
 
     def capture(self) -> Iterator[Row]:
-        """The present state as rows for a snapshot."""
+        """The current state as rows for a snapshot."""
         return _rows(self.state())
 
     # -- reading -----------------------------------------------------------------------------------
 
     def find(self, model: str) -> ModelRecord | None:
-        held = self._models.get(model)
-        return held.record if held is not None else None
+        entry = self._models.get(model)
+        return entry.record if entry is not None else None
 
     def get(self, model: str) -> ModelRecord:
         """Raises NotFound."""
@@ -165,8 +154,7 @@ class Registry:
         return record
 
     def serving(self, model: str) -> ModelRecord:
-        """The model, if it can serve now. Raises NotFound, and NotReady with the model's state and
-        the reason."""
+        """The model, if it can serve. Raises NotFound, or NotReady with its state and reason."""
         record = self.get(model)
         if record.state != "deployed":
             raise NotReady(f"model {model} is {record.state}: {reason_of(record)}; see `idunno models`")
@@ -181,51 +169,50 @@ class Registry:
         return (m.record for m in self._models.values() if m.record is not None)
 
     def versions(self, model: str) -> list[ModelRecord]:
-        """All versions whose files are kept. The one that serves comes first."""
-        held = self._models.get(model)
-        return held.versions() if held is not None else []
+        """All versions whose files are kept. The serving version comes first."""
+        entry = self._models.get(model)
+        return entry.versions() if entry is not None else []
 
     def version(self, model: str, version: int) -> ModelRecord | None:
         """That version, if its files are kept."""
-        held = self._models.get(model)
-        if held is None or held.record is None or held.record.version == version:
-            return held.record if held is not None else None
-        return held.others.get(version)
+        entry = self._models.get(model)
+        if entry is None or entry.record is None or entry.record.version == version:
+            return entry.record if entry is not None else None
+        return entry.others.get(version)
 
-    def coming(self, model: str) -> ModelRecord | None:
-        """The version that is to take the place of the one that serves, also if it has failed."""
-        held = self._models.get(model)
-        return held.others.get(held.coming) if held is not None else None
+    def pending(self, model: str) -> ModelRecord | None:
+        """The version that will replace the serving one. It may have failed."""
+        entry = self._models.get(model)
+        return entry.others.get(entry.pending) if entry is not None else None
 
-    def trial(self, model: str) -> Trial | None:
-        held = self._models.get(model)
-        return held.trial if held is not None else None
+    def rollout(self, model: str) -> Rollout | None:
+        entry = self._models.get(model)
+        return entry.rollout if entry is not None else None
 
     def all_versions(self) -> Iterator[ModelRecord]:
-        """All versions of all models."""
-        return (record for held in self._models.values() for record in held.versions())
+        return (record for entry in self._models.values() for record in entry.versions())
 
-    def queries_done(self, model: str) -> int:
-        """How many queries all versions of the model have answered since its first deploy."""
-        held = self._models.get(model)
-        return held.queries_done if held is not None else 0
+    def rows_done(self, model: str) -> int:
+        """How many rows all versions of the model have processed since its first deploy."""
+        entry = self._models.get(model)
+        return entry.rows_done if entry is not None else 0
 
     def timing(self, model: str) -> Timing:
         """The processing times of all versions of the model."""
-        held = self._models.get(model)
-        return held.timing.record() if held is not None else Timing()
+        entry = self._models.get(model)
+        return entry.timing.record() if entry is not None else Timing()
 
     def set_time_back(self, to_ms: int) -> None:
-        """Machine time goes on from `to_ms`."""
+        """State machine time is set back to `to_ms`."""
 
         def earlier(record: ModelRecord) -> ModelRecord:
             workers = tuple(not_after(worker, to_ms) for worker in record.workers)
             return msgspec.structs.replace(not_after(record, to_ms), workers=workers)
 
-        for held in self._models.values():
-            if held.record is not None:
-                held.record = earlier(held.record)
-                held.others = {version: earlier(record) for version, record in held.others.items()}
+        for entry in self._models.values():
+            if entry.record is not None:
+                entry.record = earlier(entry.record)
+                entry.others = {version: earlier(record) for version, record in entry.others.items()}
 
     # -- deploying ---------------------------------------------------------------------------------
 
@@ -238,29 +225,28 @@ class Registry:
         namespace: Namespace,
         now_ms: int,
         machine_version: int,
-        needs: Needs,
+        is_needed: IsNeeded,
     ) -> ModelResult:
         """Deploy a new version. `name_of`: returns a node's name for display."""
-        before = self._repeated(command.model, request)
-        if before is not None:
-            return before
-        held = self._models.get(command.model)
+        if (earlier := self._earlier_result(command.model, request)) is not None:
+            return earlier
+        entry = self._models.get(command.model)
         check_label("model", command.model)
         _check_kind(command.runtime, machine_version)
         _check_settings(command)
         _check_files(command, namespace)
         if command.trial is not None:
-            _check_trial(command.model, command.trial, self.find(command.model), machine_version)
-        if held is None:
+            _check_rollout(command.model, command.trial, self.find(command.model), machine_version)
+        if entry is None:
             if len(self._models) >= MODELS_MAX:
-                self._make_room()
-            held = self._models[command.model] = _Model(ModelState(command.model, self._forgotten))
-        held.last += 1
-        _remember(held, request, held.last)
-        record = judge(
+                self._evict_undeployed()
+            entry = self._models[command.model] = _Model(ModelState(command.model, self._evicted_version_max))
+        entry.last += 1
+        _remember_request(entry, request, entry.last)
+        record = with_derived_state(
             ModelRecord(
                 model=command.model,
-                version=held.last,
+                version=entry.last,
                 owner=owner,
                 runtime=command.runtime,
                 files=command.files,
@@ -277,29 +263,30 @@ class Registry:
             ),
             name_of,
         )
-        if machine_version < 5 or held.record is None or held.record.before == NEVER_SERVED:
-            held.record = record
+        if machine_version < 5 or entry.record is None or entry.record.before == NEVER_SERVED:
+            entry.record = record
         else:
-            held.abandon(needs)
-            held.others[held.last] = record
+            entry.abandon(is_needed)
+            entry.others[entry.last] = record
             if command.trial is None:
-                held.coming = held.last
+                entry.pending = entry.last
             else:
-                held.trial = Trial(held.last, command.trial)
-            for version in [one for one in held.others if not needs(command.model, one)]:
-                if len(held.others) >= VERSIONS_KEPT and version != held.last:
-                    del held.others[version]
-        return ModelResult(command.model, held.last, record.state)
+                entry.rollout = Rollout(entry.last, command.trial)
+            for version in [one for one in entry.others if not is_needed(command.model, one)]:
+                if len(entry.others) >= VERSIONS_KEPT and version != entry.last:
+                    del entry.others[version]
+        return ModelResult(command.model, entry.last, record.state)
 
-    def rollback(self, command: Rollback, request: str, name_of: NameOf, now_ms: int, needs: Needs) -> ModelResult:
-        """Let an earlier version serve again. While a new one is loading or in a rollout, that is
-        given up and the present one goes on."""
-        before = self._repeated(command.model, request)
-        if before is not None:
-            return before
-        record, coming = self.get(command.model), self.coming(command.model)
-        is_new = coming is not None and coming.before == NEVER_SERVED and coming.state != "failed"
-        to = command.to or (record.version if is_new or self.trial(command.model) else record.before)
+    def rollback(
+        self, command: Rollback, request: str, name_of: NameOf, now_ms: int, is_needed: IsNeeded
+    ) -> ModelResult:
+        """Switch to an earlier version. If a new version is loading or in a rollout, abandon it
+        instead, and keep the serving version."""
+        if (earlier := self._earlier_result(command.model, request)) is not None:
+            return earlier
+        record, pending = self.get(command.model), self.pending(command.model)
+        is_new = pending is not None and pending.before == NEVER_SERVED and pending.state != "failed"
+        to = command.to or (record.version if is_new or self.rollout(command.model) else record.before)
         target = self.version(command.model, to) if to > 0 else None
         if target is None or target.before == NEVER_SERVED:
             served = sorted(one.version for one in self.versions(command.model) if one.before != NEVER_SERVED)
@@ -308,66 +295,64 @@ class Registry:
             if to > 0:
                 what = f"{command.model} cannot go back to version {to}"
             raise NotFound(f"{what}: the versions that can serve are {kept or 'none'}")
-        held = self._models[command.model]
-        _remember(held, request, to)
-        held.abandon(needs)
+        entry = self._models[command.model]
+        _remember_request(entry, request, to)
+        entry.abandon(is_needed)
         if target is not record:
-            # All workers must report again: orders to unload this version may still be on their
-            # way.
+            # All workers must report again: requests to unload this version may be in flight.
             workers = _assigned(command.assign, now_ms)
-            held.coming = to
+            entry.pending = to
             target = msgspec.structs.replace(
                 target, workers=workers, state="undeployed", reason="", failures=(), unloaded_by="", outage_ms=0
             )
-            held.put(judge(target, name_of))
+            entry.put(with_derived_state(target, name_of))
         return ModelResult(command.model, to, target.state)
 
     def promote(self, command: Promote) -> Done:
-        serving, trial = self.get(command.model), self.trial(command.model)
-        if trial is None:
+        serving, rollout = self.get(command.model), self.rollout(command.model)
+        if rollout is None:
             raise NotFound(
                 f"{command.model} has no canary or shadow, and version {serving.version} serves: "
                 f"`idunno deploy {command.model} PATH --canary 10` starts one"
             )
         _check_range("the share in percent", command.percent, 0, 100)
-        held = self._models[command.model]
-        record = held.others[trial.version]
+        entry = self._models[command.model]
+        record = entry.others[rollout.version]
         if record.state == "failed":
             raise Conflict(f"version {record.version} of {command.model} has failed: {reason_of(record)}")
         if command.percent < 100:
-            held.trial = Trial(trial.version, command.percent)
+            entry.rollout = Rollout(rollout.version, command.percent)
         else:
-            held.trial, held.coming = None, trial.version
-            held.put(record)
-        return Done(changed=held.trial != trial)
+            entry.rollout, entry.pending = None, rollout.version
+            entry.put(record)
+        return Done(changed=entry.rollout != rollout)
 
-    def _repeated(self, model: str, request: str) -> ModelResult | None:
-        """What a deploy or rollback with the same request id has made before."""
-        held = self._models.get(model)
-        version = next((one.version for one in held.deploys if one.request == request), 0) if held is not None else 0
+    def _earlier_result(self, model: str, request: str) -> ModelResult | None:
+        """The result of an earlier deploy or rollback with the same request id."""
+        entry = self._models.get(model)
+        version = next((one.version for one in entry.deploys if one.request == request), 0) if entry is not None else 0
         if not request or not version:
             return None
-        now = self.version(model, version)
-        return ModelResult(model, version, now.state if now is not None else "replaced", changed=False)
+        current = self.version(model, version)
+        return ModelResult(model, version, current.state if current is not None else "replaced", changed=False)
 
-    def _make_room(self) -> None:
-        """Forget the model that was undeployed longest ago. Raises Exhausted when all are
-        deployed."""
-        idle = next((name for name, held in self._models.items() if held.record is None), None)
+    def _evict_undeployed(self) -> None:
+        """Evict the model that was undeployed longest ago. Raises Exhausted if there is none."""
+        idle = next((name for name, entry in self._models.items() if entry.record is None), None)
         if idle is None:
             raise Exhausted(f"{MODELS_MAX} models are deployed, which is the limit; `idunno undeploy MODEL` makes room")
-        self._forgotten = max(self._forgotten, self._models.pop(idle).last)
+        self._evicted_version_max = max(self._evicted_version_max, self._models.pop(idle).last)
 
     def undeploy(self, model: str) -> Done:
         self.get(model)
-        held = self._models.pop(model)
-        held.record, held.others, held.coming, held.trial = None, {}, 0, None
-        self._models[model] = held  # after all models that were undeployed before
+        entry = self._models.pop(model)
+        entry.record, entry.others, entry.pending, entry.rollout = None, {}, 0, None
+        self._models[model] = entry  # after all models that were undeployed before
         return Done()
 
     def set_loaded(self, command: SetLoaded, by: str, name_of: NameOf, now_ms: int) -> Done:
         """Unload the model, or load it again. A model that has failed may be loaded again, too."""
-        record, coming = self.get(command.model), self.coming(command.model)
+        record, pending = self.get(command.model), self.pending(command.model)
         if command.loaded:
             if not record.unloaded_by and record.state != "failed":
                 return Done(changed=False)
@@ -375,7 +360,7 @@ class Registry:
             workers = left or _assigned(command.assign, now_ms)
             record = msgspec.structs.replace(record, unloaded_by="", reason="", failures=(), workers=workers)
         else:
-            new = record if record.before == NEVER_SERVED else coming
+            new = record if record.before == NEVER_SERVED else pending
             if new is not None and new.state != "failed":
                 raise Conflict(
                     f"version {new.version} of {command.model} is being set up, and would serve soon after: wait for it"
@@ -406,8 +391,7 @@ class Registry:
     # -- workers -----------------------------------------------------------------------------------
 
     def assign(self, model: str, version: int, node: NodeId, name_of: NameOf, now_ms: int) -> Done:
-        """Assign a worker to that version of the model. Idempotent; a worker that failed gets
-        another try."""
+        """Assign a worker to that version. Idempotent, but a worker that failed is retried."""
         record = self.version(model, version)
         if record is None or any(w.node == node and w.state != "failed" for w in record.workers):
             return Done(changed=False)
@@ -426,22 +410,22 @@ class Registry:
         return Done()
 
     def remove_node(self, node: NodeId, name_of: NameOf) -> list[str]:
-        """The node is not a worker any more. Returns the models of which it was one."""
-        held = [record for record in self.all_versions() if any(w.node == node for w in record.workers)]
-        for record in held:
+        """Unassign the node from all models. Returns the affected models."""
+        affected = [record for record in self.all_versions() if any(w.node == node for w in record.workers)]
+        for record in affected:
             self.unassign(record.model, record.version, node, "it left the cluster", name_of)
-        return list(dict.fromkeys(record.model for record in held))
+        return list(dict.fromkeys(record.model for record in affected))
 
     def report(self, command: ReportWorker, name_of: NameOf, now_ms: int) -> ModelResult:
-        """A worker is ready, or has failed. The report changes nothing if the version is gone, or
-        if the node is not assigned."""
+        """Record that a worker is ready or has failed. Ignored if the version is gone or the node
+        is not assigned."""
         model, version, node, error = command.model, command.version, command.node, command.error
         record = self.version(model, version)
         state = "failed" if error else "ready"
         old = next((w for w in record.workers if w.node == node), None) if record is not None else None
         if record is None or old is None or old.state == state:
-            there = self.find(model)
-            return ModelResult(model, version, there.state if there is not None else "undeployed", changed=False)
+            serving = self.find(model)
+            return ModelResult(model, version, serving.state if serving is not None else "undeployed", changed=False)
         new = WorkerRecord(node, state, now_ms, error[:ERROR_MAX])
         workers = tuple(new if w.node == node else w for w in record.workers)
         outage_ms = min(record.outage_ms + max(0, command.outage_ms), OUTAGE_MS_MAX)
@@ -450,42 +434,41 @@ class Registry:
             line = f"{name_of(node)}: {error[:ERROR_MAX]}"
             record = msgspec.structs.replace(record, failures=(*record.failures, line)[-FAILURES_KEPT:])
         is_final = command.is_final and record.before == NEVER_SERVED and all(w.state != "ready" for w in workers)
-        if is_final:  # the others need not try
+        if is_final:  # other workers would fail too
             record = msgspec.structs.replace(record, workers=tuple(w for w in workers if w.state == "failed"))
         record = msgspec.structs.replace(record, failure_is_final=is_final)
         self._put(record, name_of, lost=f"{name_of(node)}: {error[:ERROR_MAX]}")
-        now = self.version(model, version)
-        return ModelResult(model, version, now.state if now is not None else "undeployed")
+        current = self.version(model, version)
+        return ModelResult(model, version, current.state if current is not None else "undeployed")
 
-    def count_queries(self, model: str, queries: int, timing: Timing) -> None:
-        held = self._models.get(model)
-        if held is not None:
-            held.queries_done += queries
-            held.timing.add(timing)
+    def count_rows(self, model: str, rows: int, timing: Timing) -> None:
+        entry = self._models.get(model)
+        if entry is not None:
+            entry.rows_done += rows
+            entry.timing.add(timing)
 
     def _put(self, record: ModelRecord, name_of: NameOf, lost: str = "") -> None:
-        held, record = self._models[record.model], judge(record, name_of, lost)
-        if record.version == held.coming and record.state == "failed":
-            # Its deployer hears that now, so a slow worker must not make it serve later.
+        entry, record = self._models[record.model], with_derived_state(record, name_of, lost)
+        if record.version == entry.pending and record.state == "failed":
+            # The deploy has reported failure, so a slow worker must not activate it later.
             failed = tuple(worker for worker in record.workers if worker.state == "failed")
             record = msgspec.structs.replace(record, workers=failed)
-        held.put(record)
+        entry.put(record)
 
 
-def judge(record: ModelRecord, name_of: NameOf, lost: str = "") -> ModelRecord:
-    """The record with the state and reason that follow from its workers. `lost`: why the model has
-    one ready worker less, if it has.
+def with_derived_state(record: ModelRecord, name_of: NameOf, lost: str = "") -> ModelRecord:
+    """Derive `state` and `reason` from the workers. `lost`: why a worker was just lost, if any.
 
-    deployed: a worker is ready; and no worker is still being set up, or the model served before.
+    deployed: a worker is ready, and either none is still loading or the model was already deployed.
     failed: no worker is ready, and FAILURES_ALLOWED setups have failed since the model last served,
-    or one that others would only repeat.
-    undeployed: otherwise, and if a user unloaded it. A worker that failed is not waited for any
-    more; the scheduler replaces it.
+    or one has failed in a way that other workers would repeat.
+    undeployed: the model is loading, has no worker, or was unloaded by a user. A failed worker is
+    not waited for; the scheduler replaces it.
     """
     ready = any(w.state == "ready" for w in record.workers)
     pending = [name_of(w.node) for w in record.workers if w.state == "assigned"]
     if ready and record.unloaded_by:
-        return msgspec.structs.replace(record, state="undeployed", reason=_unloaded(record), failures=())
+        return msgspec.structs.replace(record, state="undeployed", reason=_unloaded_reason(record), failures=())
     if ready and (not pending or record.state == "deployed"):
         return msgspec.structs.replace(record, state="deployed", reason="", failures=())
     failed = len(record.failures)
@@ -493,7 +476,7 @@ def judge(record: ModelRecord, name_of: NameOf, lost: str = "") -> ModelRecord:
         reason = f"{failed} workers could not set it up: {'; '.join(record.failures)}"
         return msgspec.structs.replace(record, state="failed", reason=reason)
     if record.unloaded_by:
-        reason = _unloaded(record)
+        reason = _unloaded_reason(record)
     elif pending:
         reason = f"waiting for {', '.join(pending)} to set it up"
     elif failed:
@@ -506,26 +489,26 @@ def judge(record: ModelRecord, name_of: NameOf, lost: str = "") -> ModelRecord:
 
 
 def reason_of(record: ModelRecord) -> str:
-    """Why it does not serve, for display. `record.reason` counts each failure as a worker, although
-    a lone one tries again. It stays so, because nodes of all releases must write it alike."""
+    """Why the model does not serve, for display. `record.reason` counts a worker's retries as
+    separate workers, and cannot be fixed: nodes of all releases must store the same text."""
     if record.state != "failed" or not record.failures:
         return record.reason
     return f"no worker could set it up: {'; '.join(dict.fromkeys(record.failures))}"
 
 
-def _unloaded(record: ModelRecord) -> str:
+def _unloaded_reason(record: ModelRecord) -> str:
     return f"{record.unloaded_by} has unloaded it: load it over HTTP, or deploy it again"
 
 
 def _rows(state: RegistryState) -> Iterator[Row]:
     yield "registry", RegistryState(forgotten=state.forgotten), 1
     for model in state.models:
-        yield "model", msgspec.structs.replace(model, others=()), _weight(model.record)
+        yield "model", msgspec.structs.replace(model, others=()), _snapshot_weight(model.record)
         for record in model.others:  # each in a row of its own, because a version may be large
-            yield "model", ModelState(model.model, model.last, others=(record,)), _weight(record)
+            yield "model", ModelState(model.model, model.last, others=(record,)), _snapshot_weight(record)
 
 
-def _weight(record: ModelRecord | None) -> int:
+def _snapshot_weight(record: ModelRecord | None) -> int:
     return 10 + sum(1 + len(file.blocks) for file in (record.files if record is not None else ()))
 
 
@@ -533,9 +516,9 @@ def _assigned(nodes: tuple[NodeId, ...], now_ms: int) -> tuple[WorkerRecord, ...
     return tuple(WorkerRecord(node, "assigned", now_ms) for node in dict.fromkeys(nodes))
 
 
-def _remember(held: _Model, request: str, version: int) -> None:
+def _remember_request(entry: _Model, request: str, version: int) -> None:
     if request:
-        held.deploys = (*held.deploys, Deployed(request, version))[-DEPLOYS_REMEMBERED:]
+        entry.deploys = (*entry.deploys, DeployRequest(request, version))[-DEPLOYS_REMEMBERED:]
 
 
 def _check_kind(kind: str, machine_version: int) -> None:
@@ -549,7 +532,7 @@ def _check_kind(kind: str, machine_version: int) -> None:
         )
 
 
-def _check_trial(model: str, percent: int, serving: ModelRecord | None, machine_version: int) -> None:
+def _check_rollout(model: str, percent: int, serving: ModelRecord | None, machine_version: int) -> None:
     _check_range("the share of a canary in percent", percent, 0, 99)
     if machine_version < 5:
         raise Conflict(f"state machine version {machine_version} has no canaries or shadows: run `idunno upgrade`")

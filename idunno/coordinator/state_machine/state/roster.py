@@ -1,4 +1,4 @@
-# The members of the cluster, and what is certain about them.
+# The cluster's nodes, users and tokens, as agreed in the log.
 #
 # Rule 1: The number of copies follows this roster, never gossip. Only then do all nodes count
 #         alike.
@@ -40,13 +40,13 @@ TOKEN_KEPT_MS: Final = 30 * 24 * 3600 * 1000
 """How long an expired token is still listed, so that its owner sees why it does not work any
 more."""
 TEXT_MAX: Final = 1_000
-"""Characters kept of a reason, an address or a version that another party wrote."""
+"""The limit, in characters, for a reason, address or version that another party wrote."""
 PRESENCES: Final = ("present", "failed", "stopped")
 TOKEN_ROLES: Final = (Role.NODE.value, Role.ADMIN.value, Role.USER.value, Role.READER.value)
 _USER_RANKS: Final = {Role.READER.value: 1, Role.USER.value: 2, Role.ADMIN.value: 3}
 
 
-def rises(old: str, new: str) -> bool:
+def is_promotion(old: str, new: str) -> bool:
     """Whether `new` is a role for users that may do more than `old`."""
     return _USER_RANKS.get(new, 0) > _USER_RANKS.get(old, 0)
 
@@ -78,9 +78,9 @@ class Roster:
         self._by_name: dict[str, NodeId] = {}
         self._by_fingerprint: dict[bytes, Peer] = {}
         for node in state.nodes:
-            self._keep_node(node)
+            self._store_node(node)
         for user in state.users:
-            self._keep_user(user)
+            self._store_user(user)
 
     def state(self) -> RosterState:
         return RosterState(
@@ -94,7 +94,7 @@ class Roster:
         )
 
     def capture(self) -> Iterator[Row]:
-        """The present state as rows for a snapshot."""
+        """The current state as rows for a snapshot."""
         return _rows(self.state())
 
     # -- reading -----------------------------------------------------------------------------------
@@ -162,7 +162,7 @@ class Roster:
         fresh = Roster()
         for node in command.nodes:
             fresh._check_new_node(node)
-            fresh._keep_node(msgspec.structs.replace(node, since_ms=now_ms))
+            fresh._store_node(msgspec.structs.replace(node, since_ms=now_ms))
         nodes = tuple(fresh.nodes())
         self._load(
             RosterState(
@@ -182,7 +182,7 @@ class Roster:
         new = msgspec.structs.replace(
             node, presence="stopped", boot=0, voter=False, since_ms=now_ms, reason="has not been started yet"
         )
-        self._keep_node(new)
+        self._store_node(new)
         return NodeAdded(new)
 
     def update_node(self, command: UpdateNode, now_ms: int) -> Done:
@@ -193,7 +193,7 @@ class Roster:
                 "it was seen: this data directory is a copy or was restored from an old image; "
                 "join with an empty directory instead"
             )
-        _check_node_texts(command.address, command.zone, command.software, command.slots)
+        _check_node_fields(command.address, command.zone, command.software, command.slots)
         new = msgspec.structs.replace(
             old,
             address=command.address,
@@ -206,7 +206,7 @@ class Roster:
             new = msgspec.structs.replace(new, presence="present", since_ms=now_ms, reason="")
         if new == old:
             return Done(changed=False)
-        self._keep_node(new)
+        self._store_node(new)
         return Done()
 
     def set_presence(self, node: NodeId, presence: str, boot: int, reason: str, now_ms: int) -> Done:
@@ -215,7 +215,7 @@ class Roster:
             raise InvalidArgument(f"presence {presence[:40]!r} is not one of {', '.join(PRESENCES)}")
         if boot < old.boot or (boot == old.boot and presence == old.presence):
             return Done(changed=False)
-        self._keep_node(
+        self._store_node(
             msgspec.structs.replace(old, presence=presence, boot=boot, since_ms=now_ms, reason=reason[:TEXT_MAX])
         )
         return Done()
@@ -241,7 +241,7 @@ class Roster:
             pause = msgspec.structs.replace(first, until_ms=command.until_ms)
         if pause == old.pause:
             return Done(changed=False)
-        self._keep_node(msgspec.structs.replace(old, pause=pause))
+        self._store_node(msgspec.structs.replace(old, pause=pause))
         return Done()
 
     def raise_version(self, version: int) -> Done:
@@ -259,10 +259,10 @@ class Roster:
         return Done()
 
     def set_voters(self, voters: frozenset[NodeId]) -> Done:
-        """Set each node's `voter` as an entry of the log that names the voters says."""
+        """Set each node's `voter` from a log entry that lists the voters."""
         changed = [node for node in self._nodes.values() if node.voter != (node.node in voters)]
         for node in changed:
-            self._keep_node(msgspec.structs.replace(node, voter=not node.voter))
+            self._store_node(msgspec.structs.replace(node, voter=not node.voter))
         return Done(changed=bool(changed))
 
     def _check_new_node(self, node: NodeRecord) -> None:
@@ -271,7 +271,7 @@ class Roster:
             raise InvalidArgument(f"{node.node[:40]!r} is not a node id, which has 16 hex digits")
         if len(node.fingerprint) != 32:
             raise InvalidArgument(f"a certificate's fingerprint has 32 bytes, but this one has {len(node.fingerprint)}")
-        _check_node_texts(node.address, node.zone, node.software, node.slots)
+        _check_node_fields(node.address, node.zone, node.software, node.slots)
         if node.presence not in PRESENCES:
             raise InvalidArgument(f"presence {node.presence[:40]!r} is not one of {', '.join(PRESENCES)}")
         same = self._nodes.get(node.node)
@@ -294,7 +294,7 @@ class Roster:
         if len(self._nodes) >= NODES_MAX:
             raise Exhausted(f"the cluster has {NODES_MAX} nodes, which is the limit")
 
-    def _keep_node(self, node: NodeRecord) -> None:
+    def _store_node(self, node: NodeRecord) -> None:
         old = self._nodes.get(node.node)
         self.present += (node.presence == "present") - (old is not None and old.presence == "present")
         self._nodes[node.node] = node
@@ -304,12 +304,12 @@ class Roster:
     # -- users -------------------------------------------------------------------------------------
 
     def add_user(self, user: UserRecord, token: str, now_ms: int) -> UserAdded:
-        """Add a user. If the same key asks again, it gets the same response as the first time. From
+        """Add a user. If the same key retries, it gets the same response as the first time. From
         state machine version 5 on it gets a new certificate if its role rises, because the key
         proves that it is the same user. For every other key the name is taken."""
         old = self._users.get(user.name)
         is_same = old is not None and old.key != b"" and old.key == user.key
-        if old is not None and is_same and not (self.machine_version >= 5 and rises(old.role, user.role)):
+        if old is not None and is_same and not (self.machine_version >= 5 and is_promotion(old.role, user.role)):
             return UserAdded(old, changed=False)
         self._check_token(token, user.role, now_ms)
         _check_user(user)
@@ -323,14 +323,14 @@ class Roster:
                 f"the name {user.name} is in use, with the role {old.role}; log in under another "
                 f"name, or ask an admin to free it: `idunno users revoke {user.name}`"
             )
-        self._check_room(user)
+        self._check_new_user(user)
         if old is not None:
             del self._by_fingerprint[old.fingerprint]
         new = msgspec.structs.replace(user, since_ms=now_ms)
-        self._keep_user(new)
+        self._store_user(new)
         return UserAdded(new)
 
-    def _check_room(self, user: UserRecord) -> None:
+    def _check_new_user(self, user: UserRecord) -> None:
         if NodeId(user.name) in self._nodes:
             raise Conflict(f"{user.name} is a node's id; log in under another name")
         if user.fingerprint in self._by_fingerprint:
@@ -360,7 +360,7 @@ class Roster:
             del self._users[name]
         return Done()
 
-    def _keep_user(self, user: UserRecord) -> None:
+    def _store_user(self, user: UserRecord) -> None:
         self._users[user.name] = user
         if user.fingerprint:
             self._by_fingerprint[user.fingerprint] = Peer(Actor(user.name, Role(user.role)))
@@ -374,27 +374,26 @@ class Roster:
         return self._add_token(token, by, before_ms)
 
     def add_key(self, key: TokenRecord, user: UserRecord, by: str, now_ms: int, before_ms: int) -> Done:
-        """Add a key for HTTP. `user` says for whom it acts. If the name is free, that user is
-        added, with a fingerprint that no certificate has, so that nobody else can take the
-        name."""
-        there = self._users.get(user.name)
+        """Add a key for HTTP. It acts as `user`. If the name is free, that user is added, with a
+        fingerprint that no certificate has, so that nobody else can take the name."""
+        existing = self._users.get(user.name)
         if key.token in self._tokens:
             return self._add_token(key, by, before_ms)
         if key.role != KEY_ROLE or key.user != user.name or key.expires_ms or key.requests_per_s < 0:
             raise InvalidArgument("a key for HTTP names its user, and holds until it is revoked")
-        if there is not None and not there.fingerprint:
+        if existing is not None and not existing.fingerprint:
             raise Conflict(
                 f"{user.name} was revoked, and what {user.name} stored is still there under that name; name another "
                 f"user, or free this one, with all it holds: `idunno users revoke {user.name}` a second time"
             )
-        if there is not None and there.role != user.role:
-            raise Conflict(f"{user.name} has the role {there.role} here: leave out the role, or name another user")
-        if there is None:
+        if existing is not None and existing.role != user.role:
+            raise Conflict(f"{user.name} has the role {existing.role} here: leave out the role, or name another user")
+        if existing is None:
             _check_user(user)
-            self._check_room(user)
+            self._check_new_user(user)
         done = self._add_token(key, by, before_ms)
-        if there is None:
-            self._keep_user(msgspec.structs.replace(user, since_ms=now_ms))
+        if existing is None:
+            self._store_user(msgspec.structs.replace(user, since_ms=now_ms))
         return done
 
     def _add_token(self, token: TokenRecord, by: str, before_ms: int) -> Done:
@@ -409,12 +408,12 @@ class Roster:
             raise InvalidArgument(f"role {token.role[:40]!r} is not one of {', '.join(TOKEN_ROLES)}")
         if len(token.secret_hash) != 32 or token.expires_ms < 0:
             raise InvalidArgument("a token has the 32 bytes SHA-256 of its secret, and expires after 1970")
-        dead = [t.token for t in self._tokens.values() if t.expires_ms < before_ms and (t.revoked or not t.user)]
-        if len(self._tokens) - len(dead) >= TOKENS_MAX:
+        expired = [t.token for t in self._tokens.values() if t.expires_ms < before_ms and (t.revoked or not t.user)]
+        if len(self._tokens) - len(expired) >= TOKENS_MAX:
             raise Exhausted(
                 f"there are {TOKENS_MAX} tokens, which is the limit; they are deleted 30 days after they expire"
             )
-        for gone in dead:
+        for gone in expired:
             del self._tokens[gone]
         self._tokens[token.token] = new
         return Done()
@@ -431,7 +430,7 @@ class Roster:
         return Done()
 
     def set_time_back(self, from_ms: int, to_ms: int, undone: Leaps) -> None:
-        """Machine time goes on from `to_ms`. `undone`: the leaps that led beyond it.
+        """State machine time is set back to `to_ms`. `undone`: the leaps that led beyond it.
 
         A token that expired within such a leap is from the time before it, and keeps its time of
         expiry. Any other token keeps the rest of its lifetime. The same holds for a node's pause.
@@ -455,8 +454,8 @@ class Roster:
             self._tokens[token.token] = msgspec.structs.replace(token, expires_ms=moved(token.expires_ms))
 
     def _check_token(self, token: str, role: str, now_ms: int) -> None:
-        """Check that the token may bring in a `role` now. The leader has compared its secret
-        already; only its state counts here."""
+        """Check that the token may admit a `role` now. The leader has compared its secret already;
+        only its state counts here."""
         record = self._tokens.get(token)
         if record is None:
             raise Unauthenticated(
@@ -491,7 +490,7 @@ def _check_user(user: UserRecord) -> None:
         raise InvalidArgument(f"a certificate's fingerprint has 32 bytes, but this one has {len(user.fingerprint)}")
 
 
-def _check_node_texts(address: str, zone: str, software: str, slots: int) -> None:
+def _check_node_fields(address: str, zone: str, software: str, slots: int) -> None:
     host, colon, port = address.rpartition(":")
     if (
         not host

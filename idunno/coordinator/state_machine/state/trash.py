@@ -3,7 +3,7 @@
 #
 # Rule 1: An entry holds what one command took out of a file. Only a restore, or a purge that names
 #         the entry, removes it. Both are in the log.
-# Rule 2: Machine time never goes back, so the entries are in the order of their age.
+# Rule 2: State machine time never goes back, so the entries are in the order of their age.
 # Rule 3: The leader decides which versions expire (`expired` below), and writes them into its
 #         command. Apply chooses nothing.
 from __future__ import annotations
@@ -19,10 +19,10 @@ from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.tables.insertion_ordered import Aged
 
 TRASH_VERSIONS_MAX: Final = 1_000_000
-"""Versions in the trash. Beyond this limit the versions that were deleted longest ago are purged at
-once, so that a delete never fails for lack of room."""
+"""The limit of versions in the trash. Beyond it, the oldest are purged at once, so that a delete
+never fails for lack of space."""
 RULES_MAX: Final = 1_000
-RULES_OF_ONE_MAX: Final = 50
+OWNER_RULES_MAX: Final = 50
 """The limit for one user's rules, so that other users can set some too."""
 PREFIX_BYTES_MAX: Final = 512
 AGE_MS_MAX: Final = 100 * 365 * 86_400_000
@@ -31,7 +31,7 @@ AGE_MS_MAX: Final = 100 * 365 * 86_400_000
 class TrashEntry(Record, frozen=True):
     entry: int
     name: str
-    versions: tuple[VersionRecord, ...]  # rising
+    versions: tuple[VersionRecord, ...]  # ascending
     at_ms: int
     by: str
     expired: bool = False  # by a retention rule, not by a delete
@@ -53,36 +53,36 @@ class RetentionRule(Record, frozen=True):
 
 class Trash:
     def __init__(self, entries: tuple[TrashEntry, ...] = (), last: int = 0) -> None:
-        self.last = last  # the highest entry number given so far
+        self.last = last  # the highest entry number assigned so far
         self.entries = Aged((entry.entry, entry) for entry in entries)  # their numbers rise
         self.versions = sum(len(entry.versions) for entry in entries)
-        self._of: dict[str, dict[int, None]] = {}
+        self._by_name: dict[str, dict[int, None]] = {}
         for entry in entries:
-            self._of.setdefault(entry.name, {})[entry.entry] = None
+            self._by_name.setdefault(entry.name, {})[entry.entry] = None
 
     def put(self, name: str, versions: tuple[VersionRecord, ...], at_ms: int, by: str, *, expired: bool) -> None:
         self.last += 1
         self.entries[self.last] = TrashEntry(self.last, name, versions, at_ms, by, expired)
-        self._of.setdefault(name, {})[self.last] = None
+        self._by_name.setdefault(name, {})[self.last] = None
         self.versions += len(versions)
 
     def take(self, number: int) -> TrashEntry | None:
         entry = self.entries.pop(number)
         if entry is not None:
-            of_name = self._of[entry.name]
+            of_name = self._by_name[entry.name]
             del of_name[number]
             if not of_name:
-                del self._of[entry.name]
+                del self._by_name[entry.name]
             self.versions -= len(entry.versions)
         return entry
 
     def keep_from(self, at_ms: int) -> None:
-        """Let all entries count as thrown away at `at_ms`."""
+        """Let all entries count as deleted at `at_ms`."""
         for number, entry in list(self.entries.items()):
             self.entries[number] = msgspec.structs.replace(entry, at_ms=at_ms)
 
     def set_time_back(self, to_ms: int) -> None:
-        """Machine time goes on from `to_ms`. What was thrown away later counts as thrown away at
+        """State machine time is set back to `to_ms`. What was deleted later counts as deleted at
         that time."""
         for number, entry in list(self.entries.items()):
             versions = tuple(not_after(record, to_ms) for record in entry.versions)
@@ -91,7 +91,7 @@ class Trash:
 
     def of(self, name: str) -> list[TrashEntry]:
         """The entries of that name, oldest first."""
-        return [self.entries[number] for number in self._of.get(name, ())]
+        return [self.entries[number] for number in self._by_name.get(name, ())]
 
     def overflow(self) -> list[TrashEntry]:
         """Take out the oldest entries until the limit is kept."""
@@ -108,10 +108,10 @@ class Retention:
 
     def __init__(self, rules: tuple[RetentionRule, ...] = ()) -> None:
         self._rules = {(rule.prefix, rule.owner): rule for rule in rules}
-        self._lengths = self._lengths_now()
+        self._lengths = self._prefix_lengths()
 
-    def _lengths_now(self) -> list[int]:
-        """The lengths of the rules' prefixes, falling."""
+    def _prefix_lengths(self) -> list[int]:
+        """The lengths of the rules' prefixes, descending."""
         return sorted({len(prefix) for prefix, _ in self._rules}, reverse=True)
 
     def rules(self) -> tuple[RetentionRule, ...]:
@@ -130,10 +130,10 @@ class Retention:
             return Done(changed=False)
         if not rule.versions and not rule.age_ms:
             return self._remove([k for k in self._rules if k == key or (not rule.owner and k[0] == rule.prefix)])
-        of_one = sum(owner == rule.owner for _, owner in self._rules)
-        if key not in self._rules and rule.owner and of_one >= RULES_OF_ONE_MAX:
+        owned = sum(owner == rule.owner for _, owner in self._rules)
+        if key not in self._rules and rule.owner and owned >= OWNER_RULES_MAX:
             raise Exhausted(
-                f"{rule.owner} has {RULES_OF_ONE_MAX} retention rules, which is the limit for a "
+                f"{rule.owner} has {OWNER_RULES_MAX} retention rules, which is the limit for a "
                 "user; `idunno retain PREFIX --none` removes one"
             )
         if key not in self._rules and len(self._rules) >= RULES_MAX:
@@ -141,7 +141,7 @@ class Retention:
                 f"there are {RULES_MAX} retention rules, which is the limit; `idunno retain PREFIX --none` removes one"
             )
         self._rules[key] = rule
-        self._lengths = self._lengths_now()
+        self._lengths = self._prefix_lengths()
         return Done()
 
     def free(self, owner: str) -> Done:
@@ -151,7 +151,7 @@ class Retention:
     def _remove(self, keys: list[tuple[str, str]]) -> Done:
         for key in keys:
             del self._rules[key]
-        self._lengths = self._lengths_now()
+        self._lengths = self._prefix_lengths()
         return Done(changed=bool(keys))
 
     def rule_for(self, name: str, owner: str) -> RetentionRule | None:

@@ -1,5 +1,4 @@
-# The versions of one file, rising by number. A list
-# never changes; a change makes a new one.
+# The versions of one file, ascending by number. A list never changes; a change makes a new one.
 #
 # Rule 1: A few versions are a tuple, because there are millions of such files. Many versions are
 #         full parts and a tail, so that one more version copies only the tail. With a single tuple,

@@ -96,14 +96,14 @@ def of_cluster(status: StatusResponse) -> Iterator[Metric]:
 
 def of_models(machine: ClusterStateMachine, rates: Mapping[str, float]) -> Iterator[Metric]:
     registry = machine.registry
-    busiest = sorted(registry.models(), key=lambda record: -registry.queries_done(record.model))[:METRICS_MODELS_MAX]
+    busiest = sorted(registry.models(), key=lambda record: -registry.rows_done(record.model))[:METRICS_MODELS_MAX]
     names = [record.model for record in busiest]
     workers = {
         record.model: sum(worker.state == "ready" for worker in model_info(machine, record).workers)
         for record in busiest
     }
-    waiting = {model: machine.ledger.unanswered(model) for model in names}
-    done = {model: registry.queries_done(model) for model in names}
+    waiting = {model: machine.ledger.pending_rows(model) for model in names}
+    done = {model: registry.rows_done(model) for model in names}
     yield _by("model", names, "model_workers", "Workers that are ready to serve the model.", workers)
     yield _by("model", names, "job_rate", "Job rows per second over the last 10 s.", rates)
     yield _by("model", names, "job_queries_waiting", "Job rows that are not processed yet.", waiting)

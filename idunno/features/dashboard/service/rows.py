@@ -125,8 +125,8 @@ class Rows:
                     rate=round(rates.get(model, 0.0) + sum(part.per_s(part.rows) for part in parts or ()), 1),
                     median=online.percentile_s(0.5, BOUNDS_S) if online else None,
                     p99=online.percentile_s(0.99, BOUNDS_S) if online else None,
-                    waiting=machine.ledger.unanswered(model) + waiting[model],
-                    queries_done=machine.registry.queries_done(model),
+                    waiting=machine.ledger.pending_rows(model) + waiting[model],
+                    queries_done=machine.registry.rows_done(model),
                     takes_images=any(vitals[name].loaded[model] for name in loaded[model]),
                     differs=differs.get(model, ""),
                 )
@@ -135,7 +135,7 @@ class Rows:
 
     def _model(self, record: ModelRecord, active: set[str]) -> ModelRow:
         registry, info = self._machine.registry, model_info(self._machine, record)
-        coming = registry.coming(record.model)
+        coming = registry.pending(record.model)
         return ModelRow(
             model=record.model,
             version=record.version,

@@ -148,7 +148,7 @@ class Snapshots:
                     sum(one.per_s(one.requests) for reported in vitals.values() for one in reported.traffic.values()), 1
                 ),
                 batch_rate=round(sum(rates.values()), 1),
-                queue=sum(self._machine.ledger.unanswered(model.model) for model in models),
+                queue=sum(self._machine.ledger.pending_rows(model.model) for model in models),
             ),
             attention=status.attention,
             members=rows.members(members, self._statuses.members_since(), vitals, models),

@@ -112,12 +112,12 @@ class Jobs(RuleBasedStateMachine):
         counts = ledger.counts(self.job)
         assert counts.ready == self.states.count("ready")
         left = min(counts.ready * ledger.task_queries(self.job), sum(self.sizes) - counts.done)
-        assert ledger.unanswered("digits") == (0 if over else left)
+        assert ledger.pending_rows("digits") == (0 if over else left)
         all_tasks = ledger.unfinished_tasks()
         told = (all_tasks.tasks, all_tasks.ready, all_tasks.success, all_tasks.failed)
         assert told == ((0, 0, 0, 0) if over else (counts.tasks, counts.ready, counts.success, counts.failed))
         assert counts.done == sum(n for n, s in zip(self.sizes, self.states, strict=True) if s == "success")
-        assert self.world.machine.registry.queries_done("digits") == self.answered
+        assert self.world.machine.registry.rows_done("digits") == self.answered
 
 
 def small(put: str, name: str, content: bytes = b"hello", if_version: int | None = None) -> c.PutSmall:

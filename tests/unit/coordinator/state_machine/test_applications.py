@@ -9,7 +9,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.coordinator.state_machine.state.registry import FAILURES_ALLOWED, VERSIONS_KEPT, Trial
+from idunno.coordinator.state_machine.state.registry import FAILURES_ALLOWED, VERSIONS_KEPT, Rollout
 from idunno.node.services.status import unready_models
 from tests.support.state_machine import ADMIN, BOB, N1, SYSTEM, World, block
 
@@ -38,7 +38,7 @@ def test_a_named_version_stays_until_nobody_names_it() -> None:
         world.deployed()
     restored = ClusterStateMachine.restore(world.machine.snapshot())
     assert restored.digest() == world.machine.digest()
-    assert (kept(world)[0], restored.asked_versions("digits")) == (1, [1])
+    assert (kept(world)[0], restored.pinned_versions("digits")) == (1, [1])
     with pytest.raises(Conflict, match="application app names version 1 of model digits"):
         world.do(c.Undeploy("digits"))
     world.do(c.RemoveApplication("app"))
@@ -101,11 +101,11 @@ def test_a_version_on_trial_serves_only_when_it_is_promoted() -> None:
     world.deployed()
     registry = world.machine.registry
     assert on_trial(world, 10) == 2
-    assert (registry.get("digits").version, world.machine.asked_versions("digits")) == (1, [2])
+    assert (registry.get("digits").version, world.machine.pinned_versions("digits")) == (1, [2])
     world.do(c.Promote("digits", 50))
-    assert ClusterStateMachine.restore(world.machine.snapshot()).registry.trial("digits") == Trial(2, 50)
+    assert ClusterStateMachine.restore(world.machine.snapshot()).registry.rollout("digits") == Rollout(2, 50)
     world.do(c.Promote("digits", 100))
-    assert (registry.get("digits").version, registry.get("digits").before, registry.trial("digits")) == (2, 1, None)
+    assert (registry.get("digits").version, registry.get("digits").before, registry.rollout("digits")) == (2, 1, None)
     with pytest.raises(NotFound, match="no version of digits is on trial"):
         world.do(c.Promote("digits", 100))
 
@@ -119,7 +119,7 @@ def test_a_rollback_or_the_next_deploy_gives_a_trial_up() -> None:
     assert kept(world) == [1, 2]
     on_trial(world, 10)
     world.deployed()
-    assert (kept(world), world.machine.registry.trial("digits")) == ([1, 2, 5], None)
+    assert (kept(world), world.machine.registry.rollout("digits")) == ([1, 2, 5], None)
 
 
 def test_a_trial_that_has_failed_needs_a_decision() -> None:

@@ -58,7 +58,7 @@ def test_a_key_holds_until_it_is_revoked_and_is_forgotten_a_month_later() -> Non
     assert world.machine.roster.token("k1") is not None
     for _ in range(31 * 24):  # longer steps count as time in which the cluster was off
         world.now_ms += HOUR_MS
-        world.machine.pass_to(world.now_ms)
+        world.machine.advance_time(world.now_ms)
     world.do(c.AddToken(token("t5", "user", world.now_ms)), ADMIN)
     assert world.machine.roster.token("k1") is None
 

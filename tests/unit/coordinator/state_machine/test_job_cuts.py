@@ -35,7 +35,7 @@ def test_a_job_that_is_cut_anew_answers_each_query_once() -> None:
         assert tasks == [(0, 0, 4), (1, 4, 8), (2, 8, 12), (25, 12, 42), (26, 42, 72), (28, 72, 92), (29, 92, 100)]
         assert [ledger.task_at("job1", first) for _, first, _ in tasks] == [task for task, _, _ in tasks]
         assert ledger.counts("job1") == Counts(tasks=7, ready=4, success=3, done=41, errors=1)
-        assert (ledger.unanswered("digits"), ledger.unfinished_tasks().ready) == (58, 4)
+        assert (ledger.pending_rows("digits"), ledger.unfinished_tasks().ready) == (58, 4)
     assert not world.do(c.CutJob("job1", 2, 0, 1), SYSTEM).changed  # its last task is done
     for task, queries in ((1, 4), (2, 4), (26, 30), (28, 20)):
         world.do(done("job1", task, queries), SYSTEM)

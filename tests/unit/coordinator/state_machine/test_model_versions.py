@@ -70,7 +70,7 @@ def test_a_version_that_cannot_be_set_up_never_serves_and_goes_with_the_next_dep
         report(world, 2, "no such operator", node)
         world.do(c.Assign("digits", 2, node, "again"), SYSTEM)
     report(world, 2, "no such operator")
-    coming = world.machine.registry.coming("digits")
+    coming = world.machine.registry.pending("digits")
     assert coming is not None
     assert (coming.state, serving(world), kept(world)) == ("failed", 1, [1, 2])
     report(world, 2, node=N3)  # it was slow, and the deploy has failed since

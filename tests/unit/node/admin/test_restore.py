@@ -149,7 +149,7 @@ def test_keys_bring_the_ca_and_its_users(old: Remains, tmp_path: Path) -> None:
     user = UserRecord("alice", "user", b"f" * 32)
     machine, _ = machine_of(old.directories[0])
     token = machine.roster.tokens()[0]
-    machine.roster._keep_user(user)
+    machine.roster._store_user(user)
     sealed = written(machine, tmp_path / "sealed", passphrase=PASSPHRASE)
 
     with pytest.raises(Unauthenticated, match="passphrase"):

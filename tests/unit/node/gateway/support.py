@@ -44,4 +44,4 @@ class Registry:
 def machine_with(registry: Registry) -> ClusterStateMachine:
     roster = SimpleNamespace(nodes=list, name={ME: "n1", OTHER: "n2", THIRD: "n3"}.get)
     parts = {"registry": registry, "roster": roster, "applications": Applications()}
-    return cast(ClusterStateMachine, SimpleNamespace(**parts, asked_versions=lambda model: ()))
+    return cast(ClusterStateMachine, SimpleNamespace(**parts, pinned_versions=lambda model: ()))

@@ -49,7 +49,7 @@ def test_a_node_started_elsewhere_is_looked_for_there_though_the_roster_knows_on
     """The leader was refused where the node had been, and wrote that of its new process. The node
     itself could not correct it: it knows of no leader before that comes to it."""
     roster = Roster()
-    roster._keep_node(NodeRecord(NODE, "n1", "10.0.0.1:7400", b"n" * 32, boot=1))
+    roster._store_node(NodeRecord(NODE, "n1", "10.0.0.1:7400", b"n" * 32, boot=1))
     known = MemberDirectory(lambda: roster, KnownPeers([]), MemoryDisk())
     known.caught_up()
     known.heard(NODE, 2, "10.0.0.9:7400")

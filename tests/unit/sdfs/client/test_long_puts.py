@@ -65,7 +65,7 @@ async def minutes(world: World, count: int) -> None:
     """Both clocks go on, in steps that a look of the leader falls into."""
     for _ in range(count):
         world.now_ms += 60_000
-        world.machine.pass_to(world.now_ms)  # as the leader sees to
+        world.machine.advance_time(world.now_ms)  # as the leader sees to
         await asyncio.sleep(60)
 
 

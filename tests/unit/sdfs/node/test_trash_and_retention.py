@@ -125,7 +125,7 @@ async def test_what_was_put_for_a_job_or_a_model_that_never_came_goes_after_a_da
         assert await left() == signatures + names
         for _ in range(25):
             world.now_ms += 3_600_000
-            world.machine.pass_to(world.now_ms)
+            world.machine.advance_time(world.now_ms)
         assert await left() == [*signatures[1:3], signatures[-1], names[1]]  # a rollback may need version 1
         assert not any(lost in node.blocks for node in world.living)
 
@@ -157,7 +157,7 @@ async def test_a_finished_job_goes_thirty_days_later_and_a_clock_that_leaps_take
         def days(count: int) -> None:
             for _ in range(24 * count):
                 world.now_ms += 3_600_000
-                world.machine.pass_to(world.now_ms)
+                world.machine.advance_time(world.now_ms)
 
         world.now_ms += 90 * 86_400_000  # nobody lived through these days
         assert await left() == ["old", "running"]

@@ -63,7 +63,7 @@ def test_a_completion_makes_the_output_file_and_success_in_one() -> None:
     assert (task.state, task.output.name, task.done, task.errors, task.node) == ("success", name, 1, 1, N2)
     made = world.machine.namespace.latest(name)
     assert (made.owner, made.small, made.blocks) == ("alice", True, (content,))
-    assert world.machine.registry.queries_done("digits") == 2
+    assert world.machine.registry.rows_done("digits") == 2
     assert world.machine.registry.timing("digits") == timing(2)
 
 
@@ -105,7 +105,7 @@ def test_a_second_completion_changes_nothing_and_ends_its_put() -> None:
     assert (second.effects, world.machine.ledger.state()) == ((), before)
     assert [put.put for put in world.machine.namespace.open_puts()] == ["else"]  # not its own to end
     assert world.machine.namespace.latest(name).version == 1
-    assert world.machine.registry.queries_done("digits") == 4
+    assert world.machine.registry.rows_done("digits") == 4
 
 
 @pytest.mark.parametrize(
@@ -232,9 +232,9 @@ def test_totals_are_of_the_unfinished_jobs_of_all_models() -> None:
     def totals() -> tuple[int, int, int, int, int]:
         ledger = ClusterStateMachine.restore(world.machine.snapshot()).ledger
         assert ledger.unfinished_tasks() == world.machine.ledger.unfinished_tasks()
-        assert ledger.unanswered("digits") == world.machine.ledger.unanswered("digits")
+        assert ledger.pending_rows("digits") == world.machine.ledger.pending_rows("digits")
         tasks = ledger.unfinished_tasks()
-        return tasks.tasks, tasks.ready, tasks.success, tasks.failed, ledger.unanswered("digits")
+        return tasks.tasks, tasks.ready, tasks.success, tasks.failed, ledger.pending_rows("digits")
 
     world.planned(10, 4)
     world.planned(8, 4, "job2")
@@ -250,7 +250,7 @@ def test_totals_are_of_the_unfinished_jobs_of_all_models() -> None:
     world.do(c.CancelJob("job2"))
     world.do(c.CancelJob("job3"))
     assert totals() == (0, 0, 0, 0, 0)
-    assert world.machine.ledger.unanswered("letters") == 0
+    assert world.machine.ledger.pending_rows("letters") == 0
 
 
 def test_a_change_behind_a_capture_copies_a_part_of_the_tasks_and_leaves_the_capture_as_it_was() -> None:

@@ -63,7 +63,7 @@ def test_a_retry_after_a_delete_does_not_bring_the_file_back() -> None:
     assert world.machine.namespace.find("a") is None
 
 
-@pytest.mark.parametrize("count", [1, 2, ns.PUTS_BURIED])
+@pytest.mark.parametrize("count", [1, 2, ns.GONE_PUTS_KEPT])
 def test_a_retry_of_any_of_the_last_puts_before_a_delete_finds_its_version(count: int) -> None:
     world = World.newest()
     made = [world.do(small(f"p{number}", "a")) for number in range(count)]
@@ -253,8 +253,8 @@ def test_open_puts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_nobody_takes_the_open_puts_or_rules_of_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ns, "OPEN_PUTS_OF_ONE_MAX", 2)
-    monkeypatch.setattr("idunno.coordinator.state_machine.state.trash.RULES_OF_ONE_MAX", 2)
+    monkeypatch.setattr(ns, "OWNER_OPEN_PUTS_MAX", 2)
+    monkeypatch.setattr("idunno.coordinator.state_machine.state.trash.OWNER_RULES_MAX", 2)
     world = World.newest()
     for number in range(2):
         world.do(c.BeginPut(f"p{number}", "a"))

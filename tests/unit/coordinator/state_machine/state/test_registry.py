@@ -152,7 +152,7 @@ def test_a_model_with_unfinished_jobs_is_not_undeployed() -> None:
         world.do(c.Undeploy("digits"))
     world.do(done("job1", 0, 4), SYSTEM)
     world.do(c.Undeploy("digits"))
-    assert world.machine.registry.queries_done("digits") == 4  # what it did is remembered
+    assert world.machine.registry.rows_done("digits") == 4  # what it did is remembered
 
 
 def test_files_that_were_put_for_a_deploy_go_with_it() -> None:

@@ -57,7 +57,7 @@ def test_the_puts_that_deletions_know_are_bounded_and_one_that_was_forgotten_cou
     world = World.newest()
     world.do(small("p1", "a"))
     world.do(c.DeleteFile("a"), request="r1")
-    for number in range(ns.PUTS_BURIED):
+    for number in range(ns.GONE_PUTS_KEPT):
         world.do(small(f"q{number}", "a"))
     world.do(c.DeleteFile("a"), request="r2")
     namespace = world.machine.namespace
@@ -66,7 +66,7 @@ def test_the_puts_that_deletions_know_are_bounded_and_one_that_was_forgotten_cou
     world.do(c.RestoreTrash("a"), request="r3")
     assert [v.version for v in namespace.history("a") if v.request == "p1"] == [again.version]
     assert world.do(small("p1", "a")) == again
-    assert len(namespace.history("a")) == ns.PUTS_BURIED + 2
+    assert len(namespace.history("a")) == ns.GONE_PUTS_KEPT + 2
 
 
 def test_a_put_that_is_retried_when_its_version_has_expired_and_was_purged_overwrites_nothing() -> None:
@@ -89,21 +89,21 @@ def test_a_put_that_is_retried_when_its_version_has_expired_and_was_purged_overw
 def test_of_versions_that_are_purged_a_day_after_they_were_made_no_put_is_kept() -> None:
     world = World.newest()
     world.do(small("p1", "a"))
-    world.now_ms += ns.RETRIED_MS // 2
+    world.now_ms += ns.RETRY_WINDOW_MS // 2
     for number in (2, 3):
         world.do(small(f"p{number}", "a"))
     world.do(c.Expire("a", (1, 2)), SYSTEM)
-    world.now_ms += ns.RETRIED_MS // 2
+    world.now_ms += ns.RETRY_WINDOW_MS // 2
     world.do(c.Purge((1,)))
     assert [world.machine.namespace.made(f"p{number}") for number in (1, 2, 3)] == [None, ("a", 2), ("a", 3)]
 
 
 def test_the_puts_of_purged_versions_are_bounded_the_oldest_versions_are_forgotten() -> None:
     world = World.newest()
-    for number in range(ns.PUTS_BURIED + 3):
+    for number in range(ns.GONE_PUTS_KEPT + 3):
         world.do(small(f"p{number}", "a"))
     world.do(c.Expire("a", (1,)), SYSTEM)
-    world.do(c.Expire("a", tuple(range(2, ns.PUTS_BURIED + 3))), SYSTEM)
+    world.do(c.Expire("a", tuple(range(2, ns.GONE_PUTS_KEPT + 3))), SYSTEM)
     world.do(c.Purge((2,)))
     world.do(c.Purge((1,)))  # younger ones went before
     made = ClusterStateMachine.restore(world.machine.snapshot()).namespace.made
