@@ -1,5 +1,4 @@
-# Whether a node can keep its promises in the consensus, and if
-# not, why.
+# Whether a node can keep its promises in the consensus, and if not, why.
 #
 # Rule 1: a disk that refuses does not end the node. The node steps aside (Halt), tries the work
 #         again, and comes back.

@@ -1,5 +1,4 @@
-# Takes snapshots, sends them to followers that need one, and
-# receives them.
+# Takes snapshots, sends them to followers that need one, and receives them.
 #
 # Rule 1: the state machine is captured between two entries and encoded in slices of a few ms. A
 #         snapshot counts when its file is synced and has its final name. After that the log drops

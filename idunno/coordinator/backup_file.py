@@ -1,5 +1,4 @@
-# The file of `idunno snapshot`: the metadata of a cluster, and
-# small contents, for another cluster.
+# The file of `idunno snapshot`: the metadata of a cluster, and small contents, for another cluster.
 #
 # Rule 1: Without a passphrase the file holds no secrets: no key, no token, no user.
 # Rule 2: Each record's checksum covers all bytes before it, and the end holds a digest of

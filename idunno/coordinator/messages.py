@@ -1,5 +1,4 @@
-# Calls between nodes, and between a node and the coordinator's
-# leader. api.py has those of clients.
+# Calls between nodes, and between a node and the coordinator's leader. api.py has those of clients.
 from __future__ import annotations
 
 from typing import Any, Final

@@ -1,5 +1,4 @@
-# The coordinator's calls: proposing, reading, tokens, users,
-# joining.
+# The coordinator's calls: proposing, reading, tokens, users, joining.
 #
 # Rule 1: Any node accepts these calls. It forwards to the leader what only the leader can do, but
 #         only once. A former leader returns NotLeader, and the forwarding node then looks for the
@@ -147,8 +146,8 @@ class CoordinatorService:
             machine = self._coordinator.machine
             if machine.roster.machine_version < SINCE[AddKey]:  # nodes of older releases would stop at the command
                 raise Conflict("the nodes of this cluster may be too old for keys: run `idunno upgrade`")
-            there = machine.roster.user(request.user)
-            role = request.role or (there.role if there is not None else Role.USER.value)
+            existing = machine.roster.user(request.user)
+            role = request.role or (existing.role if existing is not None else Role.USER.value)
             text, key, secret_hash = make_key()
             record = TokenRecord(
                 key, KEY_ROLE, secret_hash, 0, user=request.user, requests_per_s=request.requests_per_s

@@ -1,5 +1,4 @@
-# What the detector does over TCP: a probe, and an exchange of
-# lists. Both are optional.
+# What the detector does over TCP: a probe, and an exchange of lists. Both are optional.
 #
 # Rule 1: at most PROBES_MAX probes and EXCHANGES_MAX exchanges run at once, and one of each kind
 #         per member. What does not fit is not begun, and the core does without. Exchanges with dead

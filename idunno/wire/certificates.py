@@ -1,5 +1,4 @@
-# Certificates of the cluster's own CA, and the TLS contexts made from
-# them.
+# Certificates of the cluster's own CA, and the TLS contexts made from them.
 #
 # Rule 1: TLS 1.3 only, and both sides verify under the cluster's CA. Host names are not checked,
 #         because addresses change. Dates are not checked, because some boards have no clock. The

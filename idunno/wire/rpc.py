@@ -1,5 +1,4 @@
-# The entry point to remote calls: a Server to register handlers with, and ways
-# to connect to one.
+# The entry point to remote calls: a Server to register handlers with, and ways to connect to one.
 #
 # Rule 1: connecting ends in an admitted Connection, or in an error that says which side refused
 #         what. Nothing is left behind.

@@ -1,5 +1,4 @@
-# What a leader knows of one follower's log, and how much it may
-# send ahead.
+# What a leader knows of one follower's log, and how much it may send ahead.
 #
 # Rule 1: `match` only rises. The follower has acknowledged that much, synced, in this term.
 # Rule 2: `next` is ahead of `match` by what is in progress (pipelining, Raft thesis 10.2.1), within

@@ -1,5 +1,4 @@
-# The Raft core: which node leads, what the log holds, what is
-# committed.
+# The Raft core: which node leads, what the log holds, what is committed.
 #
 # Source: Diego Ongaro, Consensus: Bridging Theory and Practice (the Raft thesis); numbers in
 # comments are its sections.

@@ -1,5 +1,4 @@
-# What the core must know of its log: the term and the size of every
-# entry.
+# What the core must know of its log: the term and the size of every entry.
 #
 # Rule 1: this is compact, because it covers the whole log: four bytes for an entry, and one pair
 #         for each term.

@@ -1,5 +1,4 @@
-# The bytes of the log: segment headers, records, the hard
-# state. No I/O.
+# The bytes of the log: segment headers, records, the hard state. No I/O.
 #
 # Rule 1: all integers are little-endian. The format's version is in every segment's header and in
 #         the state file. An unknown version is Incompatible, and never guessed at.

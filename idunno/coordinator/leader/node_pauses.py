@@ -1,5 +1,4 @@
-# The leader's part of `idunno pause` and `idunno resume`,
-# which decide whether a node gets work.
+# The leader's part of `idunno pause` and `idunno resume`, which decide whether a node gets work.
 from __future__ import annotations
 
 from typing import Final

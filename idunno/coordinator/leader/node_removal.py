@@ -1,11 +1,10 @@
-# The leader's part of `idunno leave` and `idunno
-# remove`, which take a node out for good.
+# The leader's part of `idunno leave` and `idunno remove`, which take a node out for good.
 #
 # Rule 1: The order is fixed. First the node's copies are moved (`leave` only), then the node stops
 #         voting, then it leaves the roster: its certificate is void and its connections are cut.
 #         Last, the cluster's key is renewed (voter_changes.py).
 # Rule 2: A repeated request goes on where the first one stopped, because each step finds what is
-#         done already. A removal that is over is found by the request's id.
+#         done already. A completed removal is found by the request's id.
 from __future__ import annotations
 
 import asyncio
@@ -27,14 +26,13 @@ from idunno.wire.calls import Actor, Call, Empty, Lane, Peers, Registrar, left_s
 
 log = logging.getLogger("idunno.coordinator")
 
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 RESPONSE_S: Final = 1.0
 """Time for a response to get back to the caller through another node."""
-TELL_S: Final = 2.0
+NOTIFY_S: Final = 2.0
 
 Drained = Callable[[NodeId], Awaitable[str]]
-"""Moves what only that node has, and says in a few words what was moved. Raises IdunnoError when
-that cannot be done."""
+"""Moves the blocks that only that node has, and returns a short summary. Raises IdunnoError."""
 
 
 async def _nothing_to_move(node: NodeId) -> str:
@@ -62,86 +60,87 @@ class Departures:
         registrar.register(NODE_REMOVE, self._remove)
 
     async def _leave(self, call: Call[LeaveNode]) -> GoneNode:
-        node = await self._named(call, call.request.node)
-        # The id, because another node's machine may not know the name any more.
+        node = await self._resolve(call, call.request.node)
+        # The id, because another node's state machine may not know the name any more.
         request = LeaveNode(node, call.request.request)
 
         async def here(timeout_s: float) -> GoneNode:
-            return await self._go(node, request.request, call.actor, timeout_s, leave=True)
+            return await self._take_out(node, request.request, call.actor, timeout_s, leave=True)
 
-        asked = self._coordinator.respond_at_leader(NODE_LEAVE, call, here, request)
-        return await (asked if node != self._coordinator.me else self._or_left(asked))
+        forwarded = self._coordinator.respond_at_leader(NODE_LEAVE, call, here, request)
+        return await (forwarded if node != self._coordinator.me else self._response_or_left(forwarded))
 
     def has_left(self) -> None:
         """The leader's last message (LEFT) to this node has come."""
         self._left.set()
 
-    async def _or_left(self, asked: Coroutine[Any, Any, GoneNode]) -> GoneNode:
+    async def _response_or_left(self, forwarded: Coroutine[Any, Any, GoneNode]) -> GoneNode:
         """The response when this node itself leaves. The last step cuts its connections, so the
         leader's response gets lost. The leader's last message (LEFT) stands in for it."""
         me = self._coordinator.me
         name = self._coordinator.machine.roster.name(me)
-        asking, left = asyncio.create_task(asked), asyncio.create_task(self._left.wait())
+        response, left = asyncio.create_task(forwarded), asyncio.create_task(self._left.wait())
         try:
-            await asyncio.wait({asking, left}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({response, left}, return_when=asyncio.FIRST_COMPLETED)
             if left.done():
                 return GoneNode(me, name, "its copies are on other nodes; it is safe to switch it off")
-            return await asking
+            return await response
         finally:
-            asking.cancel()
+            response.cancel()
             left.cancel()
-            await asyncio.gather(asking, left, return_exceptions=True)
+            await asyncio.gather(response, left, return_exceptions=True)
 
     async def _remove(self, call: Call[RemoveDead]) -> GoneNode:
-        node = await self._named(call, call.request.node)
+        node = await self._resolve(call, call.request.node)
         request = RemoveDead(node, call.request.request)
 
         async def here(timeout_s: float) -> GoneNode:
-            return await self._go(node, request.request, call.actor, timeout_s, leave=False)
+            return await self._take_out(node, request.request, call.actor, timeout_s, leave=False)
 
         return await self._coordinator.respond_at_leader(NODE_REMOVE, call, here, request)
 
-    async def _named(self, call: Call[Any], name: str) -> NodeId:
-        """The node that an admin named. Raises NotFound, but never because this node's machine lags
-        behind."""
+    async def _resolve(self, call: Call[Any], name: str) -> NodeId:
+        """Resolve a node name. Raises NotFound, but never because this node's state machine
+        lags."""
         if is_forwarded(call):
-            # It is the id already; the node may be out by now, and then an earlier request did
-            # that.
+            # The name is already an id. An earlier request may have removed the node.
             return NodeId(name)
         machine = await self._coordinator.read(left_s(call))
         return machine.roster.resolve(name).node
 
-    async def _go(self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool) -> GoneNode:
+    async def _take_out(self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool) -> GoneNode:
         machine = await self._coordinator.read(timeout_s)
         record = machine.roster.find(node)
         if record is None:
             return GoneNode(node, node, "it is out of the cluster")
-        self._check(record, leave=leave)
+        self._check_removable(record, leave=leave)
         # End before the caller's own timeout, so that the caller learns what the node still waits
         # for.
         end_s = asyncio.get_running_loop().time() + max(timeout_s - RESPONSE_S, timeout_s / 2)
         moved = await self._drain(node, end_s) if leave else ""
         self._elector.begin_leaving(node)
         try:
-            await self._until_no_voter(record, end_s)
+            await self._wait_until_learner(record, end_s)
             if leave:  # A put that was open may have brought the node new blocks meanwhile.
                 moved = await self._drain(node, end_s)
             left_s = max(0.1, end_s - asyncio.get_running_loop().time())
-            # Finish this step even if the call is cut off: the leaving node itself may have asked,
-            # and the step cuts its connections.
-            last = self._end(node, request, actor, left_s, leave=leave)
+            # Finish this step even if the call is cut off: the leaving node itself may be the
+            # caller, and the step cuts its connections.
+            last = self._remove_from_roster(node, request, actor, left_s, leave=leave)
             await asyncio.shield(self._last_steps.begin(last, f"{node} goes"))
         finally:
             self._elector.end_leaving(node)
         safe = "it is safe to switch it off" if leave else "its certificate no longer works"
         return GoneNode(node, record.name, "; ".join(filter(None, [moved, safe])))
 
-    async def _end(self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool) -> None:
+    async def _remove_from_roster(
+        self, node: NodeId, request: str, actor: Actor, timeout_s: float, *, leave: bool
+    ) -> None:
         await self._coordinator.propose_here(RemoveNode(node), actor=actor, request=request, timeout_s=timeout_s)
         if leave:
-            await self._tell(node)
+            await self._notify_left(node)
 
-    def _check(self, record: NodeRecord, *, leave: bool) -> None:
+    def _check_removable(self, record: NodeRecord, *, leave: bool) -> None:
         if len(self._coordinator.machine.roster.nodes()) == 1:
             raise Conflict(
                 f"{record.name} is the last node: stop it, and delete its directory when you need "
@@ -163,7 +162,7 @@ class Departures:
                 "and ask again to go on, with a longer timeout"
             ) from None
 
-    async def _until_no_voter(self, record: NodeRecord, end_s: float) -> None:
+    async def _wait_until_learner(self, record: NodeRecord, end_s: float) -> None:
         """Wait until the node does not vote. The elector takes the steps, and the roster follows
         the log."""
         driver, machine = self._coordinator.driver, self._coordinator.machine
@@ -175,11 +174,11 @@ class Departures:
                 raise DeadlineExceeded(
                     f"{record.name} still votes: no other node can take its place yet; see `idunno status`"
                 )
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
-    async def _tell(self, node: NodeId) -> None:
+    async def _notify_left(self, node: NodeId) -> None:
         """Tell the node that it is out, because it cannot learn that from its log."""
         try:
-            await self._peers.to(node, Lane.CONSENSUS).call(LEFT, Empty(), timeout_s=TELL_S)
+            await self._peers.to(node, Lane.CONSENSUS).call(LEFT, Empty(), timeout_s=NOTIFY_S)
         except IdunnoError as error:
             log.info("node was not told that it has left", extra={"node_id": node, "problem": str(error)})

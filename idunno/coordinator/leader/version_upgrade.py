@@ -1,8 +1,8 @@
 # `idunno upgrade`, which raises the cluster's
 # state machine version to the newest that all nodes know.
 #
-# Rule 1: Each node is asked which versions it knows. The log cannot hold that, because older nodes
-#         read it too.
+# Rule 1: The leader polls each node for the versions that it supports. The log cannot hold that,
+#         because older nodes read it too.
 # Rule 2: A node that does not respond may have any release. So the version is raised only when all
 #         nodes of the roster have responded.
 from __future__ import annotations
@@ -20,9 +20,9 @@ from idunno.coordinator.state_machine.schema.commands import RaiseVersion
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.wire.calls import Actor, Call, Empty, Method, Peers, Registrar
 
-ASK_S: Final = 3.0
-AT_ONCE: Final = 64
-"""How many nodes are asked at once. A thousand nodes take some seconds."""
+CALL_S: Final = 3.0
+CALLS_MAX: Final = 64
+"""How many nodes are polled concurrently. A thousand nodes take a few seconds."""
 
 
 class Upgrades:
@@ -33,14 +33,14 @@ class Upgrades:
         self, coordinator: Coordinator, peers: Peers, server: Registrar, *, problem: Callable[[], str] = lambda: ""
     ) -> None:
         self._coordinator, self._peers, self._problem = coordinator, peers, problem
-        server.register(KNOWS, self._knows)
+        server.register(KNOWS, self._on_support_request)
         server.register(UPGRADE_CHECK, lambda call: self._at_leader(UPGRADE_CHECK, call))
         server.register(UPGRADE, lambda call: self._at_leader(UPGRADE, call))
 
-    async def _knows(self, call: Call[Empty]) -> Knows:
-        return self._own()
+    async def _on_support_request(self, call: Call[Empty]) -> Knows:
+        return self._local_support()
 
-    def _own(self) -> Knows:
+    def _local_support(self) -> Knows:
         return Knows(VERSION, self._coordinator.machine.supports, self._problem())
 
     async def _at_leader(self, method: Method[Upgrade, UpgradeResponse], call: Call[Upgrade]) -> UpgradeResponse:
@@ -48,42 +48,44 @@ class Upgrades:
 
         async def here(timeout_s: float) -> UpgradeResponse:
             found = await self.look(timeout_s)
-            return found if check else await self._raise(found, call.actor, call.request.request, timeout_s)
+            return found if check else await self._raise_version(found, call.actor, call.request.request, timeout_s)
 
         return await self._coordinator.respond_at_leader(method, call, here)
 
     async def look(self, timeout_s: float) -> UpgradeResponse:
-        """Ask every node which version it knows. Raises NotLeader, NoQuorum."""
+        """Poll every node for the version that it supports. Raises NotLeader, NoQuorum."""
         machine = await self._coordinator.read(timeout_s)
         version, records = machine.roster.machine_version, machine.roster.nodes()
-        gate = asyncio.Semaphore(AT_ONCE)
+        gate = asyncio.Semaphore(CALLS_MAX)
 
-        async def ask(record: NodeRecord) -> Knows | IdunnoError:
+        async def fetch(record: NodeRecord) -> Knows | IdunnoError:
             async with gate:
-                return await self._ask(record)
+                return await self._fetch_support(record)
 
-        responses = await asyncio.gather(*(ask(record) for record in records))
+        responses = await asyncio.gather(*(fetch(record) for record in records))
         newest = max((a.supports for a in responses if isinstance(a, Knows)), default=version)
         nodes = [_row(record, response, newest) for record, response in zip(records, responses, strict=True)]
-        held = [node for node in nodes if node.why]
-        if held:
-            shown = "; ".join(f"{node.name}: {node.why}" for node in held[:8])
-            why = f"{len(held)} of {len(nodes)} nodes are not ready for state machine version {newest}: {shown}"
+        blockers = [node for node in nodes if node.why]
+        if blockers:
+            shown = "; ".join(f"{node.name}: {node.why}" for node in blockers[:8])
+            why = f"{len(blockers)} of {len(nodes)} nodes are not ready for state machine version {newest}: {shown}"
         elif newest > version:
             why = f"all {len(nodes)} nodes support state machine version {newest}: `idunno upgrade` raises it from {version}"
         else:
             why = f"state machine version {version} is the newest that the nodes support: there is nothing to do"
-        return UpgradeResponse(version, newest, not held, False, why, nodes)
+        return UpgradeResponse(version, newest, not blockers, False, why, nodes)
 
-    async def _ask(self, record: NodeRecord) -> Knows | IdunnoError:
+    async def _fetch_support(self, record: NodeRecord) -> Knows | IdunnoError:
         if record.node == self._coordinator.me:
-            return self._own()
+            return self._local_support()
         try:
-            return await self._peers.to(record.node).call(KNOWS, Empty(), timeout_s=ASK_S)
+            return await self._peers.to(record.node).call(KNOWS, Empty(), timeout_s=CALL_S)
         except IdunnoError as error:
             return error
 
-    async def _raise(self, found: UpgradeResponse, actor: Actor, request: str, timeout_s: float) -> UpgradeResponse:
+    async def _raise_version(
+        self, found: UpgradeResponse, actor: Actor, request: str, timeout_s: float
+    ) -> UpgradeResponse:
         if not found.ready:
             raise Conflict(found.why)
         if found.next <= found.version:

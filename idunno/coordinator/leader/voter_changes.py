@@ -1,5 +1,4 @@
-# The leader's part in changing the voters. It checks
-# twice a second, and takes one step at a time.
+# The leader's part in changing the voters. It checks twice a second, and takes one step at a time.
 #
 # Rule 1: A step is decided by what this leader sees itself (which nodes have its log, and which
 #         respond), never by gossip.
@@ -32,11 +31,11 @@ CHECK_S: Final = 0.5
 check before. What it still lacks is then less than half an election timeout (Raft thesis,
 4.2.1)."""
 RESPONDS_MS: Final = 500
-"""A learner counts as responding if it was heard within this time."""
+"""A learner counts as responding if a message from it arrived within this time."""
 STEP_S: Final = 10.0
 KEY_S: Final = 5.0
-REFUSED_S: Final = 10.0
-"""How long to wait before a node that did not take the CA's key is asked again."""
+KEY_BACKOFF_S: Final = 10.0
+"""The backoff after a node has not accepted the CA's key."""
 
 
 class Elector:
@@ -62,18 +61,18 @@ class Elector:
         self._wake = asyncio.Event()
 
     def role_changed(self, is_leader: bool, term: Term) -> None:
-        self._end()
+        self._cancel()
         if is_leader:
             self._term = term
             self._task = tasks.begin(self._lead(term), "elector")
 
     async def stop(self) -> None:
         task = self._task
-        self._end()
+        self._cancel()
         if task is not None:
             await asyncio.wait({task})
 
-    def _end(self) -> None:
+    def _cancel(self) -> None:
         if self._task is not None:
             self._task.cancel()
             self._task = None
@@ -93,17 +92,17 @@ class Elector:
 
     async def _lead(self, term: Term) -> None:
         mark = Index(0)
-        keyed: set[NodeId] = set()
-        refused: dict[NodeId, float] = {}
+        key_holders: set[NodeId] = set()
+        retry_at_s: dict[NodeId, float] = {}
         while self._leads(term):
             try:
                 before, mark = mark, self._driver.last_index
-                change = self._next(before, refused) if before else None
+                change = self._next_change(before, retry_at_s) if before else None
                 # `_prepare` makes a call, and the voters may have changed or fallen silent
                 # meanwhile. So decide again.
-                prepared = change is not None and await self._prepare(change, keyed, refused)
-                if change is not None and prepared and self._next(before, refused) == change:
-                    await self._take(change)
+                prepared = change is not None and await self._prepare(change, key_holders, retry_at_s)
+                if change is not None and prepared and self._next_change(before, retry_at_s) == change:
+                    await self._apply_change(change)
                 if self._machine.roster.key_is_stale:
                     await self._renew_key()
             except IdunnoError as error:
@@ -117,7 +116,7 @@ class Elector:
             except TimeoutError:
                 continue
 
-    def _next(self, mark: Index, refused: dict[NodeId, float]) -> Change | None:
+    def _next_change(self, mark: Index, retry_at_s: dict[NodeId, float]) -> Change | None:
         """The next change of voters; None when there is none. `mark`: the last index of the log at
         the check before."""
         voters, followers = self._driver.voters, self._driver.followers()
@@ -131,36 +130,36 @@ class Elector:
             and not seen.installing
             and seen.silent_ms <= RESPONDS_MS
             and seen.match >= mark
-            and refused.get(record.node, 0.0) <= now_s
+            and retry_at_s.get(record.node, 0.0) <= now_s
         }
         silent = {node for node, seen in followers.items() if node in voters and seen.silent_ms >= self._silent_ms}
         away = {node for node, seen in followers.items() if node in voters and seen.silent_ms > RESPONDS_MS}
         names = [record.node for record in roster]
         return next_change(names, voters, self._me, ready=ready, silent=silent, away=away, leaving=self._leaving)
 
-    async def _prepare(self, change: Change, keyed: set[NodeId], refused: dict[NodeId, float]) -> bool:
+    async def _prepare(self, change: Change, key_holders: set[NodeId], retry_at_s: dict[NodeId, float]) -> bool:
         """Make sure that a new voter has the CA's key. Returns whether the change can be made."""
-        if not change.joins or change.node in keyed:
+        if not change.joins or change.node in key_holders:
             return True
         key = self._ca_key_pem()
         if key is None:
             log.error("this leader does not have the CA's key, so it cannot make voters")
-            refused[change.node] = asyncio.get_running_loop().time() + REFUSED_S
+            retry_at_s[change.node] = asyncio.get_running_loop().time() + KEY_BACKOFF_S
             return False
         try:
             await self._peers.to(change.node).call(CA_KEY, CaKey(key), timeout_s=KEY_S)
         except IdunnoError as error:
             log.warning("node did not take the CA's key", extra={"node_id": change.node, "problem": str(error)})
-            refused[change.node] = asyncio.get_running_loop().time() + REFUSED_S
+            retry_at_s[change.node] = asyncio.get_running_loop().time() + KEY_BACKOFF_S
             return False
-        keyed.add(change.node)
+        key_holders.add(change.node)
         return True
 
     async def _renew_key(self) -> None:
         command = RenewClusterKey(self._new_key())
         await self._coordinator.propose_here(command, actor=Actor(self._me, Role.NODE), request="", timeout_s=STEP_S)
 
-    async def _take(self, change: Change) -> None:
+    async def _apply_change(self, change: Change) -> None:
         voters = self._driver.voters
         log.info("voter joins" if change.joins else "voter leaves", extra={"node_id": change.node, "why": change.why})
         await self._driver.change_voters(voters ^ {change.node}, STEP_S)

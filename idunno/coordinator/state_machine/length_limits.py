@@ -1,5 +1,4 @@
-# Limits for texts that a command leaves in the
-# state machine, if no other part limits them.
+# Limits for texts that a command leaves in the state machine, if no other part limits them.
 #
 # Rule 1: Every text that the state machine keeps has a limit, either in the part that keeps it or
 #         here. A text of unlimited length could make a snapshot too large to read, and a node that

@@ -1,5 +1,4 @@
-# The parts of the state machine, and what the
-# handlers of its commands share.
+# The parts of the state machine, and what the handlers of its commands share.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable

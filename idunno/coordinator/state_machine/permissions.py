@@ -1,5 +1,4 @@
-# What each role may do. This is the table of
-# docs/concepts/roles.md, as code.
+# What each role may do. This is the table of docs/concepts/roles.md, as code.
 #
 # Rule 1: Every command has exactly one rule here. Nobody may give a command without a rule.
 # Rule 2: The leader checks before it proposes, and apply checks again, because the state may have
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
     from idunno.coordinator.state_machine.machine import ClusterStateMachine
     from idunno.coordinator.state_machine.state.roster import Roster
 
-Owns = Callable[[Any, Actor, "ClusterStateMachine"], None]
+Check = Callable[[Any, Actor, "ClusterStateMachine"], None]
 
 _PUTS: Final = (c.BeginPut, c.PutSmall)
 
@@ -31,11 +30,13 @@ _PUTS: Final = (c.BeginPut, c.PutSmall)
 def check(command: c.Command, actor: Actor, machine: ClusterStateMachine) -> None:
     """Raises PermissionDenied unless `actor` may give this command now. The error names the role or
     the owner that may."""
-    least, owns = RULES[type(command)]
+    least, extra_check = RULES[type(command)]
     if not actor.may(least):
-        raise PermissionDenied(f"{_what(command)} takes the role {least.value}; {_who(actor)} is a {actor.role.value}")
-    if owns is not None:
-        owns(command, actor, machine)
+        raise PermissionDenied(
+            f"{_command_name(command)} takes the role {least.value}; {_actor_name(actor)} is a {actor.role.value}"
+        )
+    if extra_check is not None:
+        extra_check(command, actor, machine)
 
 
 def check_new_name(command: c.Command, machine: ClusterStateMachine) -> None:
@@ -70,73 +71,72 @@ def present_actor(roster: Roster, owner: str) -> Actor:
     return Actor(owner, Role.ADMIN if owner.endswith("@local") else Role.ANYONE)
 
 
-def _is_above_owners(actor: Actor) -> bool:
-    """Whether ownership does not bind this actor."""
+def _may_ignore_owner(actor: Actor) -> bool:
     return actor.may(Role.ADMIN)
 
 
-def _owner(what: str, owner: str, actor: Actor, instead: str) -> None:
-    if owner != actor.name and not _is_above_owners(actor):
+def _check_owner(what: str, owner: str, actor: Actor, instead: str) -> None:
+    if owner != actor.name and not _may_ignore_owner(actor):
         raise PermissionDenied(f"{what} belongs to {owner}; {instead}, or ask {owner} or an admin")
 
 
-def _genesis(command: c.Genesis, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_genesis(command: c.Genesis, actor: Actor, machine: ClusterStateMachine) -> None:
     if machine.roster.cluster:
         raise Conflict(f"this log already belongs to cluster {machine.roster.cluster}")
 
 
-def _itself(command: c.UpdateNode, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_same_node(command: c.UpdateNode, actor: Actor, machine: ClusterStateMachine) -> None:
     if actor.name != command.node:
         raise PermissionDenied(
-            f"node {machine.roster.name(command.node)} may only be described by itself, not by {_who(actor)}"
+            f"node {machine.roster.name(command.node)} may only be described by itself, not by {_actor_name(actor)}"
         )
 
 
-def _put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_put(command: c.BeginPut | c.PutSmall, actor: Actor, machine: ClusterStateMachine) -> None:
     made = machine.namespace.made(command.put)
     if made is not None and made[0] == command.name:
         return  # a retry gets its response, and changes nothing
-    _system_name(command.name, actor, machine)
-    _file(command.name, actor, machine, "choose another name")
+    _check_system_name(command.name, actor, machine)
+    _check_file(command.name, actor, machine, "choose another name")
 
 
-def _end_put(command: c.CommitPut | c.AbortPut, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_end_put(command: c.CommitPut | c.AbortPut, actor: Actor, machine: ClusterStateMachine) -> None:
     open_put = machine.namespace.open_put(command.put)
     if open_put is None:
         return
-    _owner(f"put {command.put}", open_put.owner, actor, "leave it alone")
+    _check_owner(f"put {command.put}", open_put.owner, actor, "leave it alone")
     if isinstance(command, c.CommitPut):
-        _file(open_put.name, actor, machine, "choose another name")
+        _check_file(open_put.name, actor, machine, "choose another name")
 
 
-def _delete(command: c.DeleteFile, actor: Actor, machine: ClusterStateMachine) -> None:
-    _system_name(command.name, actor, machine)
-    _file(command.name, actor, machine, "it stays")
+def _check_delete(command: c.DeleteFile, actor: Actor, machine: ClusterStateMachine) -> None:
+    _check_system_name(command.name, actor, machine)
+    _check_file(command.name, actor, machine, "it stays")
 
 
-def _file(name: str, actor: Actor, machine: ClusterStateMachine, instead: str) -> None:
+def _check_file(name: str, actor: Actor, machine: ClusterStateMachine, instead: str) -> None:
     """A description belongs to the owner of its model, whoever has written it last."""
     model = machine.registry.find(model_of(name) or "")
     if model is not None and machine.description(model.model) == name:
-        _owner(f"model {model.model}", model.owner, actor, instead)
+        _check_owner(f"model {model.model}", model.owner, actor, instead)
     elif (current := machine.namespace.find(name)) is not None:
-        _owner(name, current.owner, actor, instead)
+        _check_owner(name, current.owner, actor, instead)
 
 
-def _restore(command: c.RestoreTrash, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_restore(command: c.RestoreTrash, actor: Actor, machine: ClusterStateMachine) -> None:
     current = machine.namespace.find(command.name)
     if current is not None:
-        _owner(command.name, current.owner, actor, "get the old versions under another name")
+        _check_owner(command.name, current.owner, actor, "get the old versions under another name")
 
 
-def _purge(command: c.Purge, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_purge(command: c.Purge, actor: Actor, machine: ClusterStateMachine) -> None:
     for number in command.entries:
         entry = machine.namespace.trash.entries.get(number)
         if entry is not None:
-            _owner(f"{entry.name} in the trash", entry.owner, actor, "it stays there")
+            _check_owner(f"{entry.name} in the trash", entry.owner, actor, "it stays there")
 
 
-def _system_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_system_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
     """Only nodes may write below .idunno/. The exceptions are the files that a client puts before
     it submits a job or deploys a model."""
     if not (name + "/").startswith(SYSTEM) or actor.role is Role.NODE:
@@ -151,7 +151,7 @@ def _system_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
         )
     record = machine.registry.find(model) if model is not None else None
     if record is not None:
-        _owner(f"model {record.model}", record.owner, actor, "choose another name")
+        _check_owner(f"model {record.model}", record.owner, actor, "choose another name")
     for kept in machine.registry.versions(model) if model is not None else ():
         if any(file.name == name for file in kept.files):
             raise Conflict(
@@ -160,7 +160,7 @@ def _system_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
             )
 
 
-def _model(
+def _check_model(
     command: c.Deploy | c.Undeploy | c.Rollback | c.SetLoaded | c.SetBatchSize | c.Promote | c.Configure,
     actor: Actor,
     machine: ClusterStateMachine,
@@ -168,33 +168,35 @@ def _model(
     model = machine.registry.find(command.model)
     if model is not None:
         instead = "choose another name" if isinstance(command, c.Deploy) else "leave it as it is"
-        _owner(f"model {command.model}", model.owner, actor, instead)
+        _check_owner(f"model {command.model}", model.owner, actor, instead)
     elif isinstance(command, c.Deploy):
-        _new_name(command.model, actor, machine)
+        _check_new_name(command.model, actor, machine)
     for file in command.files if isinstance(command, c.Deploy) else ():
         check_read(file.name, actor, machine)
 
 
-def _application(command: c.SetApplication | c.RemoveApplication, actor: Actor, machine: ClusterStateMachine) -> None:
-    """An application gets the requests for a model of its name, so that model must be one's own.
-    So must a version that it names, because its owner could not undeploy it any more."""
+def _check_application(
+    command: c.SetApplication | c.RemoveApplication, actor: Actor, machine: ClusterStateMachine
+) -> None:
+    """An application gets the requests for a model of its name, so that model must be one's own. So
+    must a version that it pins, because its owner could not undeploy it any more."""
     name = command.application.name if isinstance(command, c.SetApplication) else command.name
     if (application := machine.applications.find(name)) is not None:
-        _owner(f"application {name}", application.owner, actor, "leave it as it is")
+        _check_owner(f"application {name}", application.owner, actor, "leave it as it is")
     else:
-        _new_name(name, actor, machine)
+        _check_new_name(name, actor, machine)
     for variant in variants(command.application) if isinstance(command, c.SetApplication) else ():
         if variant.version and (model := machine.registry.find(variant.model)) is not None:
-            _owner(f"model {variant.model}", model.owner, actor, "name it without a version")
+            _check_owner(f"model {variant.model}", model.owner, actor, "name it without a version")
 
 
-def _new_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_new_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
     """Whatever gets the requests for this name so far must be one's own. Other aliases are checked
     outside apply (alias_owners.py)."""
     for one in (name, ENDPOINT + name, name.removeprefix(ENDPOINT)):
         for kind, found in (("application", machine.applications.find(one)), ("model", machine.registry.find(one))):
             if found is not None:
-                _owner(f"{kind} {one}", found.owner, actor, "choose another name")
+                _check_owner(f"{kind} {one}", found.owner, actor, "choose another name")
     endpoint = machine.applications.find(ENDPOINT + name)
     if endpoint is not None and endpoint.owner != actor.name:  # an admin would not notice whose model responds
         raise Conflict(
@@ -203,29 +205,29 @@ def _new_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
         )
 
 
-def _submit(command: c.SubmitJob, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_submit(command: c.SubmitJob, actor: Actor, machine: ClusterStateMachine) -> None:
     check_read(command.input_name, actor, machine)
-    _own_input(command, actor, machine)
+    _check_own_input(command, actor, machine)
 
 
-def _own_input(command: c.SubmitJob | c.SubmitRequest, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_own_input(command: c.SubmitJob | c.SubmitRequest, actor: Actor, machine: ClusterStateMachine) -> None:
     given = machine.namespace.find(input_name(command.job))
     # Forgetting a job removes its files. So they must not belong to another user that put them for
     # a job with the same id.
     if given is not None:
-        _owner(f"the input of job {command.job}", given.owner, actor, "a new job needs a new id")
+        _check_owner(f"the input of job {command.job}", given.owner, actor, "a new job needs a new id")
 
 
-def _job(command: c.CancelJob | c.ForgetJob, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_job(command: c.CancelJob | c.ForgetJob, actor: Actor, machine: ClusterStateMachine) -> None:
     job = machine.ledger.find(command.job)
     if job is not None:
-        _owner(f"job {command.job}", job.client, actor, "leave it alone")
+        _check_owner(f"job {command.job}", job.client, actor, "leave it alone")
 
 
-RULES: Final[dict[type[Any], tuple[Role, Owns | None]]] = {
-    c.Genesis: (Role.NODE, _genesis),
+RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
+    c.Genesis: (Role.NODE, _check_genesis),
     c.AddNode: (Role.NODE, None),
-    c.UpdateNode: (Role.NODE, _itself),
+    c.UpdateNode: (Role.NODE, _check_same_node),
     c.SetPresence: (Role.NODE, None),
     c.RemoveNode: (Role.ADMIN, None),
     c.PauseNode: (Role.ADMIN, None),
@@ -239,45 +241,45 @@ RULES: Final[dict[type[Any], tuple[Role, Owns | None]]] = {
     c.AddToken: (Role.ADMIN, None),
     c.RevokeToken: (Role.ADMIN, None),
     c.AddKey: (Role.ADMIN, None),
-    c.BeginPut: (Role.USER, _put),
-    c.CommitPut: (Role.USER, _end_put),
-    c.AbortPut: (Role.USER, _end_put),
-    c.PutSmall: (Role.USER, _put),
-    c.DeleteFile: (Role.USER, _delete),
-    c.Deploy: (Role.USER, _model),
-    c.Undeploy: (Role.USER, _model),
-    c.Rollback: (Role.USER, _model),
-    c.SetLoaded: (Role.USER, _model),
+    c.BeginPut: (Role.USER, _check_put),
+    c.CommitPut: (Role.USER, _check_end_put),
+    c.AbortPut: (Role.USER, _check_end_put),
+    c.PutSmall: (Role.USER, _check_put),
+    c.DeleteFile: (Role.USER, _check_delete),
+    c.Deploy: (Role.USER, _check_model),
+    c.Undeploy: (Role.USER, _check_model),
+    c.Rollback: (Role.USER, _check_model),
+    c.SetLoaded: (Role.USER, _check_model),
     c.Assign: (Role.NODE, None),
     c.Unassign: (Role.NODE, None),
     c.ReportWorker: (Role.NODE, None),
     c.CountQueries: (Role.NODE, None),
-    c.SetBatchSize: (Role.USER, _model),
-    c.Promote: (Role.USER, _model),
-    c.Configure: (Role.USER, _model),
-    c.SetApplication: (Role.USER, _application),
-    c.RemoveApplication: (Role.USER, _application),
-    c.SubmitJob: (Role.USER, _submit),
-    c.SubmitRequest: (Role.USER, _own_input),
+    c.SetBatchSize: (Role.USER, _check_model),
+    c.Promote: (Role.USER, _check_model),
+    c.Configure: (Role.USER, _check_model),
+    c.SetApplication: (Role.USER, _check_application),
+    c.RemoveApplication: (Role.USER, _check_application),
+    c.SubmitJob: (Role.USER, _check_submit),
+    c.SubmitRequest: (Role.USER, _check_own_input),
     c.PlanJob: (Role.NODE, None),
     c.CutJob: (Role.NODE, None),
     c.CompleteTask: (Role.NODE, None),
     c.FailAttempt: (Role.NODE, None),
-    c.CancelJob: (Role.USER, _job),
-    c.ForgetJob: (Role.USER, _job),
+    c.CancelJob: (Role.USER, _check_job),
+    c.ForgetJob: (Role.USER, _check_job),
     c.ExpireJob: (Role.NODE, None),
     c.SetRetention: (Role.USER, None),
     c.Expire: (Role.NODE, None),
-    c.RestoreTrash: (Role.USER, _restore),
-    c.Purge: (Role.USER, _purge),
+    c.RestoreTrash: (Role.USER, _check_restore),
+    c.Purge: (Role.USER, _check_purge),
     c.RemoveOrphan: (Role.NODE, None),
 }
-"""The least role for each command, and what else must hold."""
+"""The minimum role for each command, and its additional check."""
 
 
-def _what(command: c.Command) -> str:
+def _command_name(command: c.Command) -> str:
     return str(type(command).__struct_config__.tag).replace("-", " ")
 
 
-def _who(actor: Actor) -> str:
+def _actor_name(actor: Actor) -> str:
     return actor.name or "the sender"

@@ -1,5 +1,4 @@
-# Which nodes should vote. The rule is one pure
-# function, next to its numbers.
+# Which nodes should vote. The rule is one pure function, next to its numbers.
 #
 # Rule 1: The number of voters is the largest odd number that is at most min(7, nodes of the
 #         roster). Only one voter joins or goes at a time. A node may join only if it has the log

@@ -1,8 +1,8 @@
 # Processes millions of items in slices, so that other threads are not blocked.
 #
-# Rule 1: One call into the interpreter's own code (a sort, the freeing of a table) holds the
-#         interpreter's lock from beginning to end: half a second for a million names. So the work
-#         is done for a few thousand at a time, with Python code in between.
+# Rule 1: One call into the interpreter's own code (a sort, the freeing of a table) holds the GIL
+#         from beginning to end: half a second for a million names. So the work is done for a few
+#         thousand at a time, with Python code in between.
 from __future__ import annotations
 
 from bisect import bisect_right
@@ -16,10 +16,9 @@ def in_order(names: list[str]) -> list[str]:
     """The names, sorted."""
     if len(names) <= AT_ONCE:
         return sorted(names)
-    drawn = sorted(names[:: max(1, len(names) // AT_ONCE)])
-    borders = drawn[
-        :: max(1, 2 * len(drawn) * AT_ONCE // len(names) // 3)
-    ]  # parts have about two thirds of AT_ONCE, because some get larger
+    sample = sorted(names[:: max(1, len(names) // AT_ONCE)])
+    # Aim for parts of two thirds of AT_ONCE, because some turn out larger.
+    borders = sample[:: max(1, 2 * len(sample) * AT_ONCE // len(names) // 3)]
     parts: list[list[str]] = [[] for _ in range(len(borders) + 1)]
     for name in names:
         parts[bisect_right(borders, name)].append(name)

@@ -26,11 +26,11 @@ V = TypeVar("V")
 class _Part(msgspec.Struct, gc=False, eq=False):
     # The garbage collector does not search this class, nor a table with a million references to it.
     number: int  # ascending
-    captures: int  # how many captures there were before `items`; later ones hold this very dict
+    captures: int  # the capture count when `items` was made; later captures refer to it
     items: dict[Any, Any]
 
 
-class Aged(Generic[K, V]):
+class InsertionOrdered(Generic[K, V]):
     """A dict that iterates over its keys, the oldest first. It must not change meanwhile."""
 
     def __init__(self, items: Iterable[tuple[K, V]] = ()) -> None:
@@ -75,14 +75,14 @@ class Aged(Generic[K, V]):
         """A new key is the youngest. A key that is there already keeps its age."""
         part = self._part_of.get(key)
         if part is None:
-            part = self._part_of[key] = self._youngest()
-        self._own(part)[key] = value
+            part = self._part_of[key] = self._last_part()
+        self._writable(part)[key] = value
 
     def pop(self, key: K) -> V | None:
         part = self._part_of.pop(key, None)
         if part is None:
             return None
-        items = self._own(part)
+        items = self._writable(part)
         value: V = items.pop(key)
         if not items:
             del self._parts[bisect_left(self._parts, part.number, key=lambda part: part.number)]
@@ -94,7 +94,7 @@ class Aged(Generic[K, V]):
         return key
 
     def capture(self) -> list[dict[K, V]]:
-        """All present items, the oldest first."""
+        """All current items, the oldest first."""
         self._captures += 1
         return [part.items for part in self._parts]
 
@@ -104,14 +104,14 @@ class Aged(Generic[K, V]):
         while self._parts:
             self._parts.pop()
 
-    def _youngest(self) -> _Part:
+    def _last_part(self) -> _Part:
         if not self._parts or len(self._parts[-1].items) >= PART_MAX:
             number = self._parts[-1].number + 1 if self._parts else 0
             self._parts.append(_Part(number, self._captures, {}))
         return self._parts[-1]
 
-    def _own(self, part: _Part) -> dict[K, V]:
-        """The items of `part`, ready to be changed."""
+    def _writable(self, part: _Part) -> dict[K, V]:
+        """The items of `part`, copied first if a capture refers to them."""
         if part.captures != self._captures:
             part.items, part.captures = part.items.copy(), self._captures
         return part.items

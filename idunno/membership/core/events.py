@@ -1,5 +1,4 @@
-# The inputs and outputs of the detector's core, as small frozen
-# values.
+# The inputs and outputs of the detector's core, as small frozen values.
 from __future__ import annotations
 
 from typing import TypeAlias

@@ -1,5 +1,4 @@
-# The messages that travel in datagrams, and the whole list that
-# travels over TCP.
+# The messages that travel in datagrams, and the whole list that travels over TCP.
 #
 # Rule 1: a datagram is one MessagePack map of at most PAYLOAD_BYTES_MAX bytes. The seal says which
 #         node sent it, and which boot of it. The map never does.

@@ -1,5 +1,4 @@
-# The core of the detector: which members this node believes to be
-# alive.
+# The core of the detector: which members this node believes to be alive.
 #
 # Rule 1: nothing here opens a socket, reads a clock or draws its own random numbers. `handle(event,
 #         now_ms, wall_ms)` takes one event to its end and returns outputs, to be carried out in

@@ -1,5 +1,4 @@
-# The file client of the command line, of Python programs, and of
-# workers through their node.
+# The file client of the command line, of Python programs, and of workers through their node.
 #
 # Rule 1: content streams: a put or get holds at most 32 MiB, whatever the file's size (upload.py,
 #         download.py).

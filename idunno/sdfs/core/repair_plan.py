@@ -1,5 +1,4 @@
-# Decides which copies to make next, and which to remove. Its state
-# lasts for one leader's term.
+# Decides which copies to make next, and which to remove. Its state lasts for one leader's term.
 #
 # Rule 1: a copy counts when its node is present, has reported in full since it was last away, and
 #         is not being drained.

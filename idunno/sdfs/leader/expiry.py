@@ -1,5 +1,4 @@
-# The leader proposes which versions expire, and which entries leave
-# the trash.
+# The leader proposes which versions expire, and which entries leave the trash.
 #
 # Rule 1: commands name explicit versions and entries, so a leader that is deposed in the middle has
 #         proposed nothing wrong.

@@ -1,5 +1,4 @@
-# Tells each new leader which blocks this node holds, then what
-# changes.
+# Tells each new leader which blocks this node holds, then what changes.
 #
 # Rule 1: a report belongs to one term. A new leader gets everything, in pages; after that only
 #         changes and free space.

@@ -1,5 +1,4 @@
-# Carries out the leader's orders on a node: take a copy, verify
-# one, remove one.
+# Carries out the leader's orders on a node: take a copy, verify one, remove one.
 #
 # Rule 1: an order of an older term than this node has seen is refused. Before a copy is made or
 #         removed, the node reads a barrier. So it has seen everything that was acknowledged before,

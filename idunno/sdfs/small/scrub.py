@@ -1,5 +1,4 @@
-# Reads the segments of small contents again, and fetches bad contents
-# from other nodes.
+# Reads the segments of small contents again, and fetches bad contents from other nodes.
 #
 # Rule 1: the bytes are read from the disk, not from the system's memory. If all of a segment is
 #         good, nothing else happens.

@@ -1,5 +1,4 @@
-# The format of segments of small contents, and the search for good
-# records in a damaged one.
+# The format of segments of small contents, and the search for good records in a damaged one.
 #
 # Rule 1: a record counts when its checksum is right, whatever comes before it. After damage the
 #         next good record is searched for.

@@ -1,5 +1,4 @@
-# Marks the records of the small store's segments that something
-# refers to, for mark and sweep.
+# Marks the records of the small store's segments that something refers to, for mark and sweep.
 #
 # Rule: each record has one bit. So marks are exact and bounded: 270 KB for each segment, however
 # small its contents are and however many references one has.

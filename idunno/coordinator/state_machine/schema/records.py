@@ -1,5 +1,4 @@
-# The records that the state machine holds, in the form
-# that they have in commands and snapshots.
+# The records that the state machine holds, in the form that they have in commands and snapshots.
 #
 # Rule 1: These types are the format of the log and of snapshots. So a field is never renamed, and
 #         never gets another meaning. A new field needs a default and a raised state machine

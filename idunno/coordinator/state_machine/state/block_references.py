@@ -1,5 +1,4 @@
-# How many things refer to each block. The sweep and
-# the repair start from this.
+# How many things refer to each block. The sweep and the repair start from this.
 #
 # Rule 1: Each reference counts once: by a version (in a file or in the trash), by a model's files,
 #         by a job's input. Contents of small files are not blocks, and do not count here.

@@ -1,5 +1,4 @@
-# The files: names, versions, open puts. It holds no
-# contents, and not where blocks are.
+# The files: names, versions, open puts. It holds no contents, and not where blocks are.
 #
 # Rule 1: The version numbers of a name only rise, also after a delete. So "version 3" means one
 #         content for ever.
@@ -40,7 +39,7 @@ from idunno.coordinator.state_machine.state.namespace_state import (
 )
 from idunno.coordinator.state_machine.state.trash import Retention, Trash, TrashEntry
 from idunno.coordinator.tables.in_slices import free
-from idunno.coordinator.tables.insertion_ordered import Aged
+from idunno.coordinator.tables.insertion_ordered import InsertionOrdered
 from idunno.coordinator.tables.sorted_names import OrderedNames
 
 OPEN_PUTS_MAX: Final = 10_000
@@ -62,8 +61,8 @@ class Namespace:
     def __init__(self, state: NamespaceState | None = None) -> None:
         state = state if state is not None else NamespaceState()
         self._captures = 0
-        self._files = Aged[str, File]()
-        self._tombstones = Aged[str, File]()
+        self._files = InsertionOrdered[str, File]()
+        self._tombstones = InsertionOrdered[str, File]()
         self._names = OrderedNames([file.name for file in state.files])
         self._puts: dict[str, OpenPut] = {}
         self._puts_per_owner: dict[str, int] = {}  # by owner
@@ -121,7 +120,7 @@ class Namespace:
             self.retention.rules(),
         )
 
-    def _writable(self, table: Aged[str, File], name: str) -> File:
+    def _writable(self, table: InsertionOrdered[str, File], name: str) -> File:
         """The file, copied first if a snapshot in progress refers to it."""
         file = table[name]
         if file.captures != self._captures:
@@ -337,7 +336,7 @@ class Namespace:
         file = self._writable(self._files, name)
         file.last += 1
         record = VersionRecord(file.last, size, blocks, now_ms, owner, request, small)
-        file.versions = version_list.and_one(file.versions, record)
+        file.versions = version_list.appended(file.versions, record)
         if request:
             self._put_versions[request] = (name, file.last)
         return PutDone(name, file.last, size, now_ms)

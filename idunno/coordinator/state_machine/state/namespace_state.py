@@ -1,5 +1,4 @@
-# What the namespace holds of each file, and how a
-# snapshot stores it.
+# What the namespace holds of each file, and how a snapshot stores it.
 #
 # Rule 1: Records never change; only `File` objects do. If a capture holds a `File`, it is copied
 #         before it is changed.

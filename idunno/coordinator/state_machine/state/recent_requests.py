@@ -1,5 +1,4 @@
-# Remembers the requests that removed or set
-# something.
+# Remembers the requests that removed or set something.
 #
 # Rule 1: If a request created something, its id is stored there. If it removed or set something,
 #         there is no such place, so its id is kept here. Then a retry gets its response again

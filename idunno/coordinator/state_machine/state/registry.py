@@ -1,5 +1,4 @@
-# The models: versions, settings, the workers assigned to
-# them, and whether they serve.
+# The models: versions, settings, the workers assigned to them, and whether they serve.
 #
 # Rule 1: Whether a model serves is derived from its record alone (`with_derived_state`), after
 #         every change of its workers.

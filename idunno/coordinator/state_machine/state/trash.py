@@ -16,7 +16,7 @@ import msgspec
 from idunno.base.errors import Exhausted, InvalidArgument
 from idunno.coordinator.state_machine.schema.records import Record, VersionRecord, not_after
 from idunno.coordinator.state_machine.schema.results import Done
-from idunno.coordinator.tables.insertion_ordered import Aged
+from idunno.coordinator.tables.insertion_ordered import InsertionOrdered
 
 TRASH_VERSIONS_MAX: Final = 1_000_000
 """The limit of versions in the trash. Beyond it, the oldest are purged at once, so that a delete
@@ -54,7 +54,7 @@ class RetentionRule(Record, frozen=True):
 class Trash:
     def __init__(self, entries: tuple[TrashEntry, ...] = (), last: int = 0) -> None:
         self.last = last  # the highest entry number assigned so far
-        self.entries = Aged((entry.entry, entry) for entry in entries)  # their numbers rise
+        self.entries = InsertionOrdered((entry.entry, entry) for entry in entries)  # their numbers rise
         self.versions = sum(len(entry.versions) for entry in entries)
         self._by_name: dict[str, dict[int, None]] = {}
         for entry in entries:

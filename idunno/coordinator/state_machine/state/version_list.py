@@ -22,23 +22,23 @@ Part = tuple[VersionRecord, ...]
 class History(Sequence[VersionRecord]):
     """A list of more than PART versions."""
 
-    __slots__ = ("_begins", "_tail", "full")
+    __slots__ = ("_starts", "_tail", "full")
 
-    def __init__(self, full: tuple[Part, ...], tail: Part, begins: tuple[int, ...] | None = None) -> None:
-        """`begins`: the positions at which the full parts and the tail begin."""
+    def __init__(self, full: tuple[Part, ...], tail: Part, starts: tuple[int, ...] | None = None) -> None:
+        """`starts`: the positions at which the full parts and the tail begin."""
         self.full, self._tail = full, tail
-        self._begins = begins if begins is not None else tuple(accumulate(map(len, full), initial=0))
+        self._starts = starts if starts is not None else tuple(accumulate(map(len, full), initial=0))
 
     def parts(self) -> tuple[Part, ...]:
         return (*self.full, self._tail)
 
-    def and_one(self, record: VersionRecord) -> History:
+    def appended(self, record: VersionRecord) -> History:
         if len(self._tail) < PART:
-            return History(self.full, (*self._tail, record), self._begins)
-        return History(self.parts(), (record,), (*self._begins, len(self)))
+            return History(self.full, (*self._tail, record), self._starts)
+        return History(self.parts(), (record,), (*self._starts, len(self)))
 
     def __len__(self) -> int:
-        return self._begins[-1] + len(self._tail)
+        return self._starts[-1] + len(self._tail)
 
     def __iter__(self) -> Iterator[VersionRecord]:
         return chain.from_iterable(self.parts())
@@ -49,14 +49,14 @@ class History(Sequence[VersionRecord]):
     def __getitem__(self, at: slice) -> Part: ...
     def __getitem__(self, at: int | slice) -> VersionRecord | Part:
         if isinstance(at, slice):
-            places = range(len(self))[at]
-            few = len(places) < len(self) // 8
-            return tuple([self[place] for place in places]) if few else tuple(self)[at]
-        place = at + len(self) if at < 0 else at
-        if not 0 <= place < len(self):
+            indexes = range(len(self))[at]
+            few = len(indexes) < len(self) // 8
+            return tuple([self[index] for index in indexes]) if few else tuple(self)[at]
+        index = at + len(self) if at < 0 else at
+        if not 0 <= index < len(self):
             raise IndexError(f"no version at {at} of {len(self)}")
-        part = bisect_right(self._begins, place) - 1
-        return (self.full[part] if part < len(self.full) else self._tail)[place - self._begins[part]]
+        part = bisect_right(self._starts, index) - 1
+        return (self.full[part] if part < len(self.full) else self._tail)[index - self._starts[part]]
 
 
 Versions = Part | History
@@ -71,11 +71,11 @@ def of(records: Iterable[VersionRecord]) -> Versions:
     return History(parts[:-1], parts[-1])
 
 
-def and_one(versions: Versions, record: VersionRecord) -> Versions:
+def appended(versions: Versions, record: VersionRecord) -> Versions:
     """The list with one more record, which must have a higher number."""
     if isinstance(versions, tuple):
         return (*versions, record) if len(versions) < PART else History((versions,), (record,))
-    return versions.and_one(record)
+    return versions.appended(record)
 
 
 def without(versions: Versions, numbers: frozenset[int]) -> tuple[Versions, Part]:

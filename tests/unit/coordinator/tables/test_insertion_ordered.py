@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from idunno.coordinator.tables import insertion_ordered
-from idunno.coordinator.tables.insertion_ordered import Aged
+from idunno.coordinator.tables.insertion_ordered import InsertionOrdered
 
 KEYS = st.integers(0, 20)
 MANY = 20_000
@@ -22,7 +22,7 @@ class Table(RuleBasedStateMachine):
         super().__init__()
         self.small = mock.patch.object(insertion_ordered, "PART_MAX", 3)
         self.small.start()
-        self.table, self.model = Aged[int, int](), dict[int, int]()
+        self.table, self.model = InsertionOrdered[int, int](), dict[int, int]()
         self.captured = list[tuple[list[dict[int, int]], list[tuple[int, int]]]]()
 
     def teardown(self) -> None:
@@ -85,7 +85,7 @@ class Counted(dict[int, int]):
 
 
 def test_what_is_behind_a_key_is_found_by_looking_at_few() -> None:
-    table = Aged((key, -key) for key in range(0, MANY, 2))
+    table = InsertionOrdered((key, -key) for key in range(0, MANY, 2))
     looked = 0
     for part in table._parts:
         part.items = Counted(part.items)
@@ -98,7 +98,7 @@ def test_what_is_behind_a_key_is_found_by_looking_at_few() -> None:
 
 
 def test_the_oldest_is_found_though_all_before_it_are_gone_and_a_capture_copies_nothing() -> None:
-    table = Aged((key, key) for key in range(MANY))
+    table = InsertionOrdered((key, key) for key in range(MANY))
     parts = [part.items for part in table._parts]
     captured = table.capture()
     assert all(part is items for part, items in zip(captured, parts, strict=True))

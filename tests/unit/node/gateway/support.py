@@ -22,7 +22,7 @@ class Registry:
     def __init__(self) -> None:
         self.record = record()
 
-    def trial(self, model: str) -> None:
+    def rollout(self, model: str) -> None:
         return None
 
     def find(self, model: str) -> ModelRecord | None:

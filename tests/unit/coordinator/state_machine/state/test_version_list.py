@@ -35,7 +35,7 @@ def test_it_is_what_one_tuple_is(begin: int, steps: list[str | set[int]], cut: s
             before, was = versions, tuple(versions)
             if isinstance(step, str):
                 last += 1
-                versions, model = version_list.and_one(versions, record(last)), (*model, record(last))
+                versions, model = version_list.appended(versions, record(last)), (*model, record(last))
             else:
                 versions, gone = version_list.without(versions, frozenset(step))
                 assert numbers(gone) == [one.version for one in model if one.version in step]
@@ -55,7 +55,7 @@ def test_one_more_of_many_copies_a_part_at_most() -> None:
     assert isinstance(versions, History)
     more: Versions = versions
     for number in range(10_001, 10_301):
-        was, more = more, version_list.and_one(more, record(number))
+        was, more = more, version_list.appended(more, record(number))
         assert isinstance(was, History)
         assert isinstance(more, History)
         assert all(one is other for one, other in zip(was.full, more.full, strict=False))
