@@ -48,9 +48,9 @@ def _delete_file(machine: MachineState, command: c.DeleteFile, caller: Caller) -
     if machine.recent.has(kind, command.name, "", caller.request):
         # The file was put and deleted again since, so the number of versions is unknown.
         return FileGone(command.name, 0)
-    earlier = machine.namespace.last_deletion(command.name)
+    last_request = machine.namespace.last_deletion(command.name)
     done, versions, gone = machine.namespace.delete(command.name, caller.request, caller.actor.name, machine.now_ms)
-    machine.recent.add(kind, command.name, "", earlier)
+    machine.recent.add(kind, command.name, "", last_request)
     machine.emit(e.FileDeleted(command.name, versions))
     machine.release_blocks(gone, command.name)
     return done

@@ -33,7 +33,7 @@ async def raise_version(world: World) -> UpgradeResponse:
 
     async def work() -> UpgradeResponse:
         found = await node.upgrades.look(5.0)
-        return await node.upgrades._raise(found, Actor(NodeId("root"), Role.ADMIN), "", 5.0)
+        return await node.upgrades._raise_version(found, Actor(NodeId("root"), Role.ADMIN), "", 5.0)
 
     return await world.inside(leader.name, work)
 

@@ -93,7 +93,7 @@ class LedgerState(Record, frozen=True):
 class _Totals:
     """Running totals of the unfinished jobs, so that no caller iterates over 100,000 jobs."""
 
-    __slots__ = ("failed", "ready", "success", "unanswered")
+    __slots__ = ("failed", "pending_rows", "ready", "success")
 
     def __init__(self) -> None:
         self.ready = self.success = self.failed = 0  # tasks

@@ -106,7 +106,7 @@ def test_what_takes_too_long_is_named_before_whoever_asked_has_given_up() -> Non
         departures = Departures(there.coordinator, cast(Any, Elector([])), cast(Any, None), there, drained=never)
         async with asyncio.timeout(0.2):
             with pytest.raises(DeadlineExceeded, match="n2 still holds copies that other nodes lack"):
-                await departures._go(N2, "r1", ADMIN, 0.2, leave=True)
+                await departures._take_out(N2, "r1", ADMIN, 0.2, leave=True)
 
     asyncio.run(asyncio.wait_for(run(), 20))
 
