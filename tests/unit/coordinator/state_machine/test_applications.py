@@ -106,7 +106,7 @@ def test_a_version_on_trial_serves_only_when_it_is_promoted() -> None:
     assert ClusterStateMachine.restore(world.machine.snapshot()).registry.rollout("digits") == Rollout(2, 50)
     world.do(c.Promote("digits", 100))
     assert (registry.get("digits").version, registry.get("digits").before, registry.rollout("digits")) == (2, 1, None)
-    with pytest.raises(NotFound, match="no version of digits is on trial"):
+    with pytest.raises(NotFound, match="digits has no canary"):
         world.do(c.Promote("digits", 100))
 
 
