@@ -1,5 +1,4 @@
-# The process of a node that serves online requests, started by the
-# node as `python -m idunno.gateway.process`.
+# The process that serves a node's online requests, started as `python -m idunno.gateway.process`.
 #
 # Rule 1: the process ends with the node. What it needs comes over its socket to the node
 #         (messages.py). It has no secrets of the node, unless it serves other machines with the
@@ -48,13 +47,13 @@ from idunno.ipc.parent import die_with
 
 log = logging.getLogger("idunno.gateway")
 
-GARBAGE: Final = 10_000
+GC_THRESHOLD: Final = 10_000
 """Allocations between garbage collections. Requests make many, and hardly any cycles."""
-COLLECT_S: Final = 10.0
+GC_INTERVAL_S: Final = 10.0
 """The interval of full collections: the threshold counts objects, but one error may hold a body of
 megabytes."""
-KEPT_BYTES: Final = 4 * 1024 * 1024
-"""Of free memory, so that a stream of images needs no fresh pages."""
+FREE_BYTES_KEPT: Final = 4 * 1024 * 1024
+"""Free memory that is not returned to the system, so that a run of images needs no new pages."""
 
 
 class NodeLogHandler(logging.Handler):
@@ -63,10 +62,10 @@ class NodeLogHandler(logging.Handler):
     def __init__(self, link: NodeLink) -> None:
         super().__init__(logging.INFO)
         self._link = link
-        self._standard = frozenset(vars(logging.makeLogRecord({})))
+        self._standard_fields = frozenset(vars(logging.makeLogRecord({})))
 
     def emit(self, record: logging.LogRecord) -> None:
-        fields = {name: str(value)[:1000] for name, value in vars(record).items() if name not in self._standard}
+        fields = {name: str(value)[:1000] for name, value in vars(record).items() if name not in self._standard_fields}
         if record.exc_info and record.exc_info[1] is not None:
             fields["trace"] = trace_of(record.exc_info[1])[-8000:]
         self._link.log(record.levelno, text_of(record)[:1000], fields)
@@ -86,7 +85,7 @@ class Process:
         self._tasks = Tasks(self.fail)
 
     def listen(self, listen: Listen, sockets: Sequence[socket.socket]) -> None:
-        self.dispatcher.node, self.dispatcher.inbound.place = listen.node, listen.place
+        self.dispatcher.node, self.dispatcher.inbound.address = listen.node, listen.peer_address
         for address, listener in zip(listen.addresses, sockets, strict=True):
             tls = None
             if address.is_open:
@@ -109,17 +108,17 @@ class Process:
         self._keys.change(keys)
 
     def change_routes(self, routes: Routes) -> None:
-        self.dispatcher.change_routes(routes.changed, routes.gone, are_all=routes.are_all)
+        self.dispatcher.change_routes(routes.changed, routes.gone, is_caught_up=routes.is_caught_up)
         self.service.applications.change(routes.applications, routes.applications_gone)
         self.service.clashes = frozenset(routes.clashes)
-        self.dispatcher.inbound.keep(routes.nodes)
-        self.dispatcher.outbound.keep(routes.nodes)
+        self.dispatcher.inbound.retain_nodes(routes.nodes)
+        self.dispatcher.outbound.retain_nodes(routes.nodes)
 
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
         self.dispatcher.open(number, key, packets)
 
-    def withdraw(self, number: int) -> None:
-        self.dispatcher.withdraw(number)
+    def drain_channel(self, number: int) -> None:
+        self.dispatcher.drain_channel(number)
 
     def submit(self, request: InferenceRequest) -> None:
         self.dispatcher.submit(request)
@@ -142,10 +141,10 @@ class Process:
         self._rpcs.receive(message, data)
 
     def drain(self, grace_s: float) -> None:
-        self.dispatcher.inbound.leave()
+        self.dispatcher.inbound.drain()
         self._tasks.begin(self._drain(grace_s), "end")
 
-    def has_no_node(self) -> None:
+    def on_node_lost(self) -> None:
         os._exit(0)
 
     def fail(self, name: str, error: BaseException) -> None:
@@ -171,10 +170,10 @@ async def _run(control: int) -> None:
     logging.getLogger().addHandler(NodeLogHandler(link))
     logging.getLogger().setLevel(logging.INFO)
     process = link.gateway = Process(loop, link, time.monotonic)
-    loop.add_reader(link.fileno(), link.readable)
+    loop.add_reader(link.fileno(), link.on_readable)
     while not process.ended.is_set():
         with suppress(TimeoutError):
-            await asyncio.wait_for(process.ended.wait(), COLLECT_S)
+            await asyncio.wait_for(process.ended.wait(), GC_INTERVAL_S)
         gc.collect()
         give_back_free_memory()
     process.dispatcher.close()
@@ -185,9 +184,9 @@ def main() -> None:
     parent, control = map(int, sys.argv[1:3])
     die_with(parent)
     raise_limit()
-    give_back_large_blocks(KEPT_BYTES)
-    gc.freeze()  # to search all modules would hold up requests for some 20 ms
-    gc.set_threshold(GARBAGE)
+    give_back_large_blocks(FREE_BYTES_KEPT)
+    gc.freeze()  # scanning all modules would block requests for about 20 ms
+    gc.set_threshold(GC_THRESHOLD)
     try:
         import uvloop
     except ImportError:

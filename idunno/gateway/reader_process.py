@@ -1,10 +1,9 @@
-# A process that reads large requests of the Open Inference
-# Protocol for the gateway. In its loop they would hold up all others, and in a thread as well,
-# because JSON is decoded without a pause for other threads.
+# A process that parses large Open Inference Protocol requests for the gateway. They would block the
+# gateway's loop even from a thread, because the JSON decoder holds the GIL.
 #
 # Rule 1: it reads one request after another. It is started for the first one, and ends when none
 #         has come for IDLE_S.
-# Rule 2: what goes back is quick to read, whatever the request had in it.
+# Rule 2: its response is quick to decode, whatever the request contained.
 from __future__ import annotations
 
 import asyncio
@@ -26,18 +25,18 @@ from idunno.ipc.parent import die_with
 from idunno.ipc.spawn import Child, spawn
 
 IDLE_S: Final = 60.0
-"""It takes a third of a second to start, and 30 MB to stay."""
-BINARY: Final = "try again, or send tensors as binary data"
+"""The process exits after this idle time. It takes 0.3 s to start, and holds 30 MB."""
+HINT: Final = "try again, or send tensors as binary data"
 
 
-class _Read(msgspec.Struct):
+class _ReadRequest(msgspec.Struct):
     """The data is the body."""
 
     route: ModelRoute
     json_size: int | None
 
 
-class _Parsed(msgspec.Struct):
+class _ReadResult(msgspec.Struct):
     """The data is a Body of this `kind`, or else the inputs of so many `rows`."""
 
     id: str | None = None
@@ -54,54 +53,54 @@ class ReaderProcess:
     """The gateway's side."""
 
     def __init__(self) -> None:
-        self._turn, self._idle = asyncio.Lock(), Tasks()
+        self._lock, self._idle_timer = asyncio.Lock(), Tasks()
         self._running: tuple[Child, Packets] | None = None
 
     async def read(
         self, route: ModelRoute, body: bytes, json_size: int | None
     ) -> tuple[oip.ParsedRequest, PackedRows | Body]:
-        """As oip.Reader.read. Raises Exhausted, too."""
+        """Like oip.Reader.read, but also raises Exhausted."""
         try:
-            async with asyncio.timeout(DEADLINE_S), self._turn:
-                packet = await self._call(msgspec.msgpack.encode(_Read(route, json_size)), body)
-                found, data = msgspec.json.decode(packet.head, type=_Parsed), bytes(packet.data)
+            async with asyncio.timeout(DEADLINE_S), self._lock:
+                packet = await self._call(msgspec.msgpack.encode(_ReadRequest(route, json_size)), body)
+                result, data = msgspec.json.decode(packet.head, type=_ReadResult), bytes(packet.data)
         except TimeoutError:
-            raise Exhausted(f"the request was not read within {DEADLINE_S:g} s: {BINARY}") from None
+            raise Exhausted(f"the request was not read within {DEADLINE_S:g} s: {HINT}") from None
         except (Ended, OSError):
-            raise Exhausted(f"the process that reads large requests has ended or does not start: {BINARY}") from None
-        if found.error is not None:
-            raise from_code(*found.error)
-        parsed = oip.InferRequest([], found.id, found.parameters, found.outputs)
-        if found.kind:
-            return parsed, Body(data, found.kind)
+            raise Exhausted(f"the process that reads large requests has ended or does not start: {HINT}") from None
+        if result.error is not None:
+            raise from_code(*result.error)
+        parsed = oip.InferRequest([], result.id, result.parameters, result.outputs)
+        if result.kind:
+            return parsed, Body(data, result.kind)
         inputs, rest = [], memoryview(data)
-        for size in found.sizes:
+        for size in result.sizes:
             inputs.append(rest[:size])
             rest = rest[size:]
-        return parsed, PackedRows(tuple(inputs), found.rows, route.digest)
+        return parsed, PackedRows(tuple(inputs), result.rows, route.digest)
 
     async def close(self) -> None:
-        await self._idle.end()
-        await self._end()
+        await self._idle_timer.end()
+        await self._stop()
 
     async def _call(self, head: bytes, body: bytes) -> Packet:
-        self._idle.cancel()
+        self._idle_timer.cancel()
         try:
-            _, packets = self._running = self._running or await _started()
+            _, packets = self._running = self._running or await _start_process()
             packets.send(head, [body])
             while (packet := packets.receive()) is None:
-                await _readable(packets)
+                await _wait_readable(packets)
         except BaseException:  # it must not give this response to the next request
-            await self._end()
+            await self._stop()
             raise
-        self._idle.begin(self._end_later(), "end of the reader")
+        self._idle_timer.begin(self._stop_when_idle(), "end of the reader")
         return packet
 
-    async def _end_later(self) -> None:
+    async def _stop_when_idle(self) -> None:
         await asyncio.sleep(IDLE_S)
-        await self._end()
+        await self._stop()
 
-    async def _end(self) -> None:
+    async def _stop(self) -> None:
         running, self._running = self._running, None
         if running is not None:
             child, packets = running
@@ -109,7 +108,7 @@ class ReaderProcess:
             await child.kill()
 
 
-async def _started() -> tuple[Child, Packets]:
+async def _start_process() -> tuple[Child, Packets]:
     here, there = pair()
     try:
         return await spawn("idunno.gateway.reader_process", there), Packets(here)
@@ -118,7 +117,7 @@ async def _started() -> tuple[Child, Packets]:
         raise
 
 
-async def _readable(packets: Packets) -> None:
+async def _wait_readable(packets: Packets) -> None:
     loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(packets.fileno(), is_readable.set)
     try:
@@ -130,31 +129,31 @@ async def _readable(packets: Packets) -> None:
 # -- in the process --------------------------------------------------------------------------------
 
 
-def _read(packet: Packet) -> tuple[_Parsed, tuple[Bytes, ...]]:
-    wanted = msgspec.msgpack.decode(packet.head, type=_Read)
+def _read(packet: Packet) -> tuple[_ReadResult, tuple[Bytes, ...]]:
+    request = msgspec.msgpack.decode(packet.head, type=_ReadRequest)
     try:
-        parsed, content = oip.Reader(wanted.route).read(bytes(packet.data), wanted.json_size)
+        parsed, content = oip.Reader(request.route).read(bytes(packet.data), request.json_size)
     except IdunnoError as error:
-        return _Parsed(error=(error.code, str(error)[:1000])), ()
+        return _ReadResult(error=(error.code, str(error)[:1000])), ()
     outputs = [
-        oip.WantedOutput(one.name, _supported(one.parameters)) for one in (parsed.outputs or [])[: oip.OUTPUTS_MAX]
+        oip.WantedOutput(one.name, _supported_only(one.parameters)) for one in (parsed.outputs or [])[: oip.OUTPUTS_MAX]
     ]
-    found = _Parsed(parsed.id, _supported(parsed.parameters), outputs)
+    result = _ReadResult(parsed.id, _supported_only(parsed.parameters), outputs)
     if isinstance(content, Body):
-        found.kind = content.kind
+        result.kind = content.kind
     else:
-        found.rows, found.sizes = content.rows, list(map(len, content.inputs))
-    return found, parts_of(content)
+        result.rows, result.sizes = content.rows, list(map(len, content.inputs))
+    return result, parts_of(content)
 
 
-def _supported(parameters: dict[str, Any] | None) -> dict[str, Any]:
+def _supported_only(parameters: dict[str, Any] | None) -> dict[str, Any]:
     return {name: value for name in oip.PARAMETERS if isinstance(value := (parameters or {}).get(name), int)}
 
 
 def _serve(packets: Packets) -> None:
     if (packet := packets.receive()) is not None:
-        found, data = _read(packet)
-        packets.send(msgspec.json.encode(found), data)
+        result, data = _read(packet)
+        packets.send(msgspec.json.encode(result), data)
 
 
 def main() -> None:

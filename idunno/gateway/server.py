@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from idunno.features.dashboard.routes.data import Dashboard
-from idunno.features.durable.routes import Durable
+from idunno.features.durable.routes import DurableRoutes
 from idunno.gateway.access.access import Access, OwnUser
 from idunno.gateway.access.clients import Connect, UserClients, no_node
 from idunno.gateway.access.connection_user import own_user
@@ -31,8 +31,8 @@ from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, read_here
 from idunno.wire.calls import Role
 
 OTHER_DESCRIPTORS: Final = 64
-"""For channels to models, and what else the process has open."""
-OWN: Final = Address()
+"""Descriptors reserved for channels to models, and for other open files."""
+NATIVE_ADDRESS: Final = Address()
 
 
 class HttpServer(Server):
@@ -46,7 +46,7 @@ class HttpServer(Server):
         wall_time: Callable[[], float] = time.time,
         hosts: Collection[str] = (),
         *,
-        address: Address = OWN,
+        address: Address = NATIVE_ADDRESS,
         service: InferenceService | None = None,
         keys: Keys | None = None,
         read_large: ReadLarge = read_here,
@@ -57,7 +57,7 @@ class HttpServer(Server):
         service = service or InferenceService(backend, clock)
         access = Access(keys or Keys(), clock, own_user, service.check_caught_up)
         clients, refusal = UserClients(access, connect), request.refusal
-        durable = Durable(access, connect)
+        durable = DurableRoutes(access, connect)
         if address.protocol == GRPC:
             from idunno.gateway.protocols.grpc.routes import GrpcRoutes  # its libraries are an extra
 
@@ -103,7 +103,7 @@ class HttpServer(Server):
 
 
 def own_routes(
-    service: InferenceService, clients: UserClients, durable: Durable, read_large: ReadLarge = read_here
+    service: InferenceService, clients: UserClients, durable: DurableRoutes, read_large: ReadLarge = read_here
 ) -> list[HttpRoute]:
     oip = OipRoutes(service, read_large)
     routes = [*NativeRoutes(service).routes(), *oip.routes(), *Repository(clients, oip.reply).routes(), durable.route()]

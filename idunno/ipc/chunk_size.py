@@ -8,35 +8,33 @@ from __future__ import annotations
 
 from typing import Final
 
-FIRST: Final = 16
-"""While the model's speed is not known. A slow one takes a second for these, a fast one is known
-after them."""
-SLOWER_BY: Final = 4.0
-"""After rows that were quick, such as unreadable ones, slow ones may follow: the next chunk counts
-on at least a fourth of the time before."""
-TRY_TWO: Final = 8
+FIRST_ROWS: Final = 16
+"""The first chunk's size: a second of work for a slow model, and enough to time a fast one."""
+GROWTH_MAX: Final = 4.0
+"""The limit on a chunk's growth: slow rows may follow quick ones, such as unreadable rows."""
+PROBE_AFTER: Final = 8
 """After this many chunks of one row, a chunk of two measures the call's fixed overhead."""
 
 
 class ChunkSize:
     def __init__(self) -> None:
-        self._each_s = 0.0  # expected for one row; 0.0: not known
-        self._one_s = self._call_s = 0.0  # of a chunk of one row, and the call's part of that
-        self._ones = 0
+        self._row_s = 0.0  # expected for one row; 0.0: not known
+        self._single_s = self._overhead_s = 0.0  # a one-row chunk's time, and a call's fixed overhead
+        self._singles = 0
 
     def is_quicker_than(self, seconds: float) -> bool:
         """Whether one row is known to take less."""
-        return 0 < self._each_s < seconds
+        return 0 < self._row_s < seconds
 
     def rows(self, seconds: float) -> int:
         """How many rows take about this long: at least one."""
-        return max(1, int(max(seconds, 2 * self._call_s) / self._each_s)) if self._each_s else FIRST
+        return max(1, int(max(seconds, 2 * self._overhead_s) / self._row_s)) if self._row_s else FIRST_ROWS
 
     def took(self, rows: int, seconds: float) -> None:
-        self._each_s = max(seconds / rows, self._each_s / SLOWER_BY, 1e-9)
+        self._row_s = max(seconds / rows, self._row_s / GROWTH_MAX, 1e-9)
         if rows == 1:
-            self._one_s, self._ones = seconds, (self._ones + 1) % TRY_TWO
-            self._call_s = min(self._call_s, seconds) if self._ones else seconds
+            self._single_s, self._singles = seconds, (self._singles + 1) % PROBE_AFTER
+            self._overhead_s = min(self._overhead_s, seconds) if self._singles else seconds
         else:
-            self._one_s = min(self._one_s, seconds)
-            self._call_s = (rows * self._one_s - seconds) / (rows - 1)
+            self._single_s = min(self._single_s, seconds)
+            self._overhead_s = (rows * self._single_s - seconds) / (rows - 1)

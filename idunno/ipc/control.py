@@ -1,5 +1,4 @@
-# The messages between the agent and a model's child process, over the
-# child's stdin and stdout.
+# The messages between the agent and a model's child process, over the child's stdin and stdout.
 #
 # Rule 1: a frame is a length (4 bytes, little-endian) and that many bytes of MessagePack, at most
 #         FRAME_BYTES_MAX.
@@ -44,7 +43,7 @@ class Settle(msgspec.Struct, frozen=True, tag="settle"):
 class Count(msgspec.Struct, frozen=True, tag="count"):
     path: str
     kind: str
-    rules: str = ""  # of reading; "": the first release's
+    rules: str = ""  # the rules for reading the input; "": the first release's
 
 
 class Run(msgspec.Struct, frozen=True, tag="run"):
@@ -79,7 +78,7 @@ class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
 
 class Counted(msgspec.Struct, frozen=True, tag="counted"):
     queries: int
-    rules: str = ""  # the full ones, by which all tasks of the job are read
+    rules: str = ""  # the complete rules, by which all tasks of the job are read
     note: str = ""  # tells the user how the input was read
 
 

@@ -14,7 +14,7 @@ import msgspec
 from idunno.base.errors import DecodeError
 
 ROWS_MAX: Final = 4_096
-"""Of one request."""
+"""The limit on rows per request."""
 AXES_MAX: Final = 64
 """As in numpy."""
 OUTPUTS_MAX: Final = 10_000
@@ -28,7 +28,7 @@ class RowsRequest(msgspec.Struct, frozen=True, gc=False, tag="rows"):
     rules: str
     """`rules_of` the signature by which the rows were packed."""
     rows: list[int]
-    """Of each request."""
+    """The row count of each request."""
     sizes: list[int]
     """The bytes of each input."""
     tensors: bool
@@ -36,7 +36,7 @@ class RowsRequest(msgspec.Struct, frozen=True, gc=False, tag="rows"):
     left_s: float
     """The time until the deadline."""
     apart: bool = False
-    """Whether the sender can read a response that is `apart`. Earlier releases cannot."""
+    """Whether the sender can read separate outputs for each request. Earlier releases cannot."""
 
 
 class BodyRequest(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
@@ -83,7 +83,7 @@ class Output(msgspec.Struct, frozen=True, gc=False):
     """One of numpy's names, or "text" or "json": then the data has a JSON list a line, for each
     row."""
     shape: Annotated[list[int], msgspec.Meta(max_length=AXES_MAX)]
-    """Of one row's part."""
+    """The shape of one row."""
     size: Annotated[int, msgspec.Meta(ge=0)]
     """In bytes."""
 
@@ -93,9 +93,9 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     id: int
     rows: list[Annotated[int, msgspec.Meta(ge=0, le=ROWS_MAX)]]
-    """Of each request; 0 for those that are refused."""
+    """The row count of each request; 0 if it was refused."""
     took_s: float
-    """Without the wait for a chunk of a task."""
+    """The compute time, without the wait for a chunk of a task."""
     refused: list[Refusal] = []
     outputs: Annotated[list[Output], msgspec.Meta(max_length=OUTPUTS_MAX)] = []
     notes: dict[int, str] = {}
@@ -108,7 +108,7 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     streamed: bool = False
     """The one row is a chunk of a stream. Without a row, the stream is complete."""
     open_streams: int = 0
-    """In the process, after this response."""
+    """The number of streams open in the process after this response."""
 
 
 BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest

@@ -6,8 +6,8 @@
 # Rule 2: neither side ever blocks here. `send` reports when there is no room.
 # Rule 3: the other side may end at any time, even with unread packets. What came before that is
 #         still read.
-# Rule 4: a file is copied, never mapped: its sender may still cut it, and whoever had mapped it
-#         would die of that.
+# Rule 4: a file is copied, never mapped: its sender may still truncate it, which would crash a
+#         process that has mapped it.
 from __future__ import annotations
 
 import array
@@ -26,17 +26,17 @@ from idunno.base.memory_files import memory_file
 
 INLINE_BYTES: Final = 100_000
 """Above this a file in memory is faster, and the system's buffers would not take much more."""
-KEPT_BYTES: Final = 4 * 1024 * 1024
-"""Of a file that is kept for the next packet. New pages cost twice as much as both copies."""
+REUSE_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The largest file that is reused for the next packet. New pages cost twice both copies."""
 DESCRIPTORS_MAX: Final = 65
 """The sockets of all HTTP addresses of a node, and a packet's own file. Linux allows 253."""
 _LENGTHS: Final = struct.Struct("<II")
-"""Of the head, and of the data in the file (0: they are in the packet)."""
-_ANY: Final = 2**32
-_ITEM: Final = array.array("i").itemsize
-_ANCILLARY: Final = socket.CMSG_SPACE(DESCRIPTORS_MAX * _ITEM)
+"""The sizes of the header and of the data in the file (0: the data is in the packet)."""
+_UNLIMITED: Final = 2**32
+_FD_BYTES: Final = array.array("i").itemsize
+_ANCILLARY: Final = socket.CMSG_SPACE(DESCRIPTORS_MAX * _FD_BYTES)
 # As plain numbers: an enumeration costs more than the system call.
-_CUT_OFF: Final = int(socket.MSG_TRUNC) | int(socket.MSG_CTRUNC)
+_TRUNCATED: Final = int(socket.MSG_TRUNC) | int(socket.MSG_CTRUNC)
 _CLOEXEC: Final = int(getattr(socket, "MSG_CMSG_CLOEXEC", 0))  # only Linux has it
 
 Bytes: TypeAlias = bytes | bytearray | memoryview
@@ -66,8 +66,8 @@ class Packets:
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         self._socket = sock
-        self._room = memoryview(bytearray(INLINE_BYTES + _LENGTHS.size + 1))
-        self._kept: int | None = None
+        self._buffer = memoryview(bytearray(INLINE_BYTES + _LENGTHS.size + 1))
+        self._reused_file: int | None = None
 
     def fileno(self) -> int:
         return self._socket.fileno()
@@ -78,12 +78,12 @@ class Packets:
 
     def close(self) -> None:
         self._socket.close()
-        self._forget_file()
+        self._close_file()
 
     def send(
-        self, head: bytes, data: Sequence[Bytes] = (), descriptors: Sequence[int] = (), *, all_are_read: bool = False
+        self, head: bytes, data: Sequence[Bytes] = (), descriptors: Sequence[int] = (), *, reuse_file: bool = False
     ) -> bool:
-        """Returns False if there is no room for it now. `all_are_read`: the other side has
+        """Returns False if there is no room for it now. `reuse_file`: the other side has
         responded to the last packet, so the same file will do. Raises Ended, and OSError if there
         is no memory or descriptor left."""
         size = sum(map(len, data))
@@ -94,21 +94,21 @@ class Packets:
         else:  # a signature with many columns
             data, size = [head, *data], len(head) + size
             parts = [_LENGTHS.pack(0, size), _LENGTHS.pack(len(head), 0)]
-        if not all_are_read:
-            self._forget_file()
-        file = self._kept = memory_file("idunno") if self._kept is None else self._kept
+        if not reuse_file:
+            self._close_file()
+        file = self._reused_file = memory_file("idunno") if self._reused_file is None else self._reused_file
         is_sent = False
         try:
             os.ftruncate(file, size)
             write(file, 0, data)
             is_sent = self._send(parts, [file, *descriptors])
         finally:
-            if not (is_sent and all_are_read and size <= KEPT_BYTES):
-                self._forget_file()
+            if not (is_sent and reuse_file and size <= REUSE_BYTES_MAX):
+                self._close_file()
         return is_sent
 
-    def _forget_file(self) -> None:
-        file, self._kept = self._kept, None
+    def _close_file(self) -> None:
+        file, self._reused_file = self._reused_file, None
         if file is not None:
             os.close(file)
 
@@ -125,45 +125,45 @@ class Packets:
             raise Ended from None
         return True
 
-    def receive(self, head_max: int = _ANY, data_max: int = _ANY) -> Packet | None:
+    def receive(self, head_max: int = _UNLIMITED, data_max: int = _UNLIMITED) -> Packet | None:
         """The next packet, or None if none is waiting. Raises Ended, DecodeError for a malformed
         packet, and TooLarge for one above the limits, which is not read."""
         try:
-            size, ancillary, flags, _ = self._socket.recvmsg_into([self._room], _ANCILLARY, _CLOEXEC)
+            size, ancillary, flags, _ = self._socket.recvmsg_into([self._buffer], _ANCILLARY, _CLOEXEC)
         except BlockingIOError:
             return None
         except ConnectionResetError:  # raised once, before what is still there to read
             return self.receive(head_max, data_max)
-        descriptors = _descriptors(ancillary) if ancillary else ()
+        descriptors = _parse_descriptors(ancillary) if ancillary else ()
         if not size:
             raise Ended
         try:
-            if flags & _CUT_OFF or size < _LENGTHS.size:
+            if flags & _TRUNCATED or size < _LENGTHS.size:
                 raise DecodeError(f"a packet of {size} bytes and {len(descriptors)} descriptors is cut off")
-            return self._opened(size, descriptors, head_max, data_max)
+            return self._parse(size, descriptors, head_max, data_max)
         except BaseException:
             close_all(descriptors)
             raise
 
-    def _opened(self, size: int, descriptors: tuple[int, ...], head_max: int, data_max: int) -> Packet:
-        head_size, in_file = _LENGTHS.unpack_from(self._room)
+    def _parse(self, size: int, descriptors: tuple[int, ...], head_max: int, data_max: int) -> Packet:
+        head_size, file_size = _LENGTHS.unpack_from(self._buffer)
         start = _LENGTHS.size
-        if not in_file:
+        if not file_size:
             if start + head_size > size:
                 raise DecodeError(f"a packet of {size} bytes cannot have a header of {head_size}")
-            head = bytes(self._room[start : start + head_size])
-            return Packet(head, self._room[start + head_size : size], descriptors)
+            head = bytes(self._buffer[start : start + head_size])
+            return Packet(head, self._buffer[start + head_size : size], descriptors)
         if not descriptors:
             raise DecodeError("a packet lacks the file with its data")
-        if os.fstat(descriptors[0]).st_size != in_file:
-            raise DecodeError(f"the file of a packet does not have the {in_file} bytes that it should have")
-        head_in_file = 0 if head_size else _LENGTHS.unpack_from(self._room, start)[0]
-        if head_in_file > head_max or in_file - head_in_file > data_max:
-            raise TooLarge(f"a packet of {in_file:,} bytes is too large")
-        content = memoryview(read(descriptors[0], 0, in_file))
-        if len(content) != in_file:
+        if os.fstat(descriptors[0]).st_size != file_size:
+            raise DecodeError(f"the file of a packet does not have the {file_size} bytes that it should have")
+        head_in_file = 0 if head_size else _LENGTHS.unpack_from(self._buffer, start)[0]
+        if head_in_file > head_max or file_size - head_in_file > data_max:
+            raise TooLarge(f"a packet of {file_size:,} bytes is too large")
+        content = memoryview(read(descriptors[0], 0, file_size))
+        if len(content) != file_size:
             raise DecodeError("the file of a packet was cut while it was read")
-        head = bytes(self._room[start : start + head_size] if head_size else content[:head_in_file])
+        head = bytes(self._buffer[start : start + head_size] if head_size else content[:head_in_file])
         content = content[head_in_file:]
         os.close(descriptors[0])
         return Packet(head, content, descriptors[1:])
@@ -175,11 +175,11 @@ def close_all(descriptors: Sequence[int]) -> None:
             os.close(descriptor)
 
 
-def _descriptors(ancillary: Sequence[tuple[int, int, bytes]]) -> tuple[int, ...]:
+def _parse_descriptors(ancillary: Sequence[tuple[int, int, bytes]]) -> tuple[int, ...]:
     found = array.array("i")
     for level, kind, data in ancillary:
         if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
-            found.frombytes(data[: len(data) - len(data) % _ITEM])
+            found.frombytes(data[: len(data) - len(data) % _FD_BYTES])
     return tuple(found)
 
 

@@ -9,7 +9,7 @@ from typing import Final
 
 _PR_SET_PDEATHSIG: Final = 1  # <linux/prctl.h>
 OOM_SCORE: Final = 500
-"""Of -1,000 to 1,000: how soon the system kills a process if memory is short."""
+"""From -1,000 to 1,000: how soon the system kills a process if memory is short."""
 
 
 def die_with(parent: int) -> None:

@@ -25,7 +25,7 @@ _HEAD: Final = struct.Struct("<QQ")
 _SLOT_HEAD: Final = struct.Struct("<II")
 """Length and checksum."""
 SIZE: Final = _HEAD.size + ROWS * SLOT_BYTES
-"""It lies behind the page of activity.py. Only slots that are used take memory."""
+"""The sample follows the page of activity.py. Only slots that are used take memory."""
 
 Cell: TypeAlias = float | str | None
 

@@ -88,9 +88,9 @@ async def spawn(module: str, control: socket.socket) -> Child:
 def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
     """The environment of a process that runs only idunno's code: a few variables of `environment`,
     and our own."""
-    kept = {name: environment[name] for name in (*INHERITED, "TMPDIR") if name in environment}
+    inherited = {name: environment[name] for name in (*INHERITED, "TMPDIR") if name in environment}
     paths = [str(Path(idunno.__file__).resolve().parent.parent), environment.get("PYTHONPATH", "")]
-    return {**kept, **VARIABLES, "PYTHONPATH": os.pathsep.join(filter(None, paths)), "PYTHONUNBUFFERED": "1"}
+    return {**inherited, **VARIABLES, "PYTHONPATH": os.pathsep.join(filter(None, paths)), "PYTHONUNBUFFERED": "1"}
 
 
 def ending(returncode: int | None) -> str:

@@ -15,7 +15,7 @@ import msgspec
 
 from idunno.features.dashboard.core.log_lines import ShownLine
 from idunno.features.dashboard.core.snapshot import changes
-from idunno.features.dashboard.routes.pages import KINDS, POLICY
+from idunno.features.dashboard.routes.pages import CONTENT_TYPES, POLICY
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay
 from idunno.features.training.api import TrainingInfo
 from idunno.models.signature import TensorSpec
@@ -54,7 +54,7 @@ class Handler(BaseHTTPRequestHandler):
             self.answer(logs(dict(parse_qsl(url.query))["pattern"], scene.mark))
         else:
             name = url.path.removeprefix("/dashboard/") if url.path != "/" else "index.html"
-            self.head(KINDS[name.rpartition(".")[2]].decode())
+            self.head(CONTENT_TYPES[name.rpartition(".")[2]].decode())
             self.wfile.write((files("idunno.features.dashboard") / "pages" / name.replace("..", "")).read_bytes())
 
     def do_POST(self):

@@ -171,15 +171,15 @@ def _repeated_step_advances() -> Iterator[None]:
 @contextlib.contextmanager
 def _broken_stream_ends() -> Iterator[None]:
     """A stream whose step has failed ends like a complete one."""
-    step_failed = Stream.step_failed
+    on_step_failed = Stream.on_step_failed
 
     def complete(self: Stream, error: IdunnoError) -> None:
         if self.chunks and not self.request.finished:
             self._end()
             self.request.done(Chunk(self._version))
-        step_failed(self, error)
+        on_step_failed(self, error)
 
-    with patch.object(Stream, "step_failed", complete):
+    with patch.object(Stream, "on_step_failed", complete):
         yield
 
 

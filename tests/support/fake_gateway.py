@@ -4,7 +4,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from idunno.features.durable.routes import Durable
+from idunno.features.durable.routes import DurableRoutes
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.clients import UserClients, no_node
 from idunno.gateway.access.core.keys import Keys
@@ -28,7 +28,7 @@ class World:
         models = self.models = InferenceService(self.predictions, lambda: self.now)
         access = Access(Keys(), lambda: self.now, lambda client, server: None)
         router = Router(
-            own_routes(models, UserClients(access, no_node), Durable(access, no_node), read_large),
+            own_routes(models, UserClients(access, no_node), DurableRoutes(access, no_node), read_large),
             Guard(["gpu-box"]),
         )
         self.site = Site(router, Memory(10**9), lambda: self.now)

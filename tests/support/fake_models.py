@@ -69,7 +69,7 @@ class FakePredictions:
     """Answers at once, or when the test calls `go`."""
 
     node = "n1"
-    knows_all = True
+    is_caught_up = True
 
     def __init__(self, *, holds: bool = False) -> None:
         self.routes = {

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from idunno.gateway.channels.channel import _outputs
+from idunno.gateway.channels.channel import _split_response
 from idunno.ipc.control import Count, Load, Refused, Run
 from idunno.ipc.inference import BodyRequest
 from idunno.models.kinds import find_model
@@ -62,7 +62,7 @@ class Process:
 
     def ask(self, question, data):
         answered, parts = self.handler._run_batch(question, memoryview(data), time.monotonic())
-        return _outputs(answered, b"".join(parts), len(answered.rows), 1)
+        return _split_response(answered, b"".join(parts), len(answered.rows), 1)
 
     def outputs(self, *requests, tensors=False):
         bodies = [json.dumps(request).encode() for request in requests]

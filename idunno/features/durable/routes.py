@@ -14,7 +14,7 @@ import msgspec
 from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, from_code
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.clients import Connect, UserClients
-from idunno.gateway.applications.core.runs import LATE, ApplicationResponse
+from idunno.gateway.applications.core.runs import SLO_MISSED, ApplicationResponse
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core.request import Body
@@ -22,7 +22,7 @@ from idunno.gateway.protocols.common.predictions import KEY, HttpPrediction, pre
 from idunno.scheduler.api.calls import JOB_ID_CHARS, JobInfo
 
 WAITING_MAX: Final = 256
-"""Each has a connection to the node."""
+"""The limit on clients that wait for a response. Each needs a connection to the node."""
 
 
 def job_id(user: str, request: Request) -> str:
@@ -40,7 +40,7 @@ def location(job: str) -> bytes:
     return b"location: /jobs/%b\r\n" % job.encode()
 
 
-class Durable:
+class DurableRoutes:
     def __init__(self, access: Access, connect: Connect) -> None:
         self._clients = UserClients(access, connect, WAITING_MAX)
         self._begin = self._clients.action(self._predict)
@@ -72,7 +72,7 @@ class Durable:
         if found.output is None:
             return inference.failed(from_code(found.code, found.error))
         values, variants = tuple(map(bytes, found.output)), tuple(found.variants)
-        is_late = LATE in found.default
+        is_late = SLO_MISSED in found.default
         response = ApplicationResponse(
             found.version, values, (), found.note, variants, found.default, is_late, info.job, found.number
         )
@@ -83,16 +83,16 @@ class Durable:
 
         async with self._clients.cluster(request) as cluster:
             info = await cluster.job(job)
-            shown = _state(info)
+            body = _state(info)
             if info.finished is None or not info.is_request:
-                shown["reason"] = info.reason
+                body["reason"] = info.reason
             elif (found := await stored_response(cluster, info)).output is None:
-                shown |= {"error": found.error, "code": found.code}
+                body |= {"error": found.error, "code": found.code}
             else:
-                shown |= {"version": found.version, "outputs": found.output, "variants": found.variants}
-                shown |= {"note": found.note} if found.note else {}
-                shown |= {"default": True, "why": found.default} if found.default else {}
-        request.respond(msgspec.json.encode(shown))
+                body |= {"version": found.version, "outputs": found.output, "variants": found.variants}
+                body |= {"note": found.note} if found.note else {}
+                body |= {"default": True, "why": found.default} if found.default else {}
+        request.respond(msgspec.json.encode(body))
 
 
 def _state(info: JobInfo) -> dict[str, Any]:

@@ -36,80 +36,80 @@ PER_MODEL_MAX: Final = 16
 """Concurrent requests per model or application."""
 IN_FLIGHT_MAX: Final = 256
 IN_FLIGHT_BYTES_MAX: Final = 128 * 1024 * 1024
-"""Of their inputs together."""
+"""The limit on the total input size of the requests in flight."""
 RESPONSE_BYTES_MAX: Final = 32 * 1024 * 1024
-WAITS_MS: Final = 3_600_000
+WAIT_MAX_MS: Final = 3_600_000
 """How long to wait for an unavailable model. Machines restart within that time."""
 RETRY_S: Final = 0.5
-FINAL: Final = frozenset({"invalid-argument", "malformed", "too-large", "model-failed", "internal"})
+PERMANENT_CODES: Final = frozenset({"invalid-argument", "malformed", "too-large", "model-failed", "internal"})
 """The codes of errors that would be the same the next time."""
 
 
 class DurableRequests:
-    """`here`: calls this node's own handlers."""
+    """`local` calls this node's own handlers."""
 
-    def __init__(self, me: NodeId, cluster: Coordination, applier: Applier, here: Caller, files: FileClient) -> None:
-        self._me, self._cluster, self._here, self._files = me, cluster, here, files
-        self._tasks, self._leads, self._is_stopped = Tasks(), False, False
+    def __init__(self, me: NodeId, cluster: Coordination, applier: Applier, local: Caller, files: FileClient) -> None:
+        self._me, self._cluster, self._local, self._files = me, cluster, local, files
+        self._tasks, self._is_leader, self._is_stopped = Tasks(), False, False
         self._in_flight: dict[str, int] = {}  # jobs, and the bytes of their inputs
-        applier.subscribe(self._follow, JobChanged)
+        applier.subscribe(self._on_job_changed, JobChanged)
 
     def role_changed(self, is_leader: bool) -> None:
-        self._leads = is_leader and not self._is_stopped
+        self._is_leader = is_leader and not self._is_stopped
         if not is_leader:
             self._tasks.cancel()
-        self._begin_some()
+        self._start_pending()
 
     async def stop(self) -> None:
-        self._leads, self._is_stopped = False, True
+        self._is_leader, self._is_stopped = False, True
         await self._tasks.end()
 
-    def _follow(self, index: Index, effect: Effect) -> None:
-        self._begin_some()
+    def _on_job_changed(self, index: Index, effect: Effect) -> None:
+        self._start_pending()
 
-    def _begin_some(self) -> None:
-        for job in self._cluster.machine.ledger.open_requests(PER_MODEL_MAX) if self._leads else ():
+    def _start_pending(self) -> None:
+        for job in self._cluster.machine.ledger.open_requests(PER_MODEL_MAX) if self._is_leader else ():
             if len(self._in_flight) >= IN_FLIGHT_MAX:
                 return
             if job.job not in self._in_flight and sum(self._in_flight.values()) + job.input_size <= IN_FLIGHT_BYTES_MAX:
                 self._in_flight[job.job] = job.input_size
-                self._tasks.begin(self._complete(job), job.job).add_done_callback(self._ended)
+                self._tasks.begin(self._complete(job), job.job).add_done_callback(self._on_task_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         # After a bug the job keeps its slot, or it would be restarted in a tight loop.
         if task.cancelled() or task.exception() is None:
             del self._in_flight[task.get_name()]
-            self._begin_some()
+            self._start_pending()
 
     async def _complete(self, job: JobRecord) -> None:
         response: StoredResponse | None = None
         while self._cluster.machine.ledger.find(job.job) is job:  # a response or a cancellation replaces the record
             try:
                 if response is None:
-                    response = await self._response(job)
+                    response = await self._get_response(job)
                 else:
                     await self._store(job, response)
             except IdunnoError as error:
                 log.debug("durable request waits", extra={"job": job.job, "code": error.code})
                 await asyncio.sleep(RETRY_S)
 
-    async def _response(self, job: JobRecord) -> StoredResponse:
+    async def _get_response(self, job: JobRecord) -> StoredResponse:
         """Raises errors that may be transient."""
         try:
             return await self._predict(job)
         except IdunnoError as error:
             machine = self._cluster.machine
             if machine.applications.find(job.model) is None and machine.registry.find(job.model) is None:
-                return _refusal(NotFound(f"{job.model} was removed before it responded"))
-            if error.code in FINAL:
-                return _refusal(error)
-            if job.submitted_ms < machine.since(WAITS_MS, max(machine.now_ms, self._cluster.now_ms())):
-                return _refusal(DeadlineExceeded(f"{job.model} has not responded for an hour: {error}"))
+                return _error_response(NotFound(f"{job.model} was removed before it responded"))
+            if error.code in PERMANENT_CODES:
+                return _error_response(error)
+            if job.submitted_ms < machine.since(WAIT_MAX_MS, max(machine.now_ms, self._cluster.now_ms())):
+                return _error_response(DeadlineExceeded(f"{job.model} has not responded for an hour: {error}"))
             raise
 
     async def _predict(self, job: JobRecord, needs_s: float = 0.0) -> StoredResponse:
         lines, request = bytearray(), PredictFile(job.model, 0, job.input_kind, may_wait=not needs_s)
-        async with self._here.open(PREDICT, request, timeout_s=needs_s or DEADLINE_S) as stream:
+        async with self._local.open(PREDICT, request, timeout_s=needs_s or DEADLINE_S) as stream:
 
             async def send(offset: int, piece: Buffer) -> None:
                 view = memoryview(piece)
@@ -141,5 +141,5 @@ class DurableRequests:
         await self._cluster.propose(command, actor=Actor(self._me, Role.NODE), timeout_s=DEADLINE_S)
 
 
-def _refusal(error: IdunnoError) -> StoredResponse:
+def _error_response(error: IdunnoError) -> StoredResponse:
     return StoredResponse(0, error=str(error), code=error.code)

@@ -40,7 +40,7 @@ class Access:
         check_caught_up: Callable[[], None] = lambda: None,
     ) -> None:
         self._keys, self._clock, self._own_user, self.check_caught_up = keys, clock, own_user, check_caught_up
-        self._wrong = WrongKeys()
+        self._wrong_keys = WrongKeys()
 
     async def authenticate(self, request: Request) -> Actor:
         """The user who makes the request. Raises Unauthenticated."""
@@ -67,7 +67,7 @@ class Access:
             return key
         self.check_caught_up()
         (address, _), _ = request.connection.addresses
-        count, delay_s = self._wrong.add(address, self._clock())
+        count, delay_s = self._wrong_keys.add(address, self._clock())
         if count & (count - 1) == 0:  # the 1st, 2nd, 4th, 8th ...: clients cannot fill the log
             log.warning("wrong key over HTTP", extra={"address": address, "count": count})
         what = "a join or login token is not an HTTP key" if presented.startswith(TOKEN_PREFIX.encode()) else ""

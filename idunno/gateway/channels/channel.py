@@ -45,7 +45,7 @@ from idunno.gateway.inference.core.request import (
     StreamStep,
     Tensor,
 )
-from idunno.gateway.inference.core.routing import LatencyTracker, Slowest
+from idunno.gateway.inference.core.routing import LatencyTracker, PeakLatency
 from idunno.ipc.inference import (
     BatchRequest,
     BatchResponse,
@@ -60,12 +60,12 @@ from idunno.ipc.packets import Bytes, Ended, Packets, close_all
 
 log = logging.getLogger("idunno.gateway")
 
-REFUSALS: Final = frozenset(
+PROCESS_ERROR_CODES: Final = frozenset(
     cls.code
     for cls in (InvalidArgument, DecodeError, ModelFailed, TooLarge, DeadlineExceeded, DiskFailed, Conflict, Exhausted)
 )
 """The errors with which a process may refuse a request."""
-LISTS: Final = ("text", "json")
+LIST_TYPES: Final = ("text", "json")
 ITEM_BYTES: Final = {
     **dict.fromkeys(("bool", "int8", "uint8"), 1),
     **dict.fromkeys(("int16", "uint16", "float16"), 2),
@@ -84,7 +84,7 @@ class RelayedRequest(InferenceRequest):
     def forward(self, response: bytes, data: bytes) -> None:
         raise NotImplementedError
 
-    def died(self, how: str) -> None:
+    def on_death(self, reason: str) -> None:
         """The process died. The sender knows the requests, and retries each alone."""
         raise NotImplementedError
 
@@ -96,51 +96,51 @@ class ChannelOwner(Protocol):
     """Finer than the loop's, which counts only milliseconds."""
     rng: random.Random
 
-    def is_idle(self, channel: Channel) -> None: ...
-    def has_computed(self, channel: LocalChannel, rows: int, took_s: float) -> None: ...
+    def on_idle(self, channel: Channel) -> None: ...
+    def on_computed(self, channel: LocalChannel, rows: int, took_s: float) -> None: ...
 
-    def has_responded(self, channel: Channel, trip: RoundTrip) -> None:
+    def on_round_trip(self, channel: Channel, trip: RoundTrip) -> None:
         """Records how long the model can take."""
         ...
 
-    def has_died(self, channel: Channel, requests: list[InferenceRequest]) -> None:
-        """A process died while it had these."""
+    def on_death(self, channel: Channel, requests: list[InferenceRequest]) -> None:
+        """A process died with these requests in flight."""
         ...
 
-    def needs_retry(self, channel: Channel, requests: list[InferenceRequest]) -> None:
-        """Submit these again. They did not cause the failure."""
+    def on_retry(self, channel: Channel, requests: list[InferenceRequest]) -> None:
+        """Submit these requests again. They did not cause the failure."""
         ...
 
 
 class Channel:
-    """To a process with the model `key[0]` of version `key[1]`."""
+    """A channel to a process of the model and version in `key`."""
 
     def __init__(self, key: tuple[str, int], owner: ChannelOwner, latency: LatencyTracker | None = None) -> None:
         self.key, self.latency = key, latency or LatencyTracker()
         self.in_flight: list[InferenceRequest] = []
-        self.rows = 0  # of the last batch; a file counts as one
-        self.death = ""  # how its process has died last, if that is known
+        self.rows = 0  # in the last batch; a file counts as one row
+        self.crash_reason = ""  # how its process last died, if known
         self.is_stuck = False
         self._is_retried = False  # its requests are being retried elsewhere
         self._owner = owner
-        self._id = owner.rng.getrandbits(48)  # differs from the ids of an earlier gateway
+        self._batch_id = owner.rng.getrandbits(48)  # differs from the ids of an earlier gateway
         self._subqueue: Subqueue | None = None
         self._trip = RoundTrip(0.0)
 
     def send(self, batch: list[InferenceRequest], subqueue: Subqueue | None, now: float) -> None:
         """Send the batch. The channel must be idle."""
         self.in_flight, self._subqueue = batch, subqueue
-        self._id += 1
+        self._batch_id += 1
         trip = self._trip = RoundTrip(self._owner.clock())
         for request in batch:
             request.trip = trip
-        message, data = _batch_request(self._id, batch, now)
+        message, data = _batch_request(self._batch_id, batch, now)
         self.rows = sum(message.rows) if isinstance(message, RowsRequest) else len(message.sizes)
         self.latency.on_send(trip.sent)
         self._send(message, data)
 
-    def is_overdue(self, slowest: Slowest, now: float) -> bool:
-        return bool(self.in_flight) and not self.is_stuck and now - self._trip.sent > self.latency.patience_s(slowest)
+    def is_overdue(self, peak: PeakLatency, now: float) -> bool:
+        return bool(self.in_flight) and not self.is_stuck and now - self._trip.sent > self.latency.stuck_after_s(peak)
 
     def mark_stuck(self) -> list[InferenceRequest]:
         """Mark the batch as stuck. Returns the requests to retry; another node retries its own."""
@@ -148,7 +148,7 @@ class Channel:
         self.latency.stuck += 1
         first = self.in_flight[0]  # a retry is sent alone
         # A stream is not opened twice, because nobody would close the slower one.
-        self._is_retried = not first.deaths and not isinstance(first.content, StreamStep | Relayed)
+        self._is_retried = not first.failed_attempts and not isinstance(first.content, StreamStep | Relayed)
         return [one for one in self.in_flight if not one.finished] if self._is_retried else []
 
     def _send(self, message: BatchRequest, data: Sequence[Bytes]) -> None:
@@ -158,23 +158,23 @@ class Channel:
         """Whether a retry was quicker. Then the process was slow, and not the model."""
         return any(one.trip is not None and one.trip is not self._trip and one.trip.returned for one in requests)
 
-    def _unstick(self) -> None:
+    def _clear_stuck(self) -> None:
         self.latency.stuck -= self.is_stuck
         self.is_stuck = self._is_retried = False
 
-    def _take_back(self) -> list[InferenceRequest]:
-        """Take back the requests in flight."""
+    def _clear_batch(self) -> list[InferenceRequest]:
+        """Clear the batch in flight. Returns its requests, unless they are being retried."""
         requests, self.in_flight = self.in_flight, []
         if requests:
             self.latency.on_return(self._trip, 0)
         if self._is_retried:
             requests = []
-        self._unstick()
+        self._clear_stuck()
         return requests
 
     def _fail(self, error: IdunnoError) -> None:
-        requests = self._take_back()
-        self._owner.is_idle(self)
+        requests = self._clear_batch()
+        self._owner.on_idle(self)
         for request in requests:
             finish(request, error)
 
@@ -183,19 +183,19 @@ class Channel:
         requests, self.in_flight, content = self.in_flight, [], bytes(data)
         self._trip.returned, self._trip.compute_s = self._owner.clock(), max(response.took_s, 0.0)
         self.latency.on_return(self._trip, self.rows)
-        self.latency.least_s = self.latency.row_s * self.rows / max(self.rows, sum(response.rows))
+        self.latency.min_s = self.latency.row_s * self.rows / max(self.rows, sum(response.rows))
         if not (self._is_retried and self._is_overtaken(requests)):
-            self._owner.has_responded(self, self._trip)
+            self._owner.on_round_trip(self, self._trip)
         if self._subqueue is not None:  # it counts a file as one row, however many it has
-            self._subqueue.speed.took(max(1, min(self.rows, sum(response.rows))), max(response.took_s, 0.0))
+            self._subqueue.sizer.took(max(1, min(self.rows, sum(response.rows))), max(response.took_s, 0.0))
         if self.is_stuck:  # deliver first, or this process would get the retries
-            self._unstick()
+            self._clear_stuck()
             for request in requests:
                 request.trip = self._trip
             self._deliver(requests, response, head, content)
-            self._owner.is_idle(self)
+            self._owner.on_idle(self)
         else:
-            self._owner.is_idle(self)
+            self._owner.on_idle(self)
             self._deliver(requests, response, head, content)
 
     def _deliver(self, requests: list[InferenceRequest], response: BatchResponse, head: bytes, content: bytes) -> None:
@@ -206,7 +206,7 @@ class Channel:
                 first.forward(head, content)
             return
         try:
-            outputs = _outputs(response, content, len(requests), self.key[1])
+            outputs = _split_response(response, content, len(requests), self.key[1])
         except (ValueError, LookupError) as error:
             log.error("model response does not match its batch", extra={"model": self.key[0], "error": kind_of(error)})
             failed = ModelFailed(f"the process of model {self.key[0]} sent a response that does not match the request")
@@ -216,15 +216,15 @@ class Channel:
 
 
 class LocalChannel(Channel):
-    """Straight to a process of this node."""
+    """A direct channel to a process of this node."""
 
     def __init__(self, number: int, key: tuple[str, int], packets: Packets, owner: ChannelOwner) -> None:
         super().__init__(key, owner)
         self.number = number
         self._packets = packets
         self._has_responded = False  # to the last batch
-        self.steps: deque[InferenceRequest] = deque()  # of streams in this process, waiting for it
-        self.was_step = False  # the last request was one of these
+        self.steps: deque[InferenceRequest] = deque()  # stream steps that wait for this process
+        self.was_step = False  # the last request sent was a stream step
         self.has_streams = False
 
     def fileno(self) -> int:
@@ -233,21 +233,20 @@ class LocalChannel(Channel):
     def close(self) -> None:
         self._packets.close()
 
-    def readable(self) -> None:
-        """Read what has come. The loop calls this."""
+    def on_readable(self) -> None:
         try:
             packet = self._packets.receive(HEAD_BYTES_MAX, DATA_BYTES_MAX)
             if packet is not None:
                 if packet.descriptors:
                     close_all(packet.descriptors)
                 response = decode_response(packet.head)
-                self.death = response.died[:1000]
-                if response.id == self._id and self.in_flight:  # else it is for a gateway that has ended
+                self.crash_reason = response.died[:1000]
+                if response.id == self._batch_id and self.in_flight:  # else it is for a gateway that has ended
                     self._has_responded, self.has_streams = True, response.open_streams > 0
-                    self._owner.has_computed(self, sum(response.rows), response.took_s)
+                    self._owner.on_computed(self, sum(response.rows), response.took_s)
                     self._on_response(response, packet.head, packet.data)
         except Ended:
-            self._owner.has_died(self, self._take_back())
+            self._owner.on_death(self, self._clear_batch())
         except TooLarge:
             if self.in_flight:
                 self._fail(TooLarge(f"the response is larger than {DATA_BYTES_MAX >> 20} MiB: send fewer rows"))
@@ -261,9 +260,9 @@ class LocalChannel(Channel):
         if type(message) is StreamRequest:
             self.has_streams = True
         try:
-            sent = self._packets.send(encode(message), data, all_are_read=has_responded)
+            sent = self._packets.send(encode(message), data, reuse_file=has_responded)
         except Ended:
-            return  # `readable` will report it
+            return  # `on_readable` will report it
         except OSError as error:
             self._fail(ModelFailed(f"the request cannot be handed to the model: {error.strerror}"))
             return
@@ -294,19 +293,18 @@ def _batch_request(number: int, batch: list[InferenceRequest], now: float) -> tu
     tensors = not first.values
     if isinstance(content, Body):
         if isinstance(content, StreamStep):
-            return _step(number, content, first.pin, left_s), [content.content]
+            return _stream_request(number, content, first.pin, left_s), [content.content]
         files = list(map(_FILE, batch))
         return BodyRequest(number, content.kind, list(map(len, files)), tensors, left_s, True), files
     if len(batch) == 1:
-        return RowsRequest(
-            number, content.digest, [content.rows], list(map(len, content.inputs)), tensors, left_s
-        ), content.inputs
+        sizes = list(map(len, content.inputs))
+        return RowsRequest(number, content.digest, [content.rows], sizes, tensors, left_s), content.inputs
     columns = list(zip(*map(_INPUTS, batch), strict=True))
     sizes = [sum(map(len, column)) for column in columns]
     return RowsRequest(number, content.digest, list(map(_ROWS, batch)), sizes, tensors, left_s, True), sum(columns, ())
 
 
-def _step(number: int, step: StreamStep, pin: Pin | None, left_s: float) -> StreamRequest:
+def _stream_request(number: int, step: StreamStep, pin: Pin | None, left_s: float) -> StreamRequest:
     return StreamRequest(
         *(number, step.kind, [len(step.content)], False, left_s),
         stream=step.stream,
@@ -317,69 +315,68 @@ def _step(number: int, step: StreamStep, pin: Pin | None, left_s: float) -> Stre
     )
 
 
-def _outputs(response: BatchResponse, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:
-    """The outcome of each of `count` requests. Raises ValueError, LookupError for a response that
-    does not match."""
+def _split_response(response: BatchResponse, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:
+    """The outcome of each of `count` requests. Raises ValueError, LookupError on a mismatch."""
     rows = response.rows
     if len(rows) != count:
         raise ValueError(f"{len(rows)} requests got a response, not {count}")
-    found: list[Outputs | IdunnoError] = []
+    outcomes: list[Outputs | IdunnoError] = []
     first = 0
     if response.apart:
-        found += _apart(response, data, version)
+        outcomes += _separate_outputs(response, data, version)
     elif response.outputs:
         columns = []
         for output in response.outputs:
-            columns.append(_tensors(output, data[first : first + output.size], rows))
+            columns.append(_split_output(output, data[first : first + output.size], rows))
             first += output.size
         for tensors in zip(*columns, strict=True):
-            found.append(Outputs(version, (), tensors))
+            outcomes.append(Outputs(version, (), tensors))
     else:
         *lines, rest = data.split(b"\n", sum(rows))
         if rest or len(lines) != sum(rows):
             raise ValueError(f"the lines are not those of {sum(rows)} rows")
         kind = Chunk if response.streamed else Outputs
         for number in rows:
-            found.append(kind(version, tuple(lines[first : first + number])))
+            outcomes.append(kind(version, tuple(lines[first : first + number])))
             first += number
     for request, note in response.notes.items():
-        if isinstance(outputs := found[request], Outputs):
-            found[request] = msgspec.structs.replace(outputs, note=note)
+        if isinstance(outputs := outcomes[request], Outputs):
+            outcomes[request] = msgspec.structs.replace(outputs, note=note)
     for refusal in response.refused:
-        code = refusal.code if refusal.code in REFUSALS else ModelFailed.code
-        found[refusal.request] = from_code(code, refusal.text)
-    return found
+        code = refusal.code if refusal.code in PROCESS_ERROR_CODES else ModelFailed.code
+        outcomes[refusal.request] = from_code(code, refusal.text)
+    return outcomes
 
 
-def _apart(response: BatchResponse, data: bytes, version: int) -> Iterator[Outputs]:
-    """For each request its own outputs. Raises ValueError, LookupError."""
+def _separate_outputs(response: BatchResponse, data: bytes, version: int) -> Iterator[Outputs]:
+    """Read a response with separate outputs for each request. Raises ValueError, LookupError."""
     refused = {refusal.request for refusal in response.refused}
-    each = len(response.outputs) // max(1, len(response.rows) - len(refused))
-    place = first = 0
+    per_request = len(response.outputs) // max(1, len(response.rows) - len(refused))
+    index = first = 0
     for request, rows in enumerate(response.rows):
         tensors = []
-        for _ in range(0 if request in refused else each):
-            output = response.outputs[place]
-            tensors += _tensors(output, data[first : first + output.size], [rows])
-            place, first = place + 1, first + output.size
+        for _ in range(0 if request in refused else per_request):
+            output = response.outputs[index]
+            tensors += _split_output(output, data[first : first + output.size], [rows])
+            index, first = index + 1, first + output.size
         yield Outputs(version, (), tuple(tensors))
 
 
-def _tensors(output: Output, data: bytes, rows: list[int]) -> list[Tensor]:
+def _split_output(output: Output, data: bytes, rows: list[int]) -> list[Tensor]:
     """Each request's part of an output."""
-    name, kind, found, first = output.name, output.type, [], 0
-    if kind in LISTS:
+    name, kind, tensors, first = output.name, output.type, [], 0
+    if kind in LIST_TYPES:
         lines = data.split(b"\n", sum(rows))
         for count in rows:  # lists without their brackets are one list
-            inside = b",".join(filter(None, [subqueue[1:-1] for subqueue in lines[first : first + count]]))
-            found.append(Tensor(name, kind, (count, *output.shape), b"[%b]" % inside))
+            inside = b",".join(filter(None, [line[1:-1] for line in lines[first : first + count]]))
+            tensors.append(Tensor(name, kind, (count, *output.shape), b"[%b]" % inside))
             first += count
-        return found
+        return tensors
     row_bytes, one = ITEM_BYTES[kind] * math.prod(output.shape), (1, *output.shape)
     if len(data) != row_bytes * sum(rows):
         raise ValueError(f"output {name[:80]} has {len(data)} bytes for {sum(rows)} rows")
     for count in rows:
         last = first + count * row_bytes
-        found.append(Tensor(name, kind, one if count == 1 else (count, *output.shape), data[first:last]))
+        tensors.append(Tensor(name, kind, one if count == 1 else (count, *output.shape), data[first:last]))
         first = last
-    return found
+    return tensors

@@ -22,16 +22,16 @@ from idunno.gateway.inference.core.request import InferenceRequest
 log = logging.getLogger("idunno.gateway")
 
 TICKET_S: Final = 10.0
-"""For a peer to connect and present its ticket."""
+"""The time that a peer has to connect and present its ticket."""
 UNAUTHENTICATED_MAX: Final = 256
-"""Connections without a ticket yet. All nodes of the largest cluster may come at once."""
+"""The limit on connections without a ticket. All nodes of the largest cluster may come at once."""
 
 
 class _InboundPeer:
     """Implements links.Listener."""
 
-    def __init__(self, node: str, submit: Callable[[InferenceRequest], None], until: float) -> None:
-        self.node, self.until, self.ticket = node, until, secrets.token_bytes(32)
+    def __init__(self, node: str, submit: Callable[[InferenceRequest], None], expiry: float) -> None:
+        self.node, self.expiry, self.ticket = node, expiry, secrets.token_bytes(32)
         self.connections: dict[bool, LinkConnection] = {}  # True: the one for large messages
         self.link: Link | None = None
         self._submit, self._now = submit, asyncio.get_running_loop().time
@@ -48,31 +48,31 @@ class _InboundPeer:
         self.close()
 
     def close(self) -> None:
-        self.link, self.until = None, 0.0
+        self.link, self.expiry = None, 0.0
         for connection in self.connections.values():
             connection.close()
 
 
 class InboundPeers:
-    """Implements links.Listener for connections without a ticket. `place`: host and port."""
+    """Implements links.Listener for connections without a ticket."""
 
     def __init__(self, submit: Callable[[InferenceRequest], None]) -> None:
-        self.place = "127.0.0.1", 0
+        self.address = "127.0.0.1", 0
         self._submit = submit
         self._peers: dict[str, _InboundPeer] = {}  # by their nodes
         self._unauthenticated: dict[LinkConnection, asyncio.TimerHandle] = {}
         self._processes = ProcessList([])
         self._server: asyncio.Server | None = None
         self._fingerprint = b""
-        self._opening = asyncio.Lock()
-        self._is_leaving = False
+        self._listen_lock = asyncio.Lock()
+        self._is_draining = False
 
     async def invite(self, node: str) -> Invitation:
-        """It has no port if this gateway cannot listen."""
+        """The invitation has no port if this gateway cannot listen."""
         try:
             port = await self._listen()
         except OSError as error:
-            log.warning("other gateways cannot connect", extra={"port": self.place[1], "error": reason(error)})
+            log.warning("other gateways cannot connect", extra={"port": self.address[1], "error": reason(error)})
             return Invitation()
         if node in self._peers:
             self._peers[node].close()
@@ -81,22 +81,22 @@ class InboundPeers:
 
     def announce(self, processes: ProcessList) -> None:
         """Send all peers the current list of this node's processes."""
-        self._processes = ProcessList([]) if self._is_leaving else processes
+        self._processes = ProcessList([]) if self._is_draining else processes
         for peer in self._peers.values():
             if peer.link is not None:
                 peer.link.send(self._processes)
 
-    def leave(self) -> None:
+    def drain(self) -> None:
         """This gateway ends soon: peers should stop using it."""
-        self._is_leaving = True
+        self._is_draining = True
         self.announce(ProcessList([]))
 
-    def keep(self, nodes: Collection[str]) -> None:
+    def retain_nodes(self, nodes: Collection[str]) -> None:
         for node in sorted(self._peers.keys() - nodes):
             self._peers.pop(node).close()
 
     def close(self) -> None:
-        self.keep(())
+        self.retain_nodes(())
         for connection in list(self._unauthenticated):
             self.on_lost(connection)
         if self._server is not None:
@@ -105,7 +105,7 @@ class InboundPeers:
     # -- connections without a ticket --------------------------------------------------------------
 
     def on_message(self, connection: LinkConnection, message: Message, data: bytes | memoryview) -> None:
-        peer = self._invited(message) if isinstance(message, Ticket) else None
+        peer = self._peer_for(message) if isinstance(message, Ticket) else None
         if peer is None or not isinstance(message, Ticket) or connection not in self._unauthenticated:
             self.on_lost(connection)
             return
@@ -121,14 +121,12 @@ class InboundPeers:
             self._unauthenticated.pop(connection).cancel()
         connection.close()
 
-    def _invited(self, presented: Ticket) -> _InboundPeer | None:
+    def _peer_for(self, presented: Ticket) -> _InboundPeer | None:
         now = asyncio.get_running_loop().time()
-        waited_for = (
-            one for one in self._peers.values() if now < one.until and presented.is_large not in one.connections
-        )
-        return next((one for one in waited_for if secrets.compare_digest(one.ticket, presented.ticket)), None)
+        peers = (one for one in self._peers.values() if now < one.expiry and presented.is_large not in one.connections)
+        return next((one for one in peers if secrets.compare_digest(one.ticket, presented.ticket)), None)
 
-    def _connected(self) -> LinkConnection:
+    def _new_connection(self) -> LinkConnection:
         if len(self._unauthenticated) >= UNAUTHENTICATED_MAX:
             self.on_lost(next(iter(self._unauthenticated)))
         connection = LinkConnection(self)
@@ -138,11 +136,11 @@ class InboundPeers:
     async def _listen(self) -> int:
         """Returns the port. Raises OSError."""
         loop = asyncio.get_running_loop()
-        async with self._opening:
+        async with self._listen_lock:
             if self._server is None:
                 tls, self._fingerprint = await loop.run_in_executor(None, own_context)
-                host, port = self.place
+                host, port = self.address
                 self._server = await loop.create_server(
-                    self._connected, host, port, ssl=tls, ssl_handshake_timeout=TICKET_S
+                    self._new_connection, host, port, ssl=tls, ssl_handshake_timeout=TICKET_S
                 )
         return int(self._server.sockets[0].getsockname()[1])

@@ -3,7 +3,7 @@
 #
 # Rule 1: the connecting peer sends batches, and the other responds. Two directions need two links.
 # Rule 2: a link has two connections. Large messages take the second, and delay nothing else.
-# Rule 3: a link ends as a whole, with either connection. Batches in flight get no response.
+# Rule 3: a link ends when either connection does. Batches in flight get no response.
 from __future__ import annotations
 
 import asyncio
@@ -22,7 +22,7 @@ from idunno.wire.frames import FrameDecoder, Kind, frame_head
 log = logging.getLogger("idunno.gateway")
 
 UNAUTHENTICATED_BYTES_MAX: Final = 256
-"""Of a message from a peer that has not presented a ticket."""
+"""The size limit of a message from a peer that has not presented a ticket."""
 HEAD_BYTES_MAX: Final = 4 * 1024 * 1024
 """A response may have an error text for each of its requests."""
 DATA_BYTES_MAX: Final = 2 * RESPONSE_BYTES_MAX
@@ -64,7 +64,7 @@ class LinkConnection(asyncio.BufferedProtocol):
         self._transport: asyncio.Transport | None = None
 
     def trust(self) -> None:
-        """The other side is a gateway of this cluster."""
+        """Raise the size limits, once the peer is authenticated as a gateway of this cluster."""
         self._frames.header_bytes_max, self._frames.body_bytes_max = HEAD_BYTES_MAX, DATA_BYTES_MAX
 
     def send(self, message: Message, data: Sequence[Bytes] = ()) -> None:
@@ -95,7 +95,7 @@ class LinkConnection(asyncio.BufferedProtocol):
         self._frames.received(nbytes)
         try:
             while self._transport is not None and (frame := self._frames.next()) is not None:
-                self.listener.on_message(self, _decoded(frame.header), frame.body)
+                self.listener.on_message(self, _decode(frame.header), frame.body)
         except DecodeError as error:
             log.info("message between gateways cannot be read", extra={"error": str(error)})
             self.close()
@@ -115,7 +115,7 @@ class Link:
         self._large.close()
 
 
-def _decoded(head: bytes) -> Message:
+def _decode(head: bytes) -> Message:
     try:
         return _DECODER.decode(head)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

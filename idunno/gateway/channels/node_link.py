@@ -54,27 +54,27 @@ from idunno.wire.rpc import Connection, connect_socket
 
 log = logging.getLogger("idunno.gateway")
 
-PER_REQUEST: Final = (Predict, Predicted, RpcRequest, RpcControl, GetStats)
+REQUEST_MESSAGES: Final = (Predict, Predicted, RpcRequest, RpcControl, GetStats)
 """Messages that concern one request. A bug in handling one must not end the others."""
-AT_ONCE: Final = 16
-"""Messages read in one turn of the loop, because requests wait meanwhile."""
+READS_MAX: Final = 16
+"""The limit on messages read per loop iteration, because requests wait meanwhile."""
 
 
 class Gateway(Protocol):
-    """What the node's messages are for."""
+    """Handles the node's messages."""
 
     def listen(self, listen: Listen, sockets: Sequence[socket.socket]) -> None: ...
     def change_keys(self, keys: Sequence[Key]) -> None: ...
     def change_routes(self, routes: Routes) -> None: ...
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None: ...
-    def withdraw(self, number: int) -> None: ...
+    def drain_channel(self, number: int) -> None: ...
     def submit(self, request: InferenceRequest) -> None: ...
     def drain(self, grace_s: float) -> None: ...
     def get_stats(self, get_stats: GetStats) -> ControlResponse: ...
     def invite(self, invite: Invite) -> None: ...
     def invited(self, node: str, invitation: Invitation) -> None: ...
     def serve_rpc(self, message: RpcRequest | RpcControl, data: bytes) -> None: ...
-    def has_no_node(self) -> None: ...
+    def on_node_lost(self) -> None: ...
     def fail(self, name: str, error: BaseException) -> None: ...
 
 
@@ -92,17 +92,16 @@ class NodeLink:
     def fileno(self) -> int:
         return self._packets.fileno()
 
-    def readable(self) -> None:
-        """Read what has come. The loop calls this."""
+    def on_readable(self) -> None:
         assert self.gateway is not None
         try:
-            for _ in range(AT_ONCE):
+            for _ in range(READS_MAX):
                 packet = self._packets.receive()
                 if packet is None:
                     return
-                self._take(self.gateway, packet)
+                self._handle_packet(self.gateway, packet)
         except Ended:
-            self.gateway.has_no_node()
+            self.gateway.on_node_lost()
         except Exception as error:  # noqa: BLE001 - rule 3
             self.gateway.fail("message from the node", error)
 
@@ -119,13 +118,13 @@ class NodeLink:
                 raise Exhausted("the node takes no more calls now: try again")
         return await connect_socket(here, "this node", timeout_s)
 
-    def channel_is_free(self, number: int) -> None:
+    def report_drained(self, number: int) -> None:
         self._send_message(ChannelFree(number))
 
-    def channel_has_streams(self, number: int) -> None:
+    def report_open_streams(self, number: int) -> None:
         self._send_message(ChannelFree(number, later=True))
 
-    def request_invitation(self, node: str) -> None:
+    def fetch_invitation(self, node: str) -> None:
         self._send_message(GetInvitation(node))
 
     def respond(self, response: ControlResponse | RpcResponse, data: Sequence[Bytes] = ()) -> None:
@@ -147,12 +146,12 @@ class NodeLink:
     def _send_message(self, message: FromGateway, data: Sequence[Bytes] = (), descriptors: Sequence[int] = ()) -> bool:
         try:
             return self._packets.send(encode(message), data, descriptors)
-        except Ended:  # `readable` sees it, too
+        except Ended:  # `on_readable` sees it, too
             return False
         except OSError:  # no memory, or no descriptor is left: the same as no room
             return False
 
-    def _take(self, gateway: Gateway, packet: Packet) -> None:
+    def _handle_packet(self, gateway: Gateway, packet: Packet) -> None:
         descriptors = list(packet.descriptors)
         message: FromNode | None = None
         try:
@@ -168,15 +167,15 @@ class NodeLink:
                     packets = self._packets.adopt(descriptors.pop(0))
                     gateway.open(channel.number, (channel.model, channel.version), packets)
                 case ChannelCloses() as channel:
-                    gateway.withdraw(channel.number)
+                    gateway.drain_channel(channel.number)
                 case Drain() as drain:
                     gateway.drain(drain.grace_s)
                 case GetStats() as get_stats:
                     self.respond(gateway.get_stats(get_stats))
                 case Invite() as invite:
                     gateway.invite(invite)
-                case Invited() as met:
-                    gateway.invited(met.node, met.invitation)
+                case Invited():
+                    gateway.invited(message.node, message.invitation)
                 case RpcRequest() | RpcControl():
                     gateway.serve_rpc(message, bytes(packet.data))
                 case Predict() as predict:
@@ -186,7 +185,7 @@ class NodeLink:
                     if relay is not None:
                         relay.receive(predicted, packet.data)
         except Exception:
-            if not isinstance(message, PER_REQUEST):
+            if not isinstance(message, REQUEST_MESSAGES):
                 raise
             log.exception("message from the node not handled", extra={"kind": type(message).__name__})
         finally:
@@ -217,10 +216,8 @@ class InboundRequest(RelayedRequest):
     __slots__ = ("_number", "_reply", "pin")
 
     def __init__(self, predict: Predict, content: Relayed, client: Hashable, deadline: float, reply: Reply) -> None:
-        values = not content.batch.tensors
-        super().__init__(
-            predict.model, content, client=client, deadline=deadline, version=predict.version, values=values
-        )
+        super().__init__(predict.model, content, client=client, deadline=deadline, version=predict.version)
+        self.values = not content.batch.tensors
         self._number, self._reply = predict.id, reply
         process = content.batch.process if isinstance(content.batch, StreamRequest) else 0
         self.pin = Pin(None, process) if process else None
@@ -231,21 +228,21 @@ class InboundRequest(RelayedRequest):
     def failed(self, error: IdunnoError) -> None:
         self._reply(Predicted(self._number, code=error.code, text=str(error)), ())
 
-    def died(self, how: str) -> None:
-        self._reply(Predicted(self._number, died=True, text=how), ())
+    def on_death(self, reason: str) -> None:
+        self._reply(Predicted(self._number, died=True, text=reason), ())
 
 
 class RemoteChannel(Channel):
-    """To a process of another node."""
+    """A channel to a process of another node."""
 
     def receive(self, predicted: Predicted, data: bytes | memoryview) -> None:
         """Handle the other side's response."""
         self._trip.worker, self._trip.process = predicted.worker or self._trip.worker, predicted.process
         if predicted.died:
-            self.death = predicted.text
-            self._owner.has_died(self, self._take_back())
+            self.crash_reason = predicted.text
+            self._owner.on_death(self, self._clear_batch())
         elif predicted.again:
-            self._owner.needs_retry(self, self._take_back())
+            self._owner.on_retry(self, self._clear_batch())
         elif predicted.code:
             self._fail(from_code(predicted.code, predicted.text))
         else:
@@ -256,14 +253,14 @@ class RemoteChannel(Channel):
 
 
 class RelayChannel(RemoteChannel):
-    """Through this node to another one that holds the model. `node`: only to this one."""
+    """A channel through this node to any node that holds the model, or only to `node`."""
 
     def __init__(self, key: tuple[str, int], owner: ChannelOwner, link: NodeLink, node: str = "") -> None:
         super().__init__(key, owner)
         self._link, self.node = link, node
 
     def _send(self, batch: BatchRequest, data: Sequence[Bytes]) -> None:
-        self._trip.worker = ""  # until one has responded
+        self._trip.worker = ""  # until a node has responded
         try:
             self._link.relay(self, batch, data)
         except Exhausted as error:

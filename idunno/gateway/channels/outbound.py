@@ -29,16 +29,16 @@ from idunno.wire.certificates import client_context, fingerprint
 log = logging.getLogger("idunno.gateway")
 
 SILENT_S: Final = 0.5
-PINGS: Final = 5
-"""In SILENT_S. They are counted, not timed, so that a pause of this process blames nobody."""
+PINGS_MAX: Final = 5
+"""Pings per SILENT_S. They are counted, not timed, so a pause of this process drops no link."""
 CONNECT_S: Final = 3.0
 INVITATION_INTERVAL_S: Final = 5.0
 """The minimum interval between requests to a node for an invitation."""
 INVITATIONS_MAX: Final = 8
-"""At once, because each link costs two handshakes."""
-AVOIDED_S: Final = 0.5
+"""The limit on invitations requested at once, because each link costs two handshakes."""
+BACKOFF_S: Final = 0.5
 """How long a replica that has refused a batch gets no other."""
-NOT_HERE: Final = frozenset(cls.code for cls in (NotReady, NotFound, Unavailable, Exhausted, DecodeError))
+REPLICA_ERRORS: Final = frozenset(cls.code for cls in (NotReady, NotFound, Unavailable, Exhausted, DecodeError))
 """Errors that say nothing about other replicas. An earlier release cannot decode a stream."""
 
 Key = tuple[str, int]
@@ -47,15 +47,15 @@ Key = tuple[str, int]
 class Replica(LatencyTracker):
     """The processes that another node has for a version of a model."""
 
-    __slots__ = ("avoided_until", "peer")
+    __slots__ = ("backoff_until", "peer")
 
     def __init__(self, peer: OutboundPeer) -> None:
         super().__init__()
-        self.peer, self.avoided_until = peer, 0.0
+        self.peer, self.backoff_until = peer, 0.0
 
 
 class PeerChannel(RemoteChannel):
-    """Straight to the gateway of another node, for one batch."""
+    """A direct channel to the gateway of another node, for one batch."""
 
     def __init__(self, key: Key, owner: ChannelOwner, replica: Replica) -> None:
         super().__init__(key, owner, replica)
@@ -66,25 +66,24 @@ class PeerChannel(RemoteChannel):
         self._replica.peer.send(self, batch, data)
 
     def receive(self, predicted: Predicted, data: bytes | memoryview) -> None:
-        try_another = predicted.code in NOT_HERE and not any(one.pin for one in self.in_flight)
+        try_another = predicted.code in REPLICA_ERRORS and not any(one.pin for one in self.in_flight)
         if predicted.died or try_another:
-            self._replica.avoided_until = self._owner.clock() + AVOIDED_S
+            self._replica.backoff_until = self._owner.clock() + BACKOFF_S
         super().receive(Predicted(predicted.id, again=True) if try_another else predicted, data)
 
 
 class OutboundPeer:
-    """Implements links.Listener. `changed` is called with the versions whose replicas came, went or
-    work again."""
+    """Implements links.Listener. `on_change` gets the versions whose replicas have changed."""
 
-    def __init__(self, node: str, changed: Callable[[Collection[Key]], None]) -> None:
-        self.node, self._changed = node, changed
+    def __init__(self, node: str, on_change: Callable[[Collection[Key]], None]) -> None:
+        self.node, self._on_change = node, on_change
         self.replicas: dict[Key, Replica] = {}
-        self.is_over = self.is_connected = False
+        self.is_closed = self.is_connected = False
         self._small, self._large = LinkConnection(self), LinkConnection(self)
         self._link = Link(self._small, self._large)
         self._numbers = itertools.count()
         self._in_flight: dict[int, PeerChannel] = {}
-        self._pings = 0  # since the last message
+        self._missed_pings = 0  # since the last message
         self._timer: asyncio.TimerHandle | None = None
 
     async def connect(self, invitation: Invitation) -> None:
@@ -104,14 +103,14 @@ class OutboundPeer:
         self._in_flight[number] = channel
         self._link.send(Predict(number, *channel.key, encode(batch)), data)
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(SILENT_S / PINGS, self._ping)
+            self._timer = asyncio.get_running_loop().call_later(SILENT_S / PINGS_MAX, self._ping)
 
     def close(self) -> None:
-        self.is_over = True
+        self.is_closed = True
         self._link.close()
         if self._timer is not None:
             self._timer.cancel()
-        self._update(ProcessList([]))
+        self._update_replicas(ProcessList([]))
         in_flight, self._in_flight = self._in_flight, {}
         for number, channel in in_flight.items():
             channel.receive(Predicted(number, again=True), b"")
@@ -119,86 +118,86 @@ class OutboundPeer:
     # -- called by the connections -----------------------------------------------------------------
 
     def on_message(self, connection: LinkConnection, message: Message, data: bytes | memoryview) -> None:
-        self._pings = 0
+        self._missed_pings = 0
         if isinstance(message, Predicted) and message.id in self._in_flight:
             self._in_flight.pop(message.id).receive(message, data)
         elif isinstance(message, ProcessList):
             self.is_connected = True
-            self._update(message)
+            self._update_replicas(message)
 
     def on_lost(self, connection: LinkConnection) -> None:
         self.close()
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _update(self, listed: ProcessList) -> None:
+    def _update_replicas(self, announcement: ProcessList) -> None:
         before, self.replicas = self.replicas, {}
         freed = set()
-        for model, version, processes, stuck in listed.processes:
+        for model, version, processes, stuck in announcement.processes:
             replica = self.replicas[model, version] = before.get((model, version)) or Replica(self)
             if stuck < replica.reported_stuck:
                 freed.add((model, version))
             replica.processes, replica.reported_stuck = processes, stuck
-        self._changed(sorted(before.keys() ^ self.replicas.keys() | freed))
+        self._on_change(sorted(before.keys() ^ self.replicas.keys() | freed))
 
     def _ping(self) -> None:
         self._timer = None
         if not self._in_flight:
             return
-        self._pings += 1
-        if self._pings >= PINGS:
+        self._missed_pings += 1
+        if self._missed_pings >= PINGS_MAX:
             log.warning("gateway of another node is silent: link closed", extra={"node": self.node})
             self.close()
             return
         self._link.send(Ping())
-        self._timer = asyncio.get_running_loop().call_later(SILENT_S / PINGS, self._ping)
+        self._timer = asyncio.get_running_loop().call_later(SILENT_S / PINGS_MAX, self._ping)
 
 
 class OutboundPeers:
-    """`request_invitation` gets another node's invitation through this node. `changed` is called
+    """`fetch_invitation` gets another node's invitation through this node. `on_change` is called
     with each version whose replicas came or went."""
 
     def __init__(
-        self, request_invitation: Callable[[str], None], changed: Callable[[Key], None], rng: random.Random
+        self, fetch_invitation: Callable[[str], None], on_change: Callable[[Key], None], rng: random.Random
     ) -> None:
-        self._request_invitation, self._changed, self._rng = request_invitation, changed, rng
+        self._fetch_invitation, self._on_change, self._rng = fetch_invitation, on_change, rng
         self._peers: dict[str, OutboundPeer] = {}
         self._replicas: dict[Key, list[Replica]] = {}
-        self._tried: dict[str, float] = {}  # when an invitation was last requested
+        self._attempts: dict[str, float] = {}  # when an invitation was last requested
         self._tasks = Tasks()
 
     def replicas(self, key: Key, now: float) -> list[Replica]:
-        return [replica for replica in self._replicas.get(key, ()) if replica.avoided_until <= now]
+        return [replica for replica in self._replicas.get(key, ()) if replica.backoff_until <= now]
 
     def replica_at(self, node: str, key: Key) -> Replica | None:
-        """For a stream, whose process may already be leaving. None: there is no link."""
+        """The replica for a stream, whose process may be draining. None: there is no link."""
         peer = self._peers.get(node)
-        if peer is None or peer.is_over or not peer.is_connected:
+        if peer is None or peer.is_closed or not peer.is_connected:
             return None
         return peer.replicas.get(key) or Replica(peer)
 
     def discover(self, nodes: Sequence[str], now: float) -> None:
         """Make links to some of these nodes that have none."""
-        self._tried = {node: then for node, then in self._tried.items() if now - then < INVITATION_INTERVAL_S}
-        linked = {node for node, peer in self._peers.items() if not peer.is_over}
-        new = [node for node in nodes if node not in linked and node not in self._tried]
+        self._attempts = {node: at for node, at in self._attempts.items() if now - at < INVITATION_INTERVAL_S}
+        linked = {node for node, peer in self._peers.items() if not peer.is_closed}
+        new = [node for node in nodes if node not in linked and node not in self._attempts]
         for node in self._rng.sample(new, min(len(new), INVITATIONS_MAX)):
-            self._tried[node] = now
-            self._request_invitation(node)
+            self._attempts[node] = now
+            self._fetch_invitation(node)
 
     def invited(self, node: str, invitation: Invitation) -> None:
         if node in self._peers:
             self._peers[node].close()
-        peer = self._peers[node] = OutboundPeer(node, self._count)
+        peer = self._peers[node] = OutboundPeer(node, self._index_replicas)
         self._tasks.begin(self._connect(peer, invitation), "link to another gateway")
 
-    def keep(self, nodes: Collection[str]) -> None:
+    def retain_nodes(self, nodes: Collection[str]) -> None:
         for node in sorted(self._peers.keys() - nodes):
             self._peers.pop(node).close()
 
     def close(self) -> None:
         self._tasks.cancel()
-        self.keep(())
+        self.retain_nodes(())
 
     async def _connect(self, peer: OutboundPeer, invitation: Invitation) -> None:
         try:
@@ -207,11 +206,11 @@ class OutboundPeers:
         except OSError as error:
             fields = {"node": peer.node, "port": invitation.port, "error": reason(error) or "no response"}
             log.info("no link to another gateway: requests go through the nodes", extra=fields)
-            peer.is_over = True
-        if peer.is_over:
+            peer.is_closed = True
+        if peer.is_closed:
             peer.close()
 
-    def _count(self, keys: Collection[Key]) -> None:
+    def _index_replicas(self, keys: Collection[Key]) -> None:
         for key in keys:
             found = [one.replicas[key] for one in self._peers.values() if key in one.replicas]
             if found:
@@ -219,4 +218,4 @@ class OutboundPeers:
             else:
                 self._replicas.pop(key, None)
         for key in keys:
-            self._changed(key)
+            self._on_change(key)

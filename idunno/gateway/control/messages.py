@@ -1,5 +1,4 @@
-# The messages between a node and its gateway, over a socket pair
-# (ipc/packets.py).
+# The messages between a node and its gateway, over a socket pair (ipc/packets.py).
 #
 # Rule 1: neither side waits for the other. The node sends the current state of routes and channels;
 #         a request for which there is no room is refused.
@@ -12,7 +11,7 @@ import msgspec
 
 from idunno.base.errors import DecodeError
 from idunno.gateway.access.core.keys import Key
-from idunno.gateway.inference.core.history import KEPT, PastRequest
+from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.core.stats import Counts
 from idunno.scheduler.api.applications import Application, ApplicationStats
@@ -29,13 +28,13 @@ class Listen(msgspec.Struct, frozen=True, tag="listen"):
     hosts: list[str]
     """Names by which clients may address this node, besides addresses and localhost."""
     addresses: list[Address] = []
-    """Of the sockets."""
+    """One for each socket."""
     certificate: str = ""
     """The path of a PEM file, for TLS."""
     key: str = ""
     """The path of its private key."""
-    place: tuple[str, int] = ("127.0.0.1", 0)
-    """Host and port for the gateways of other nodes; 0: any free one."""
+    peer_address: tuple[str, int] = msgspec.field(default=("127.0.0.1", 0), name="place")
+    """Host and port for the gateways of other nodes; 0: any free port."""
 
 
 GRPC: Final = "grpc"
@@ -43,7 +42,7 @@ GRPC: Final = "grpc"
 
 
 class Address(msgspec.Struct, frozen=True):
-    """Of a socket."""
+    """How a listening socket is served."""
 
     protocol: str = msgspec.field(default="", name="dialect")
     """"": idunno's own routes, and the Open Inference Protocol."""
@@ -52,7 +51,7 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class ValidKeys(msgspec.Struct, frozen=True, tag="keys"):
-    """All of them."""
+    """All valid API keys. They replace those sent before."""
 
     keys: list[Key]
 
@@ -62,12 +61,12 @@ class Routes(msgspec.Struct, frozen=True, tag="routes"):
 
     changed: list[ModelRoute]
     gone: list[str]
-    are_all: bool
+    is_caught_up: bool = msgspec.field(name="are_all")
     """Whether the node has caught up, so that the gateway now has all models."""
     nodes: list[str] = []
     """The names of all members."""
     applications: list[Application] = []
-    """Those that are new or have changed."""
+    """Applications that are new or have changed."""
     applications_gone: list[str] = []
     clashes: list[tuple[str, str]] = []
     """All aliases that hide a name of another owner, each with that name."""
@@ -86,7 +85,7 @@ class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):
     version: int = 0
     streaming: Streaming = "no"
     caller: str = ""
-    sees_output: bool = False
+    can_read_logs: bool = msgspec.field(default=False, name="sees_output")
     is_replay: bool = False
     traceparent: str = ""
     read_s: float = 0.0
@@ -130,13 +129,13 @@ class GetStats(msgspec.Struct, frozen=True, tag="look"):
 
     id: int
     after: int = 0
-    limit: int = KEPT
+    limit: int = KEPT_MAX
     only_traced: bool = False
     counts: bool = False
 
 
 class Invite(msgspec.Struct, frozen=True, tag="invite"):
-    """The gateway of this node wants a link (channels/inbound.py)."""
+    """The gateway of `node` wants a link (channels/inbound.py)."""
 
     id: int
     node: str
@@ -184,7 +183,7 @@ class GetInvitation(msgspec.Struct, frozen=True, tag="meet"):
 
 
 class Demands(msgspec.Struct, frozen=True, tag="demands"):
-    """For the scheduler, each second in which models had requests."""
+    """The models' load, sent to the scheduler for each second with requests."""
 
     demands: list[Demand]
 
@@ -240,7 +239,7 @@ class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
     id: int
     response: bytes = msgspec.field(default=b"", name="answer")
     code: str = ""
-    """Of the error, if the whole batch failed."""
+    """The error code, if the whole batch failed."""
     text: str = ""
     died: bool = False
     """The process died while it had the batch. Each request may be retried alone."""

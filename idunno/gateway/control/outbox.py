@@ -1,5 +1,5 @@
-# Responses between a node and its gateway, which must arrive. Their socket
-# has room for three large ones, and the other side may be busy for some milliseconds.
+# Responses between a node and its gateway, queued so that none is lost. Their socket has room for
+# three large ones, and the other side may be busy for some milliseconds.
 from __future__ import annotations
 
 import asyncio
@@ -9,7 +9,7 @@ from typing import Final, Generic, TypeVar
 
 from idunno.ipc.packets import Bytes
 
-AGAIN_S: Final = 0.005
+RETRY_S: Final = 0.005
 WAITING_MAX: Final = 1_000
 """A side that leaves this many unread hangs. The oldest requests have timed out by then."""
 Message = TypeVar("Message")
@@ -29,8 +29,8 @@ class Outbox(Generic[Message]):
         if self._timer is None:
             self._flush()
 
-    def forget(self) -> None:
-        """The other side has ended."""
+    def clear(self) -> None:
+        """Drop the queued messages, because the other side has ended."""
         self._waiting.clear()
         if self._timer is not None:
             self._timer.cancel()
@@ -41,4 +41,4 @@ class Outbox(Generic[Message]):
         while self._waiting and self._send(*self._waiting[0]):
             self._waiting.popleft()
         if self._waiting:
-            self._timer = asyncio.get_running_loop().call_later(AGAIN_S, self._flush)
+            self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._flush)

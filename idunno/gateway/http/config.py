@@ -4,7 +4,7 @@ from __future__ import annotations
 from typing import Final
 
 HEAD_BYTES_MAX: Final = 16 * 1024
-"""The request line with all headers. Browsers send 1 KB, and cookies of other servers here."""
+"""The limit on the request line and headers. Browsers send 1 KB, plus other servers' cookies."""
 BODY_BYTES_MAX: Final = 64 * 1024 * 1024
 """Larger inputs are work for a job."""
 UNREAD_BYTES_MAX: Final = 64 * 1024

@@ -6,7 +6,7 @@
 #         are counted (memory.py). Reading pauses while a limit is reached.
 # Rule 4: a head (request line and headers) that is byte for byte in the cache is not parsed again.
 #         Most clients repeat theirs for hours, and parsing is a fifth of a small request's work.
-# Rule 5: a refused request gets its response before the connection closes; its rest is discarded.
+# Rule 5: a refused request gets its response before the connection closes; its body is discarded.
 from __future__ import annotations
 
 import asyncio
@@ -29,7 +29,7 @@ log: Final = logging.getLogger(__name__)
 
 HEADS_KEPT: Final = 1000
 HEAD_BYTES_KEPT: Final = 1024
-_END: Final = b"\r\n\r\n"
+_HEAD_END: Final = b"\r\n\r\n"
 HTTP_1_0: Final = b":1.0"
 """Marks the headers of a client that knows no chunked responses. No real header has this name."""
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -54,9 +54,9 @@ class Site:
         self.connections_max = 0
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
         self.store_durable: Callable[[Any], None] | None = None  # stores a prediction as a durable request
-        self.heads: dict[bytes, Head] = {}  # the cache, by their bytes
+        self.heads: dict[bytes, Head] = {}  # the cache of parsed heads
         self.is_stopping = False
-        self.emptied = asyncio.Event()  # no connection is left of a stopping server
+        self.drained = asyncio.Event()  # set when a stopping server has no connection left
         self.set_time(0.0, "")
 
     def set_time(self, now: float, date: str) -> None:
@@ -73,21 +73,21 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, None)  # until connection_made
         self._parser = httptools.HttpRequestParser(self)
         self._in_flight: deque[Request] = deque()  # in the order of their responses
-        self._receiving: Request | None = None
-        self._whole: Request | None = None  # the last one in the data just read
-        self._more: list[bytes] = []  # of its body
-        self._received = 0  # bytes of its body
-        self._is_large = False  # its head may exceed the limit
-        self._fed = 0  # its bytes after the first read
-        self._since = site.now  # it began to arrive, or the connection is idle
+        self._incoming: Request | None = None
+        self._last_parsed: Request | None = None  # the last request whose headers were in the data just read
+        self._body_parts: list[bytes] = []  # of the incoming body, after its first part
+        self._body_bytes = 0  # of the incoming request
+        self._check_head_size = False
+        self._fed_bytes = 0  # of the incoming request, after its first read
+        self._since = site.now  # when the incoming request began, or the connection became idle
         self._is_reading = True
         self._waits_for_room = False
         self._owes_continue = False
-        self._unsent: int | None = None  # bytes that the client is slow to read; None: it is not
-        self._is_last = False  # no more requests are taken
-        self._has_rest = False  # of a refused request
+        self._unsent_bytes: int | None = None  # the write buffer's size while writing is paused
+        self._is_closing = False  # no more requests are taken
+        self._has_unread = False  # the remainder of a refused request may still arrive
         self._is_half_closed = False
-        self._begun: Request | None = None  # the first byte of its response has been sent
+        self._prefix_sent: Request | None = None  # the first byte of its response has been sent
         self._streaming: Request | None = None  # the headers of its streamed response have been sent
 
     # -- called by the transport -------------------------------------------------------------------
@@ -105,16 +105,16 @@ class Connection(asyncio.Protocol):
         site = self.site
         site.connections.discard(self)
         if site.is_stopping and not site.connections:
-            site.emptied.set()
-        self._is_last = True
+            site.drained.set()
+        self._is_closing = True
         abandoned, self._in_flight = self._in_flight, deque()
-        if self._receiving is not None:
-            abandoned.append(self._receiving)
-            self._receiving = None
-        self._more, self._whole, self._begun, self._streaming = [], None, None, None
+        if self._incoming is not None:
+            abandoned.append(self._incoming)
+            self._incoming = None
+        self._body_parts, self._last_parsed, self._prefix_sent, self._streaming = [], None, None, None
         del self._parser  # it holds this connection, which only the collector would free
-        if self._unsent is not None:
-            site.memory.free(self._unsent)
+        if self._unsent_bytes is not None:
+            site.memory.free(self._unsent_bytes)
         for request in abandoned:
             site.memory.free(request.size)
             if request.on_disconnect is not None and not request.is_over:
@@ -122,15 +122,15 @@ class Connection(asyncio.Protocol):
             request.on_disconnect, request.on_drain, request.response = None, None, b""
 
     def data_received(self, data: bytes) -> None:
-        if self._is_last:
+        if self._is_closing:
             return None
-        if self._receiving is None and self._take_cached(data):
+        if self._incoming is None and self._handle_cached(data):
             return None
         size = len(data)
-        self._is_large = size > config.HEAD_BYTES_MAX
-        if self._receiving is not None:
-            self._fed += size
-            self._is_large |= self._fed > config.HEAD_BYTES_MAX
+        self._check_head_size = size > config.HEAD_BYTES_MAX
+        if self._incoming is not None:
+            self._fed_bytes += size
+            self._check_head_size |= self._fed_bytes > config.HEAD_BYTES_MAX
         while data:
             try:
                 self._parser.feed_data(data)
@@ -141,44 +141,44 @@ class Connection(asyncio.Protocol):
                 log.exception("a request made the server fail", exc_info=error.__context__ or error)
                 return self._fail(InternalError("internal error in idunno: see the node's log"))
             except httptools.HttpParserError as error:
-                return self._unreadable(error)
+                return self._on_parse_error(error)
         return self._after_reading(data)
 
     def _after_reading(self, data: bytes) -> None:
-        whole, self._whole = self._whole, None  # or an idle connection would keep its last body
-        if self._receiving is None:
-            if whole is not None and not self._is_last and not self._fed:
-                self._remember(whole, data)
-        elif self._fed > config.HEAD_BYTES_MAX + 10 * self._received:
+        parsed, self._last_parsed = self._last_parsed, None  # or an idle connection would keep its last body
+        if self._incoming is None:
+            if parsed is not None and not self._is_closing and not self._fed_bytes:
+                self._cache_head(parsed, data)
+        elif self._fed_bytes > config.HEAD_BYTES_MAX + 10 * self._body_bytes:
             self._fail(_head_too_large())  # a line that has not ended yet is in the parser, which has no limits
 
     def eof_received(self) -> bool:
         """The client sends no more, but may still read: True keeps the connection for that."""
         if self._streaming is not None:  # no client half-closes in the middle of a response
             return False
-        self._is_half_closed = self._is_last = True
-        if self._receiving is not None:
-            self._fail(DecodeError(f"the request is cut off after {self._received} bytes of its body"))
-        return bool(self._in_flight) and self._still_reads(self._in_flight[0])
+        self._is_half_closed = self._is_closing = True
+        if self._incoming is not None:
+            self._fail(DecodeError(f"the request is cut off after {self._body_bytes} bytes of its body"))
+        return bool(self._in_flight) and self._probe_client(self._in_flight[0])
 
-    def _still_reads(self, request: Request) -> bool:
+    def _probe_client(self, request: Request) -> bool:
         """A closed client looks like a half-closed one until it is sent a byte. All responses begin
         with the same byte, and on loopback the reset comes at once."""
         found = self._transport.get_extra_info("socket")
-        if found is None or request.response is not None or request is self._begun:
+        if found is None or request.response is not None or request is self._prefix_sent:
             return True
-        self._begun = request
+        self._prefix_sent = request
         self._transport.write(b"H")
         return not self._transport.is_closing() and not found.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
 
     def pause_writing(self) -> None:
-        self._unsent = self._transport.get_write_buffer_size()
-        self.site.memory.add(self._unsent)
+        self._unsent_bytes = self._transport.get_write_buffer_size()
+        self.site.memory.add(self._unsent_bytes)
         self._since = self.site.now
         self._update_reading()
 
     def resume_writing(self) -> None:
-        unsent, self._unsent = self._unsent, None
+        unsent, self._unsent_bytes = self._unsent_bytes, None
         self.site.memory.free(unsent or 0)
         self._flush()
         self._update_reading()
@@ -188,21 +188,21 @@ class Connection(asyncio.Protocol):
     # -- called by the parser ----------------------------------------------------------------------
 
     def on_message_begin(self) -> None:
-        if self._is_last:
+        if self._is_closing:
             return
         if len(self._in_flight) >= config.IN_FLIGHT_MAX:  # they came in one piece
-            self._is_last = self._has_rest = True
+            self._is_closing = self._has_unread = True
             return
-        self._receiving = Request(self, self.site.clock())
-        self._received = self._fed = 0
+        self._incoming = Request(self, self.site.clock())
+        self._body_bytes = self._fed_bytes = 0
         self._since = self.site.now
 
     def on_url(self, part: bytes) -> None:
-        if self._receiving is not None:
-            self._receiving.target += part
+        if self._incoming is not None:
+            self._incoming.target += part
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        request = self._receiving
+        request = self._incoming
         if request is None or request.handler is not None:  # after a body
             return
         name = name.lower()
@@ -211,10 +211,10 @@ class Connection(asyncio.Protocol):
         request.headers[name] = value
 
     def on_headers_complete(self) -> None:
-        if self._receiving is None:
+        if self._incoming is None:
             return None
-        request = self._receiving
-        if self._is_large and _head_size(request) > config.HEAD_BYTES_MAX:
+        request = self._incoming
+        if self._check_head_size and _head_size(request) > config.HEAD_BYTES_MAX:
             return self._fail(_head_too_large())
         if b"host" not in request.headers and self._parser.get_http_version() == "1.1":
             return self._fail(InvalidArgument("the request has no Host header"))
@@ -229,7 +229,7 @@ class Connection(asyncio.Protocol):
             return self._fail(_body_too_large())
         try:
             request.handler = self.site.router(request)
-            self._whole = request
+            self._last_parsed = request
         except IdunnoError as error:
             if size > config.UNREAD_BYTES_MAX or b"expect" in headers or b"transfer-encoding" in headers:
                 return self._fail(error)
@@ -241,47 +241,47 @@ class Connection(asyncio.Protocol):
             if self.site.memory.take(size):
                 request.size = size
             else:
-                self.site.memory.wait(size, lambda: self._granted(request, size))
+                self.site.memory.wait(size, lambda: self._on_memory_granted(request, size))
                 self._waits_for_room = True
                 self._update_reading()
         if self._owes_continue:
-            self._continue()
+            self._send_continue()
         return None
 
     def on_body(self, part: bytes) -> None:
-        request = self._receiving
+        request = self._incoming
         if request is None:
             return
         if request.body:
-            self._more.append(part)
+            self._body_parts.append(part)
         else:
             request.body = part
-        self._received += len(part)
-        if self._received > request.size and not self._waits_for_room:  # no Content-Length
+        self._body_bytes += len(part)
+        if self._body_bytes > request.size and not self._waits_for_room:  # no Content-Length
             memory = self.site.memory
-            memory.add(self._received - request.size)
-            request.size = self._received
-            if self._received > config.BODY_BYTES_MAX:
+            memory.add(self._body_bytes - request.size)
+            request.size = self._body_bytes
+            if self._body_bytes > config.BODY_BYTES_MAX:
                 self._fail(_body_too_large())
             elif memory.is_full:
                 self._fail(Exhausted("too many request bytes are in flight: try again later"))
 
     def on_message_complete(self) -> None:
-        request = self._receiving
+        request = self._incoming
         if request is None or request.handler is None:
             return
-        self._receiving = None
+        self._incoming = None
         self._owes_continue = False
-        if self._more:
-            request.body = b"".join([request.body, *self._more])
-            self._more = []
+        if self._body_parts:
+            request.body = b"".join([request.body, *self._body_parts])
+            self._body_parts = []
         if not self._parser.should_keep_alive():
-            self._is_last = True
+            self._is_closing = True
         self._dispatch(request, request.handler)
 
     def _dispatch(self, request: Request, handler: Handler) -> None:
         if self.site.is_stopping:
-            self._is_last = True
+            self._is_closing = True
         self._in_flight.append(request)
         if len(self._in_flight) >= config.IN_FLIGHT_MAX:
             self._update_reading()
@@ -289,9 +289,9 @@ class Connection(asyncio.Protocol):
 
     # -- cached heads ------------------------------------------------------------------------------
 
-    def _take_cached(self, data: bytes) -> bool:
+    def _handle_cached(self, data: bytes) -> bool:
         """Handle `data` if it is one whole request with a cached head. Returns whether it was."""
-        end = data.find(_END) + len(_END)
+        end = data.find(_HEAD_END) + len(_HEAD_END)
         head = self.site.heads.get(data[:end])
         if head is None or len(data) != end + head.body_size or len(self._in_flight) >= config.IN_FLIGHT_MAX:
             return False
@@ -303,10 +303,10 @@ class Connection(asyncio.Protocol):
         self._dispatch(request, handler)
         return True
 
-    def _remember(self, request: Request, data: bytes) -> None:
+    def _cache_head(self, request: Request, data: bytes) -> None:
         """Keep the head of `request`, if `data` was nothing but this request."""
         headers = request.headers
-        size, end = int(headers.get(b"content-length", 0)), data.find(_END) + len(_END)
+        size, end = int(headers.get(b"content-length", 0)), data.find(_HEAD_END) + len(_HEAD_END)
         if end + size != len(data) or end > HEAD_BYTES_KEPT or b"expect" in headers or request.handler is None:
             return
         heads = self.site.heads
@@ -317,7 +317,7 @@ class Connection(asyncio.Protocol):
     def _without_upgrade(self) -> bytes:
         """The head of a request that offers another protocol, as if it did not. Java's and other
         clients offer HTTP/2 with every request, and the parser takes what follows for that."""
-        request, self._receiving = self._receiving, None
+        request, self._incoming = self._incoming, None
         if request is None:
             return b""
         lines = [b"%b %b HTTP/1.1" % (request.method, request.target)]
@@ -332,7 +332,7 @@ class Connection(asyncio.Protocol):
         assert request.response is None, "a second response"
         request.on_disconnect = request.on_drain = None
         headers += request.id_header
-        if self._is_last and self._in_flight[-1] is request:
+        if self._is_closing and self._in_flight[-1] is request:
             headers += b"connection: close\r\n"
         elif b"connection" in request.headers:  # HTTP/1.0 clients need it
             headers += b"connection: keep-alive\r\n"
@@ -343,8 +343,8 @@ class Connection(asyncio.Protocol):
             response = b"HTTP/1.1 %d %b\r\ncontent-type: %b\r\n%bcontent-length: %d\r\n%b\r\n%b" % (
                 *(status, REASONS.get(status, b""), kind, self.site.common, len(body), headers, sent),
             )
-        request.response = response[1:] if request is self._begun else response
-        if self._in_flight[0] is request and self._unsent is None:
+        request.response = response[1:] if request is self._prefix_sent else response
+        if self._in_flight[0] is request and self._unsent_bytes is None:
             self._flush()
         else:
             self.hold(request, len(response))
@@ -352,20 +352,20 @@ class Connection(asyncio.Protocol):
     def begin_stream(self, request: Request, kind: bytes, headers: bytes) -> None:
         if not self._in_flight or self._in_flight[0] is not request:
             raise InvalidArgument("a streamed response cannot be pipelined behind other requests")
-        self._is_last |= HTTP_1_0 in request.headers
+        self._is_closing |= HTTP_1_0 in request.headers
         headers += request.id_header + (b"" if HTTP_1_0 in request.headers else b"transfer-encoding: chunked\r\n")
-        if self._is_last and len(self._in_flight) == 1:
+        if self._is_closing and len(self._in_flight) == 1:
             headers += b"connection: close\r\n"
         head = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%b%b\r\n" % (kind, self.site.common, headers)
-        self._transport.write(head[1:] if request is self._begun else head)
-        self._begun = self._streaming = request
+        self._transport.write(head[1:] if request is self._prefix_sent else head)
+        self._prefix_sent = self._streaming = request
 
     def stream(self, request: Request, piece: bytes) -> bool:
         if request.is_over or self._transport.is_closing() or request.method == b"HEAD":
             return False
         if piece:  # an empty chunk would end the response
             self._transport.write(piece if HTTP_1_0 in request.headers else b"%x\r\n%b\r\n" % (len(piece), piece))
-        return self._unsent is None
+        return self._unsent_bytes is None
 
     def end_stream(self, request: Request) -> None:
         if not request.is_over:
@@ -382,7 +382,7 @@ class Connection(asyncio.Protocol):
     def _flush(self) -> None:
         in_flight = self._in_flight
         was_full = len(in_flight) >= config.IN_FLIGHT_MAX
-        while in_flight and self._unsent is None:
+        while in_flight and self._unsent_bytes is None:
             request = in_flight[0]
             if request.response is None:
                 break
@@ -393,61 +393,61 @@ class Connection(asyncio.Protocol):
         if not in_flight:
             self._since = self.site.now
             if self._owes_continue:
-                self._continue()
-            if self._is_last:
+                self._send_continue()
+            if self._is_closing:
                 self._close()
         if was_full:
             self._update_reading()
 
     def _fail(self, error: IdunnoError) -> None:
         """Refuse the incoming request, and accept no others."""
-        request = self._receiving or Request(self)
-        self._receiving = None
-        self._more = []
+        request = self._incoming or Request(self)
+        self._incoming = None
+        self._body_parts = []
         self._waits_for_room = self._owes_continue = False
-        self._is_last = self._has_rest = True
+        self._is_closing = self._has_unread = True
         self._in_flight.append(request)
         request.refuse(error)
 
-    def _unreadable(self, error: httptools.HttpParserError) -> None:
-        if self._is_last:  # it came after the last request
-            self._has_rest = True
+    def _on_parse_error(self, error: httptools.HttpParserError) -> None:
+        if self._is_closing:  # it came after the last request
+            self._has_unread = True
         else:
             self._fail(DecodeError(f"this is not an HTTP/1.1 request: {error}"))
 
-    def _continue(self) -> None:
+    def _send_continue(self) -> None:
         """Send 100 Continue when it is this request's turn."""
-        if not self._in_flight and not self._waits_for_room and self._receiving is not None:
+        if not self._in_flight and not self._waits_for_room and self._incoming is not None:
             self._owes_continue = False
             self._transport.write(CONTINUE)
 
     # -- flow control and closing ------------------------------------------------------------------
 
-    def _granted(self, request: Request, size: int) -> bool:
-        """There is room for the body of `request` now."""
-        if self._receiving is not request:
+    def _on_memory_granted(self, request: Request, size: int) -> bool:
+        """Called when there is room for the body. Returns whether `request` still needs it."""
+        if self._incoming is not request:
             return False
         request.size = size
         self._waits_for_room = False
         self._since = self.site.now
         if self._owes_continue:
-            self._continue()
+            self._send_continue()
         self._update_reading()
         return True
 
     def _update_reading(self) -> None:
         """Pause or resume reading."""
-        is_busy = self._waits_for_room or self._unsent is not None or len(self._in_flight) >= config.IN_FLIGHT_MAX
-        wanted = not self._is_half_closed and (not is_busy or self._is_last)
-        if wanted is not self._is_reading and not self._transport.is_closing():
-            self._is_reading = wanted
-            if wanted:
+        is_busy = self._waits_for_room or self._unsent_bytes is not None or len(self._in_flight) >= config.IN_FLIGHT_MAX
+        should_read = not self._is_half_closed and (not is_busy or self._is_closing)
+        if should_read is not self._is_reading and not self._transport.is_closing():
+            self._is_reading = should_read
+            if should_read:
                 self._transport.resume_reading()
             else:
                 self._transport.pause_reading()
 
     def _close(self) -> None:
-        if self._has_rest and not self._is_half_closed and self._transport.can_write_eof():
+        if self._has_unread and not self._is_half_closed and self._transport.can_write_eof():
             self._since = self.site.now
             self._transport.write_eof()
         else:
@@ -470,8 +470,8 @@ class Connection(asyncio.Protocol):
 
     def shut_down(self) -> None:
         """The server stops: serve what has begun to arrive, then close."""
-        if self._receiving is None and not self._is_last:
-            self._is_last = True
+        if self._incoming is None and not self._is_closing:
+            self._is_closing = True
             if not self._in_flight:
                 self._close()
 
@@ -481,18 +481,18 @@ class Connection(asyncio.Protocol):
     def check_timeouts(self) -> None:
         """Close the connection of a slow or idle client. Called periodically."""
         waited = self.site.now - self._since
-        if self._unsent is not None:
+        if self._unsent_bytes is not None:
             unsent = self._transport.get_write_buffer_size()
-            if unsent != self._unsent:
-                self.site.memory.add(unsent - self._unsent)
-                self._unsent, self._since = unsent, self.site.now
+            if unsent != self._unsent_bytes:
+                self.site.memory.add(unsent - self._unsent_bytes)
+                self._unsent_bytes, self._since = unsent, self.site.now
             elif waited > config.UNSENT_S:
                 self._transport.abort()
-        elif self._receiving is not None:
-            allowed = config.SLOW_S + self._received / config.BODY_BYTES_PER_S
+        elif self._incoming is not None:
+            allowed = config.SLOW_S + self._body_bytes / config.BODY_BYTES_PER_S
             if waited > allowed and not self._waits_for_room:
                 self._fail(TooSlow(f"the request did not arrive within {allowed:.0f} s"))
-        elif not self._in_flight and waited > (config.LINGER_S if self._is_last else config.IDLE_S):
+        elif not self._in_flight and waited > (config.LINGER_S if self._is_closing else config.IDLE_S):
             self._transport.close()
 
 

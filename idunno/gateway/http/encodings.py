@@ -16,7 +16,7 @@ from idunno.gateway.http.request import Handler, Request
 COMPRESSED_BYTES_MIN: Final = 1400
 """Smaller responses are one packet anyway."""
 MEMBERS_MAX: Final = 100
-"""Of concatenated gzip files. Each costs a copy of the rest."""
+"""The limit on concatenated gzip files. Each costs a copy of the rest."""
 WINDOWS: Final = {b"gzip": (31,), b"x-gzip": (31,), b"deflate": (15, -15)}
 """zlib's `wbits` for each encoding. Some clients send deflate without the zlib header."""
 

@@ -22,7 +22,7 @@ _pairs: Final = re.compile(rb'(?![\[{"])[^=&?\s]++=[^=&\s]*+(?:&[^=&\s]++=[^=&\s
 
 FIELDS_MAX: Final = 1_000
 PLAIN_BYTES_MAX: Final = 256 * 1024
-"""Of a form without files. Larger bodies are files that curl only calls a form."""
+"""The size limit of a form without files. A larger body is a file that curl labels as a form."""
 
 
 class Field(NamedTuple):

@@ -1,7 +1,7 @@
 # Counts the bytes of all requests and responses in flight.
 #
-# Rule 1: a body of known length gets its room as a whole before it is read. Bodies that each have
-#         half of theirs would wait for each other for ever.
+# Rule 1: a body of known length reserves all its bytes before it is read. Bodies with partial
+#         reservations could deadlock.
 from __future__ import annotations
 
 from collections import deque
@@ -21,16 +21,16 @@ class Memory:
         return self.used > self._max
 
     def take(self, size: int) -> bool:
-        """Whether there is room for `size` bytes now."""
+        """Reserve `size` bytes if there is room. Returns whether there was."""
         used = self.used + size
         if self._waiting or (used > self._max and self.used):
             return False
         self.used = used
         return True
 
-    def wait(self, size: int, granted: Callable[[], bool]) -> None:
-        """`granted` is called when there is room. It returns False if it no longer needs it."""
-        self._waiting.append((size, granted))
+    def wait(self, size: int, on_granted: Callable[[], bool]) -> None:
+        """`on_granted` is called when there is room. It returns False if it no longer needs it."""
+        self._waiting.append((size, on_granted))
 
     def add(self, size: int) -> None:
         """Count bytes that are there already."""
@@ -39,10 +39,10 @@ class Memory:
     def free(self, size: int) -> None:
         self.used -= size
         while self._waiting:
-            size, granted = self._waiting[0]
+            size, on_granted = self._waiting[0]
             if self.used + size > self._max and self.used:
                 break
             self._waiting.popleft()
             self.used += size
-            if not granted():
+            if not on_granted():
                 self.used -= size

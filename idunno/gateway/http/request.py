@@ -57,7 +57,7 @@ class Request:
     def __init__(self, connection: Connection, began: float = 0.0) -> None:
         self.connection = connection
         self.began = began  # when its first byte came
-        self.user = ""  # of its key
+        self.user = ""  # the owner of the request's key
         self.id_header = b""  # added to any response
         self.target = b""  # the path with its query, as sent
         self.headers: dict[bytes, bytes] = {}  # by lower-case name
@@ -119,7 +119,7 @@ class Request:
 
     @property
     def is_over(self) -> bool:
-        """It has a response, or the client left."""
+        """Whether the request has a response, or the client left."""
         return self.response is not None
 
     def replace_body(self, body: bytes) -> None:

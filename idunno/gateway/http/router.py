@@ -27,7 +27,7 @@ class HttpRoute(NamedTuple):
     role: Role = Role.READER
     """The minimum role of the key's user."""
     early: bool = False
-    """It also is served before the node has caught up (starting.py)."""
+    """Whether the route is also served before the node has caught up (starting.py)."""
 
 
 def liveness(path: str, action: Action) -> HttpRoute:
@@ -51,7 +51,7 @@ class Router:
         handler = self._cache.get(key)
         if handler is None:
             self._guard.check_host(headers)
-            handler = self._find(request)
+            handler = self._find_handler(request)
             if len(self._cache) >= CACHED_MAX:
                 self._cache.clear()
             self._cache[key] = handler
@@ -61,7 +61,7 @@ class Router:
             return decompressing(handler, headers[b"content-encoding"])
         return handler
 
-    def _find(self, request: Request) -> Handler:
+    def _find_handler(self, request: Request) -> Handler:
         path = request.target.partition(b"?")[0].decode(errors="replace")
         parts = [unquote(part) for part in path.strip("/").split("/")]
         method = request.method.decode()
@@ -81,9 +81,9 @@ def _match(pattern: tuple[str, ...], parts: list[str]) -> dict[str, Any] | None:
     if len(pattern) != len(parts):
         return None
     names = {}
-    for wanted, part in zip(pattern, parts, strict=True):
-        if wanted.startswith("{"):
-            names[wanted[1:-1]] = part
-        elif wanted != part:
+    for expected, part in zip(pattern, parts, strict=True):
+        if expected.startswith("{"):
+            names[expected[1:-1]] = part
+        elif expected != part:
             return None
     return names

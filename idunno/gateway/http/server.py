@@ -61,7 +61,7 @@ class Server:
             connection.shut_down()
         if self._site.connections:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._site.emptied.wait(), within_s)
+                await asyncio.wait_for(self._site.drained.wait(), within_s)
         for connection in list(self._site.connections):
             connection.abort()
         if self._timer is not None:

@@ -2,13 +2,13 @@
 # to a process.
 #
 # Rule 1: each version of a model has one queue, whichever node's process serves it (pool.py).
-# Rule 2: a request whose process died is retried once, alone. One that kills two processes is
-#         refused for POISON_S, whoever sends it.
+# Rule 2: a request whose process died is retried once, in a batch of its own. If it kills a second
+#         process it is *poison*: equal requests from any client are refused for POISON_S.
 # Rule 3: a request fails at its deadline, wherever it is.
-# Rule 4: a request that is stuck in a process (core/routing.py) is retried as soon as another one
-#         is free. Until then, or if there is no other, it waits for the first.
-# Rule 5: a step of a stream is pinned to its process, where it takes turns with the queue. It fails
-#         with that process. A process that is withdrawn finishes its streams first.
+# Rule 4: a request that is stuck in a process (core/routing.py) is retried as soon as another
+#         process is idle. Until then, or if there is no other, it waits for the first process.
+# Rule 5: a step of a stream is pinned to its process, which alternates between steps and queued
+#         batches. The step fails if the process dies. A draining process finishes its streams.
 from __future__ import annotations
 
 import asyncio
@@ -27,12 +27,12 @@ from idunno.gateway.channels.outbound import OutboundPeers
 from idunno.gateway.inference.core.demand import Meter
 from idunno.gateway.inference.core.parts import RequestPart
 from idunno.gateway.inference.core.request import InferenceRequest, Load, ModelRoute, Pin, Relayed, RoundTrip, digest
-from idunno.gateway.inference.core.routing import Slowest
+from idunno.gateway.inference.core.routing import PeakLatency
 from idunno.gateway.inference.core.stream import StepRequest
-from idunno.gateway.inference.pool import LONE, ReplicaPool
+from idunno.gateway.inference.pool import BYPASS_AFTER, ReplicaPool
 from idunno.ipc.packets import Packets
 from idunno.models.timeouts import TIMED_OUT
-from idunno.scheduler.state.printed_lines import as_told_over_http
+from idunno.scheduler.state.printed_lines import redact_with_hint
 
 log = logging.getLogger("idunno.gateway")
 
@@ -51,18 +51,18 @@ class Dispatcher:
         self, loop: asyncio.AbstractEventLoop, link: NodeLink, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self.node = ""
-        self.knows_all = False
+        self.is_caught_up = False
         self._loop, self._link, self.clock, self.rng = loop, link, clock, link.rng
         self.routes: dict[str, ModelRoute] = {}
         self._pools: dict[tuple[str, int], ReplicaPool] = {}
-        self._leaving: dict[int, LocalChannel] = {}  # channels that close after their batch
-        self._batches: dict[str, int] = {}  # by model, of versions that are no longer requested
-        self._slowest: defaultdict[tuple[str, int], Slowest] = defaultdict(Slowest)
-        self._poison: dict[bytes, tuple[float, str]] = {}  # contents that killed two processes: refused until, how
-        self._timer: asyncio.TimerHandle | None = None  # set while any request is unfinished
+        self._draining: dict[int, LocalChannel] = {}  # channels that close after their last batch or stream
+        self._past_batches: dict[str, int] = {}  # batches sent by deleted pools, by model
+        self._peaks: defaultdict[tuple[str, int], PeakLatency] = defaultdict(PeakLatency)
+        self._poison: dict[bytes, tuple[float, str]] = {}  # by request digest: expiry time, crash reason
+        self._sweep_timer: asyncio.TimerHandle | None = None  # set while any request is unfinished
         self._meter, self._demand_due = Meter(), 0.0
         self.inbound = InboundPeers(self.submit)
-        self.outbound = OutboundPeers(link.request_invitation, self._replicas_changed, link.rng)
+        self.outbound = OutboundPeers(link.fetch_invitation, self._on_replicas_changed, link.rng)
 
     # -- called by the service ---------------------------------------------------------------------
 
@@ -73,97 +73,97 @@ class Dispatcher:
         try:
             if self._poison:
                 self._check_poison(request)
-            pool = self._find(request)
+            pool = self._pool_for(request)
             if type(request) is StepRequest:
                 is_sent = pool.place_stream(request, self._loop.time())
             else:
-                is_sent = pool.lone >= LONE and pool.send_at_once(request, self._loop.time())
+                is_sent = pool.singles >= BYPASS_AFTER and pool.send_unqueued(request, self._loop.time())
             if not is_sent:
                 pool.queue.put(request)
         except IdunnoError as error:
             finish(request, error)
             return
-        if self._timer is None:
-            self._timer = self._loop.call_later(SWEEP_S, self._sweep)
-        if not is_sent and not pool.planned:
-            pool.planned = True
-            self._loop.call_soon(self._flush_planned, pool)  # after all that is read in this turn of the loop
+        if self._sweep_timer is None:
+            self._sweep_timer = self._loop.call_later(SWEEP_S, self._sweep)
+        if not is_sent and not pool.flush_scheduled:
+            pool.flush_scheduled = True
+            self._loop.call_soon(self._scheduled_flush, pool)  # so requests of one loop iteration share a batch
 
     def cancel(self, request: InferenceRequest) -> None:
         request.finished = True
 
     def load(self, model: str) -> Load:
-        found = [pool for (name, _), pool in self._pools.items() if name == model]
-        batches = self._batches.get(model, 0) + sum(pool.batches for pool in found)
-        return Load(batches, sum(pool.queue.requests() for pool in found))
+        pools = [pool for (name, _), pool in self._pools.items() if name == model]
+        batches = self._past_batches.get(model, 0) + sum(pool.batches for pool in pools)
+        return Load(batches, sum(pool.queue.requests() for pool in pools))
 
     # -- called for the node -----------------------------------------------------------------------
 
-    def change_routes(self, changed: Iterable[ModelRoute], gone: Iterable[str], *, are_all: bool = True) -> None:
-        self.knows_all = are_all
+    def change_routes(self, changed: Iterable[ModelRoute], gone: Iterable[str], *, is_caught_up: bool = True) -> None:
+        self.is_caught_up = is_caught_up
         for route in changed:
             self.routes[route.model] = route
         for model in gone:
             self.routes.pop(model, None)
-            self._batches.pop(model, None)
+            self._past_batches.pop(model, None)
         for pool in self._pools.values():
-            self._update(pool)
-        for model, version in list(self._slowest):
+            self._apply_route(pool)
+        for model, version in list(self._peaks):
             if model not in self.routes or self.routes[model].of(version) is None:
-                del self._slowest[model, version]
+                del self._peaks[model, version]
 
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
         pool = self._pool(key)
-        if number in pool.channels or number in self._leaving:
+        if number in pool.channels or number in self._draining:
             # The node sends it again when the signature has changed. Two readers of one socket
             # would take each other's responses.
             packets.close()
             return
         channel = LocalChannel(number, key, packets, self)
         pool.channels[number] = channel
-        self._loop.add_reader(channel.fileno(), channel.readable)
-        self._announce()
-        self.is_idle(channel)
+        self._loop.add_reader(channel.fileno(), channel.on_readable)
+        self._announce_processes()
+        self.on_idle(channel)
 
-    def withdraw(self, number: int) -> None:
-        """Send nothing more on this channel, and notify the node when nothing is in flight."""
+    def drain_channel(self, number: int) -> None:
+        """Send nothing more on this channel, and notify the node once it has drained."""
         channel = next((pool.channels[number] for pool in self._pools.values() if number in pool.channels), None)
         if channel is not None:
-            self._remove(channel)
-            self._leaving[number] = channel
+            self._remove_from_pool(channel)
+            self._draining[number] = channel
             if channel.has_streams:
-                self._link.channel_has_streams(number)
+                self._link.report_open_streams(number)
             if not channel.in_flight:
-                self.is_idle(channel)
-        elif number not in self._leaving:
-            self._link.channel_is_free(number)
+                self.on_idle(channel)
+        elif number not in self._draining:
+            self._link.report_drained(number)
 
     def close(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._sweep_timer is not None:
+            self._sweep_timer.cancel()
         channels = [channel for pool in self._pools.values() for channel in pool.channels.values()]
-        for channel in (*self._leaving.values(), *channels):
+        for channel in (*self._draining.values(), *channels):
             self._close(channel)
         self._pools.clear()
-        self._leaving.clear()
+        self._draining.clear()
         self.inbound.close()
         self.outbound.close()
 
     # -- called by the channels --------------------------------------------------------------------
 
-    def is_idle(self, channel: Channel) -> None:
+    def on_idle(self, channel: Channel) -> None:
         pool = self._pool(channel.key)
         if not isinstance(channel, LocalChannel):
-            pool.is_back(channel)
-        elif channel.number in self._leaving:
+            pool.release_remote(channel)
+        elif channel.number in self._draining:
             pool.send_step(channel, self._loop.time())
             if not channel.in_flight and not channel.has_streams:
-                self._drop(channel)
+                self._drop_channel(channel)
             return
         else:
             pool.idle.append(channel)
             if pool.reported_stuck:
-                self._announce()
+                self._announce_processes()
             if channel.steps:
                 if channel.was_step and pool.queue:
                     channel.was_step = False
@@ -172,35 +172,37 @@ class Dispatcher:
         if pool.queue:
             self._flush(pool, has_waited=True)
 
-    def has_computed(self, channel: LocalChannel, rows: int, took_s: float) -> None:
-        self._meter.computed(channel.key, rows, took_s)
+    def on_computed(self, channel: LocalChannel, rows: int, took_s: float) -> None:
+        self._meter.add_computed(channel.key, rows, took_s)
 
-    def has_responded(self, channel: Channel, trip: RoundTrip) -> None:
-        self._slowest[channel.key].took(trip.compute_s, trip.returned)
+    def on_round_trip(self, channel: Channel, trip: RoundTrip) -> None:
+        self._peaks[channel.key].record(trip.compute_s, trip.returned)
 
-    def has_died(self, channel: Channel, requests: list[InferenceRequest]) -> None:
-        self._drop(channel)
+    def on_death(self, channel: Channel, requests: list[InferenceRequest]) -> None:
+        self._drop_channel(channel)
+        (model, version), reason = channel.key, channel.crash_reason
         for request in requests:
             if request.finished:
                 continue
-            request.deaths += 1
+            request.failed_attempts += 1
             if isinstance(request, RelayedRequest):
                 request.finished = True
-                request.died(channel.death)
-            elif request.deaths == len(requests) == 1 and channel.death.startswith(TIMED_OUT):  # it would again
-                finish(request, ModelFailed(f"model {channel.key[0]} was stopped{_how(channel.death, request)}"))
+                request.on_death(reason)
+            elif request.failed_attempts == len(requests) == 1 and reason.startswith(TIMED_OUT):
+                # A retry would time out too.
+                finish(request, ModelFailed(f"model {model} was stopped{_crash_note(reason, request)}"))
             elif request.pin is not None:
-                text = f"the process of model {channel.key[0]} died during this stream"
-                finish(request, ModelFailed(text + _how(channel.death, request)))
-            elif request.deaths == 1:
+                text = f"the process of model {model} died during this stream"
+                finish(request, ModelFailed(text + _crash_note(reason, request)))
+            elif request.failed_attempts == 1:
                 self.submit(request)
             else:
-                self._mark_poison(request, channel.key[1], channel.death)
-                text = f"this request crashed two processes of model {channel.key[0]}"
-                finish(request, ModelFailed(text + _how(channel.death, request)))
+                self._mark_poison(request, version, reason)
+                text = f"this request crashed two processes of model {model}"
+                finish(request, ModelFailed(text + _crash_note(reason, request)))
 
-    def needs_retry(self, channel: Channel, requests: list[InferenceRequest]) -> None:
-        self._drop(channel)
+    def on_retry(self, channel: Channel, requests: list[InferenceRequest]) -> None:
+        self._drop_channel(channel)
         for request in requests:
             if not request.finished:
                 self.submit(request)
@@ -209,23 +211,22 @@ class Dispatcher:
 
     def _submit_step(self, step: InferenceRequest, pin: Pin) -> None:
         pool = self._pool((step.model, step.version))
-        if self._timer is None:
-            self._timer = self._loop.call_later(SWEEP_S, self._sweep)
+        if self._sweep_timer is None:
+            self._sweep_timer = self._loop.call_later(SWEEP_S, self._sweep)
         if pin.node is not None and pin.node != self.node:
             pool.send_to(pin.node, step, self._loop.time())
             return
-        channel = pool.channels.get(pin.process) or self._leaving.get(pin.process)
+        channel = pool.channels.get(pin.process) or self._draining.get(pin.process)
         if channel is None or channel.key != pool.key:
-            finish(
-                step, Unavailable(f"the process of model {step.model} ended during this stream: send the request again")
-            )
+            text = f"the process of model {step.model} ended during this stream: send the request again"
+            finish(step, Unavailable(text))
             return
         channel.steps.append(step)
-        if channel in pool.idle or channel.number in self._leaving:
+        if channel in pool.idle or channel.number in self._draining:
             pool.send_step(channel, self._loop.time())
 
-    def _find(self, request: InferenceRequest) -> ReplicaPool:
-        """Where the request waits. Raises NotFound, NotReady."""
+    def _pool_for(self, request: InferenceRequest) -> ReplicaPool:
+        """The pool that queues the request. Raises NotFound, NotReady."""
         model, version = request.model, request.version
         route = self.routes.get(model)
         pool = self._pools.get((model, version or (route.version if route is not None else 0)))
@@ -247,124 +248,120 @@ class Dispatcher:
         pool = self._pools.get(key)
         if pool is None:
             pool = self._pools[key] = ReplicaPool(key, self, self._link, self.outbound)
-            self._update(pool)
+            self._apply_route(pool)
         return pool
 
-    def _update(self, pool: ReplicaPool) -> None:
-        """Update the pool from its route."""
+    def _apply_route(self, pool: ReplicaPool) -> None:
         route = self.routes.get(pool.key[0])
         target = None if route is None else route.of(pool.key[1])
-        pool.holders, pool.queue.signature = ((), None) if target is None else (target.holders, target.signature)
+        pool.remote_nodes = () if target is None else target.remote_nodes
+        pool.queue.signature = None if target is None else target.signature
 
-    def _flush_planned(self, pool: ReplicaPool) -> None:
-        pool.planned = False
+    def _scheduled_flush(self, pool: ReplicaPool) -> None:
+        pool.flush_scheduled = False
         self._flush(pool)
 
     def _flush(self, pool: ReplicaPool, *, has_waited: bool = False) -> None:
-        if passed := pool.flush(self._loop.time(), has_waited=has_waited):
-            self._meter.passed(pool.key, passed)
-        self._meter.waiting(pool.key, pool.queue.rows, self.clock())
+        if forwarded := pool.flush(self._loop.time(), has_waited=has_waited):
+            self._meter.add_forwarded(pool.key, forwarded)
+        self._meter.set_waiting(pool.key, pool.queue.rows, self.clock())
 
-    def _replicas_changed(self, key: tuple[str, int]) -> None:
+    def _on_replicas_changed(self, key: tuple[str, int]) -> None:
         if key in self._pools and self._pools[key].queue:
             self._flush(self._pools[key])
 
-    def _announce(self) -> None:
+    def _announce_processes(self) -> None:
         for pool in self._pools.values():
             pool.reported_stuck = pool.stuck_channels()
-        held = [(*key, len(one.channels), one.reported_stuck) for key, one in self._pools.items() if one.channels]
-        self.inbound.announce(ProcessList(held))
+        processes = [(*key, len(one.channels), one.reported_stuck) for key, one in self._pools.items() if one.channels]
+        self.inbound.announce(ProcessList(processes))
 
-    def _drop(self, channel: Channel) -> None:
-        """Discard a channel: its process has ended, or there is a more direct one."""
+    def _drop_channel(self, channel: Channel) -> None:
+        """Discard a channel: its process has ended, or there is a more direct channel."""
         if isinstance(channel, LocalChannel):
-            self._remove(channel)
-            if self._leaving.pop(channel.number, None) is not None:
-                self._link.channel_is_free(channel.number)
+            self._remove_from_pool(channel)
+            if self._draining.pop(channel.number, None) is not None:
+                self._link.report_drained(channel.number)
             self._close(channel)
             while channel.steps:  # they fail, now that the channel is gone
                 self.submit(channel.steps.popleft())
         else:
             pool = self._pool(channel.key)
-            pool.is_back(channel)
+            pool.release_remote(channel)
             self._loop.call_soon(self._flush, pool)
 
-    def _remove(self, channel: LocalChannel) -> None:
+    def _remove_from_pool(self, channel: LocalChannel) -> None:
         """Take the channel out of its pool. If it was the last, requests go to other nodes."""
         pool = self._pool(channel.key)
         if pool.channels.pop(channel.number, None) is not None and channel in pool.idle:
             pool.idle.remove(channel)
-        self._announce()
+        self._announce_processes()
         if not pool.channels:
             for request in pool.queue.clear():
                 self.submit(request)
 
     def _close(self, channel: LocalChannel) -> None:
-        self._loop.remove_reader(channel.fileno())  # first: a copy of the socket keeps a closed one registered
+        self._loop.remove_reader(channel.fileno())  # first, or a duplicated descriptor stays registered
         channel.close()
 
     def _sweep(self) -> None:
         """Fail expired requests, forget unused versions, and report the demand."""
-        now, waits = self._loop.time(), False
+        now, sweep_again = self._loop.time(), False
         for key, pool in list(self._pools.items()):
-            # Only the nodes know whether it is being loaded, and their response may come too late.
+            # Only the nodes know whether the model is loading, and they may respond too late.
             is_relayed = any(isinstance(channel, RelayChannel) for channel in pool.busy_channels())
             why = f"; it may still be loading: see `idunno explain {key[0]}`" if is_relayed else ""
             for request in pool.queue.expired(now):
                 finish(request, DeadlineExceeded(f"the request timed out in the queue of model {key[0]}{why}"))
             self._retry_stuck(pool)
             if pool.queue:
-                self._flush(pool)  # a process here may hang, and another node have one
+                self._flush(pool)  # a local process may hang while a remote one is idle
             busy = list(pool.busy_channels())
             for request in (one for channel in busy for one in channel.in_flight if one.deadline <= now):
                 finish(request, DeadlineExceeded(f"the request timed out waiting for model {key[0]}{why}"))
             if pool.queue or busy:
-                waits = True
+                sweep_again = True
             elif not pool.channels:
                 del self._pools[key]
-                self._batches[key[0]] = self._batches.get(key[0], 0) + pool.batches
+                self._past_batches[key[0]] = self._past_batches.get(key[0], 0) + pool.batches
         if now < self._demand_due:
-            waits = True
+            sweep_again = True
         elif demands := self._meter.take(self.clock()):
             self._link.report_demands(demands)
             self._demand_due = now + DEMAND_S - SWEEP_S / 2
-        self._timer = self._loop.call_later(SWEEP_S, self._sweep) if waits else None
+        self._sweep_timer = self._loop.call_later(SWEEP_S, self._sweep) if sweep_again else None
 
     def _retry_stuck(self, pool: ReplicaPool) -> None:
         """Retry stuck requests elsewhere. The nodes do that for the batches that they relay."""
-        slowest, now = self._slowest[pool.key], self.clock()
+        peak, now = self._peaks[pool.key], self.clock()
         signature = pool.queue.signature
         # A call that model.toml allows is not stuck, and a second one would block another process.
         allowed_s = 0.0 if signature is None else signature.timeout_s
         for channel in list(pool.busy_channels()):
-            if not isinstance(channel, RelayChannel) and channel.is_overdue(slowest, now - allowed_s):
+            if not isinstance(channel, RelayChannel) and channel.is_overdue(peak, now - allowed_s):
                 for request in channel.mark_stuck():
-                    request.deaths += 1
+                    request.failed_attempts += 1
                     self.submit(request)
         if pool.stuck_channels() != pool.reported_stuck:
-            self._announce()
+            self._announce_processes()
 
-    def _mark_poison(self, request: InferenceRequest, version: int, death: str) -> None:
+    def _mark_poison(self, request: InferenceRequest, version: int, reason: str) -> None:
         log.warning("request refused from now on: it killed two processes", extra={"model": request.model})
         while len(self._poison) >= POISON_MAX:
             del self._poison[next(iter(self._poison))]
-        request = request.of if isinstance(request, RequestPart) else request  # it comes again as a whole
-        self._poison[digest(request, version)] = self._loop.time() + POISON_S, death
+        request = request.parent if isinstance(request, RequestPart) else request  # clients resend the unsplit request
+        self._poison[digest(request, version)] = self._loop.time() + POISON_S, reason
 
     def _check_poison(self, request: InferenceRequest) -> None:
         """Raises ModelFailed for a request that killed two processes of this version."""
         route = self.routes.get(request.model)
         version = request.version or (route.version if route is not None else 0)
-        until_s, death = self._poison.get(digest(request, version), (0.0, ""))
+        until_s, reason = self._poison.get(digest(request, version), (0.0, ""))
         if until_s > self._loop.time():
-            refused = f"this request is refused for {POISON_S / 60:g} minutes"
-            raise ModelFailed(
-                f"{refused}, since it killed two processes of model {request.model}{_how(death, request)}"
-            )
+            text = f"this request is refused for {POISON_S / 60:g} minutes, since it killed two processes"
+            raise ModelFailed(f"{text} of model {request.model}{_crash_note(reason, request)}")
 
 
-def _how(death: str, request: InferenceRequest) -> str:
-    """How a process ended, as far as the sender of `request` may know it."""
-    if not death:
-        return ""
-    return f": {death if request.sees_output else as_told_over_http(request.model, death)}"
+def _crash_note(reason: str, request: InferenceRequest) -> str:
+    """The crash reason as an error suffix, redacted unless the sender may read the model's logs."""
+    return reason and f": {reason if request.can_read_logs else redact_with_hint(request.model, reason)}"

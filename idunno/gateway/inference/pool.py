@@ -19,13 +19,13 @@ from idunno.gateway.inference.core.queue import Queue
 from idunno.gateway.inference.core.request import InferenceRequest, PackedRows
 from idunno.gateway.inference.core.stream import StepRequest
 
-RELAYS: Final = 2
-"""Batches of one model that are relayed through the nodes at once."""
+RELAYS_MAX: Final = 2
+"""The limit on one model's batches in flight through the nodes."""
 DISCOVER_S: Final = 1.0
-"""How often further replicas are looked for while they could help."""
-WAITED_S: Final = 0.01
-"""A batch shorter than this is sent regardless of deadlines: the clock is no finer."""
-LONE: Final = 8
+"""How often a pool that needs more replicas tries to link to other nodes."""
+RESOLUTION_S: Final = 0.01
+"""The resolution of deadlines. A quicker batch is sent without checking them."""
+BYPASS_AFTER: Final = 8
 """After this many requests in a row that arrived alone, the next one bypasses the queue."""
 
 
@@ -35,29 +35,29 @@ class ReplicaPool:
         self.queue = Queue()
         self.channels: dict[int, LocalChannel] = {}
         self.idle: list[LocalChannel] = []
-        self.holders: tuple[str, ...] = ()  # other nodes that may have it
-        self.planned = False  # a flush comes in this turn of the loop
-        self.reported_stuck = 0  # of the local channels, as announced to other gateways
+        self.remote_nodes: tuple[str, ...] = ()  # other nodes that may have a process for this version
+        self.flush_scheduled = False
+        self.reported_stuck = 0  # the number of stuck local channels, as announced to other gateways
         self.batches = 0
-        self.lone = 0  # batches in a row of one request that did not wait
-        self._relays = [RelayChannel(key, owner, link) for _ in range(RELAYS)]  # those that are idle
-        self._remote: dict[Channel, None] = {}  # busy channels to other nodes
-        self._streams: list[tuple[str | None, InferenceRequest]] = []  # of this gateway, with their nodes
+        self.singles = 0  # consecutive batches with a single request that did not wait
+        self._idle_relays = [RelayChannel(key, owner, link) for _ in range(RELAYS_MAX)]
+        self._busy_remote: dict[Channel, None] = {}
+        self._streams: list[tuple[str | None, InferenceRequest]] = []  # this gateway's streams, with their nodes
         self._is_flushing = False
         self._discover_due = 0.0
 
     def busy_channels(self) -> Iterator[Channel]:
         yield from (channel for channel in self.channels.values() if channel.in_flight)
-        yield from self._remote
+        yield from self._busy_remote
 
     def stuck_channels(self) -> int:
         return sum(channel.is_stuck for channel in self.channels.values())
 
-    def is_back(self, channel: Channel) -> None:
-        """A channel to another node is idle again."""
-        self._remote.pop(channel, None)
+    def release_remote(self, channel: Channel) -> None:
+        """Mark a channel to another node as idle."""
+        self._busy_remote.pop(channel, None)
         if isinstance(channel, RelayChannel) and not channel.node:
-            self._relays.append(channel)
+            self._idle_relays.append(channel)
 
     def place_stream(self, first: StepRequest, now: float) -> bool:
         """Choose the node with the fewest of this gateway's streams for each process, since a
@@ -68,7 +68,7 @@ class ReplicaPool:
         processes |= {one.peer.node: one.processes - one.reported_stuck for one in self._replicas(self._owner.clock())}
         loads = {node: counts[node] / number for node, number in processes.items() if number > 0}
         node = min(loads, key=loads.__getitem__, default=None)
-        self._streams.append((node, first.of))
+        self._streams.append((node, first.parent))
         if node is not None:
             self.send_to(node, first, now)
         return node is not None
@@ -81,7 +81,7 @@ class ReplicaPool:
             channel = RelayChannel(self.key, self._owner, self._link, node)
         else:
             channel = PeerChannel(self.key, self._owner, replica)
-        self._remote[channel] = None
+        self._busy_remote[channel] = None
         channel.send([step], None, now)
 
     def send_step(self, channel: LocalChannel, now: float) -> None:
@@ -94,8 +94,8 @@ class ReplicaPool:
                 channel.was_step = True
                 channel.send([step], None, now)
 
-    def send_at_once(self, request: InferenceRequest, now: float) -> bool:
-        """Returns whether a process has it. That saves a turn of the loop."""
+    def send_unqueued(self, request: InferenceRequest, now: float) -> bool:
+        """Bypass the queue if possible, to save a loop iteration. Returns whether it was sent."""
         content = request.content
         if not self.idle or self.queue.rows or type(content) is not PackedRows or content.rows > 1:
             return False
@@ -106,76 +106,75 @@ class ReplicaPool:
         return True
 
     def flush(self, now: float, *, has_waited: bool = False) -> int:
-        """Send as much as the channels take. Returns the rows that went to other nodes. `now`: the
-        clock of the deadlines."""
+        """Send queued batches, and return the number of rows forwarded. `now`: the loop's time."""
         if self._is_flushing:  # a channel that refuses its batch is idle again at once
             return 0
-        self._is_flushing, passed = True, 0
+        self._is_flushing, forwarded = True, 0
         try:
             while self.queue and (channel := self._idle_channel() if self.idle else self._remote_channel()) is not None:
                 batch, subqueue = self.queue.take(len(self.idle) or 1, is_remote=not self.idle)
                 if not batch:
                     break
-                if has_waited and channel.latency.least_s > WAITED_S:
-                    batch = self._in_time(batch, now + channel.latency.least_s)
+                if has_waited and channel.latency.min_s > RESOLUTION_S:
+                    batch = self._shed_late(batch, now + channel.latency.min_s)
                 if batch:
-                    is_here = self._take(channel)
+                    is_local = self._mark_busy(channel)
                     self.batches += 1
-                    self.lone = 0 if has_waited or len(batch) > 1 else self.lone + 1
+                    self.singles = 0 if has_waited or len(batch) > 1 else self.singles + 1
                     channel.send(batch, subqueue, now)
-                    passed += 0 if is_here else channel.rows
+                    forwarded += 0 if is_local else channel.rows
         finally:
             self._is_flushing = False
-        return passed
+        return forwarded
 
-    def _take(self, channel: Channel) -> bool:
-        """Mark the channel busy. Returns whether it leads to a process here."""
+    def _mark_busy(self, channel: Channel) -> bool:
+        """Mark the channel busy. Returns whether it is local."""
         if isinstance(channel, LocalChannel):
             self.idle.remove(channel)
             return True
         if isinstance(channel, RelayChannel):
-            self._relays.remove(channel)
-        self._remote[channel] = None
+            self._idle_relays.remove(channel)
+        self._busy_remote[channel] = None
         return False
 
     def _idle_channel(self) -> LocalChannel:
-        """Of several the one that is not busy with a job."""
+        """The idle channel with the lowest latency, which avoids a process that runs a job."""
         if len(self.idle) == 1:
             return self.idle[0]
         now = self._owner.clock()
         return min(self.idle, key=lambda channel: channel.latency.wait_s(now))
 
     def _remote_channel(self) -> Channel | None:
-        """None: it is better to wait."""
+        """None if waiting is quicker than forwarding."""
         if not self.channels:
             return self._any_remote_channel(self._owner.clock())
-        if not self.holders:
+        if not self.remote_nodes:
             return None
         now = self._owner.clock()
-        here_s = routing.last_wait_s([channel.latency for channel in self.channels.values()], self.queue.rows, now)
-        if here_s < routing.GAIN_S:
+        local_s = routing.last_wait_s([channel.latency for channel in self.channels.values()], self.queue.rows, now)
+        if local_s < routing.GAIN_MIN_S:
             return None
         replica = routing.better_of_two(self._replicas(now), now, self._owner.rng)
-        if replica is None or here_s < replica.wait_s(now) + routing.GAIN_S:
+        if replica is None or local_s < replica.wait_s(now) + routing.GAIN_MIN_S:
             return None
         return PeerChannel(self.key, self._owner, replica)
 
     def _any_remote_channel(self, now: float) -> Channel | None:
-        """For a model without a process here."""
+        """A channel for a model that has no local process."""
         replicas = self._replicas(now)
         if not replicas:
-            return self._relays[-1] if self._relays else None
+            return self._idle_relays[-1] if self._idle_relays else None
         replica = routing.better_of_two(replicas, now, self._owner.rng)
         return None if replica is None else PeerChannel(self.key, self._owner, replica)
 
     def _replicas(self, now: float) -> list[Replica]:
         if now >= self._discover_due:
             self._discover_due = now + DISCOVER_S
-            self._outbound.discover(self.holders, now)
+            self._outbound.discover(self.remote_nodes, now)
         return self._outbound.replicas(self.key, now)
 
-    def _in_time(self, batch: list[InferenceRequest], finishes: float) -> list[InferenceRequest]:
+    def _shed_late(self, batch: list[InferenceRequest], end_time: float) -> list[InferenceRequest]:
         for request in batch:
-            if request.deadline < finishes:
+            if request.deadline < end_time:
                 finish(request, DeadlineExceeded(f"the request timed out in the queue of model {self.key[0]}"))
         return [request for request in batch if not request.finished]

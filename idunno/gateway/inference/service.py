@@ -24,7 +24,7 @@ from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, History
 from idunno.gateway.inference.core.packing import packer
 from idunno.gateway.inference.core.request import Backend, Body, ModelRoute, Outputs, PackedRows, deadline_s
-from idunno.gateway.inference.core.stats import APPLICATION, Counts, RequestStats
+from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, Counts, RequestStats
 from idunno.gateway.inference.core.stream import Stream, StreamedRequest, Streams, Timer
 from idunno.scheduler.api.calls import Streaming
 from idunno.scheduler.state.printed_lines import without_lines
@@ -104,7 +104,7 @@ class InferenceService:
                 raise InvalidArgument(f"{request.model} does not stream: only a model with a `stream` generator does")
             elif endpoint.plan is not None and not request.version:
                 run = self.applications.submit(request, endpoint.plan, max_age_s)
-                request.work = None if request.finished else run
+                request.operation = None if request.finished else run
             else:
                 if not request.skips_breaker:
                     endpoint.breaker.check(request.model, request.started)
@@ -123,7 +123,7 @@ class InferenceService:
             version = self.applications.next_streaming_version(endpoint.plan)
         elif not request.skips_breaker:
             endpoint.breaker.check(request.model, request.started)
-        request.work = stream = self.streams.add(request, version)
+        request.operation = stream = self.streams.add(request, version)
         stream.start(body, "open" if streaming == "required" else "try")
 
     def resolve(self, name: str) -> ModelEndpoint:
@@ -146,7 +146,7 @@ class InferenceService:
         return self.endpoint(model).route
 
     def endpoint(self, model: str, version: int = 0) -> ModelEndpoint:
-        """`version`: 0 for the one that serves. Raises NotFound."""
+        """`version`: 0 for the serving version. Raises NotFound."""
         if version:
             serving = self.endpoint(model)
             found = serving if version == serving.route.version else serving.others.get(version)
@@ -169,14 +169,14 @@ class InferenceService:
         return new
 
     def counts(self) -> list[Counts]:
-        """Of all models."""
+        """The statistics of all models."""
         routes, load = self.backend.routes, self.backend.load
         return [Counts(model, one.version, self.endpoint(model).stats, *load(model)) for model, one in routes.items()]
 
     def all_counts(self) -> list[Counts]:
-        """Also of the applications that have had a request."""
+        """The statistics of all models, and of the applications that have had a request."""
         used = [(name, one) for name, one in self._applications.items() if name in self.applications.plans]
-        return [*self.counts(), *(Counts(APPLICATION + name, 0, one.stats, 0, 0) for name, one in used)]
+        return [*self.counts(), *(Counts(APPLICATION_PREFIX + name, 0, one.stats, 0, 0) for name, one in used)]
 
     def check_alias(self, alias: str, name: str) -> None:
         """Call this before `alias` gets a request that may be meant for `name`. Raises Conflict."""
@@ -188,7 +188,7 @@ class InferenceService:
 
     def check_caught_up(self) -> None:
         """Raises NotReady until the node has reported all models."""
-        if not self.backend.knows_all:
+        if not self.backend.is_caught_up:
             raise NotReady(CATCHING_UP)
 
 
@@ -196,7 +196,7 @@ class ClientRequest(StreamedRequest):
     """A request of a client. Its transport implements `respond` and `refuse`, of which exactly one
     is called, and `send_chunk` if it can stream."""
 
-    __slots__ = ("began", "caller", "endpoint", "number", "service", "started", "traceparent", "work")
+    __slots__ = ("began", "caller", "endpoint", "number", "operation", "service", "started", "traceparent")
 
     skips_breaker = False
 
@@ -217,11 +217,11 @@ class ClientRequest(StreamedRequest):
         self.service, self.endpoint = service, endpoint
         self.caller, self.began, self.traceparent = caller, began, traceparent
         self.number = 0  # in the history, which derives the request's id from it
-        self.work: Run | Stream | None = None
+        self.operation: Run | Stream | None = None
         # Calling the base class would take a twentieth of a small request's time.
         self.model, self.content, self.version, self.values = endpoint.route.model, content, version, values
         self.client, self.deadline = client, now + endpoint.deadline_s
-        self.deaths, self.finished, self.trip = 0, False, None
+        self.failed_attempts, self.finished, self.trip = 0, False, None
 
     # -- what a transport implements ---------------------------------------------------------------
 
@@ -245,50 +245,50 @@ class ClientRequest(StreamedRequest):
     # -- what a transport calls --------------------------------------------------------------------
 
     def resume(self) -> None:
-        if isinstance(self.work, Stream):
-            self.work.resume()
+        if isinstance(self.operation, Stream):
+            self.operation.resume()
 
     def cancel(self) -> None:
         """The client has gone."""
-        work, self.work = self.work, None
-        if work is None:
+        operation, self.operation = self.operation, None
+        if operation is None:
             self.service.cache.cancel(self)
         else:
-            work.cancel()
+            operation.cancel()
 
     # -- what the service calls --------------------------------------------------------------------
 
     def chunk(self, value: bytes) -> bool:
         if not self.number:
             self.number = self.service.history.next_number()
-            self.endpoint.breaker.worked()
+            self.endpoint.breaker.record_success()
         return self.send_chunk(value)
 
     def done(self, outputs: Outputs) -> None:
-        endpoint, content, now, self.work = self.endpoint, self.content, self.service.clock(), None
+        endpoint, content, now, self.operation = self.endpoint, self.content, self.service.clock(), None
         self.number = self.number or self.service.history.next_number()
         rows = len(outputs.values) or (content.rows if type(content) is PackedRows else 1)
         endpoint.stats.add(rows, self.started, now, self.trip)
-        endpoint.breaker.worked()
+        endpoint.breaker.record_success()
         self.respond(outputs)
-        self._record(outputs.version, 200, "", rows, now)
+        self._add_to_history(outputs.version, 200, "", rows, now)
 
     def failed(self, error: IdunnoError) -> None:
-        self.work = None
+        self.operation = None
         try:
             if isinstance(error, Conflict) and self._resubmit():
                 return
         except IdunnoError as again:
             error = again
         # Once a chunk is sent, the model has worked, and the failure may be the client's.
-        endpoint, now, has_worked = self.endpoint, self.service.clock(), bool(self.number)
+        endpoint, now, has_streamed = self.endpoint, self.service.clock(), bool(self.number)
         self.number = self.number or self.service.history.next_number()
         endpoint.stats.add_failure(now - self.started, error.code)
-        if not has_worked and endpoint.breaker.failed(error, now - self.started, now):
+        if not has_streamed and endpoint.breaker.record_failure(error, now - self.started, now):
             log.warning("model keeps failing: circuit breaker open", extra={"model": self.model, "code": error.code})
         self.refuse(error)
         text = without_lines(str(error))[:ERROR_CHARACTERS_MAX]
-        self._record(self.version or endpoint.route.version, error.http_status, text, 0, now)
+        self._add_to_history(self.version or endpoint.route.version, error.http_status, text, 0, now)
 
     def _resubmit(self) -> bool:
         """Raises IdunnoError."""
@@ -301,7 +301,7 @@ class ClientRequest(StreamedRequest):
             self.service.submit(self)
         return content is not None
 
-    def _record(self, version: int, status: int, error: str, rows: int, now: float) -> None:
+    def _add_to_history(self, version: int, status: int, error: str, rows: int, now: float) -> None:
         history, written = self.service.history, self.service.clock()
         # Readers of the history need ascending numbers, and a stream got its own at its start.
         order = self.number if self.number == history.number else history.next_number()

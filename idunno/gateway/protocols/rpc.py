@@ -51,15 +51,15 @@ class RpcRequests:
 
 
 class _RpcPrediction(ClientRequest):
-    __slots__ = ("_body", "_id", "_rpcs", "sees_output", "skips_breaker")
+    __slots__ = ("_body", "_id", "_rpcs", "can_read_logs", "skips_breaker")
 
     def __init__(self, rpcs: RpcRequests, endpoint: ModelEndpoint, message: RpcRequest, body: Body) -> None:
         service, client = rpcs.service, ("rpc", message.caller)
         began, traceparent = service.clock() - message.read_s, message.traceparent.encode()
         super().__init__(service, endpoint, body, client, message.caller, began, traceparent, message.version)
-        self._rpcs, self._id, self._body, self.sees_output = rpcs, message.id, body, message.sees_output
+        self._rpcs, self._id, self._body, self.can_read_logs = rpcs, message.id, body, message.can_read_logs
         # An owner needs the model's own error, and a durable request passed when it was stored.
-        self.skips_breaker = message.sees_output or message.is_replay
+        self.skips_breaker = message.can_read_logs or message.is_replay
         self.deadline = self.started + message.left_s
 
     def repack(self, endpoint: ModelEndpoint) -> Body:

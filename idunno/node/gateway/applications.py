@@ -12,12 +12,7 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.gateway.control.messages import RpcRequest
 from idunno.node.gateway.predictions import GatewayRpcs
-from idunno.scheduler.api.applications import (
-    APPLICATION_STATS,
-    ApplicationStats,
-    ByApplication,
-    VariantStats,
-)
+from idunno.scheduler.api.applications import APPLICATION_STATS, ApplicationStats, ByApplication, VariantStats
 from idunno.wire.calls import Call, Method, Peers, Registrar, Role, left_s
 
 OWN_STATS: Final = Method("application.own-figures", ByApplication, ApplicationStats, Role.NODE, provisional=True)

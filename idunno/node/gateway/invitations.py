@@ -21,7 +21,7 @@ INVITE_S: Final = 3.0
 
 
 class GatewayInvitations:
-    """`invite` has this node's gateway invite that of the node with this name."""
+    """`invite(name)` gets an invitation from this node's gateway for the node `name`."""
 
     def __init__(
         self,
@@ -33,8 +33,8 @@ class GatewayInvitations:
         self._roster, self._invite, self._peers = roster, invite, peers
         server.register(INVITE, self._serve)
 
-    async def of(self, name: str) -> Invitation:
-        """It has no port if the node gives none: it is off, or of an earlier release."""
+    async def fetch(self, name: str) -> Invitation:
+        """The invitation has no port if the node is down or runs an earlier release."""
         try:
             node = self._roster().resolve(name)
             invitation = await self._peers.to(node.node).call(INVITE, Empty(), timeout_s=INVITE_S)

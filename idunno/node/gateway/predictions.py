@@ -22,7 +22,7 @@ CHECK_S: Final = 0.5
 """How often a waiting request checks that the gateway still runs."""
 SILENT_S: Final = 4.0
 """A gateway that is silent for this long hangs. It starts in less, also on a busy machine."""
-STEP_LATE_S: Final = 2.0
+STEP_GRACE_S: Final = 2.0
 """After a step's timeout, the gateway has this long to report what the step waited for."""
 
 
@@ -37,7 +37,7 @@ class Gateway(Protocol):
 
 
 class GatewayRpcs:
-    """The requests that this node has with its gateway."""
+    """The RPCs that this node has in flight to its gateway."""
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway, self.numbers = gateway, itertools.count()
@@ -49,11 +49,11 @@ class GatewayRpcs:
     ) -> tuple[RpcResponse, bytes]:
         """The last response. Raises its error, and Unavailable, DeadlineExceeded."""
         responses = self._waiting[request.id] = asyncio.Queue()
-        timeout_s, is_open = request.left_s + (0 if request.streaming == "no" else STEP_LATE_S), True
+        timeout_s, is_open = request.left_s + (0 if request.streaming == "no" else STEP_GRACE_S), True
         try:
             async with asyncio.timeout(timeout_s):
                 await self._gateway.send_rpc(request, data)
-                response, data = await self._first(responses)
+                response, data = await self._first_response(responses)
             while response.chunk and on_chunk is not None:
                 await on_chunk(data)
                 self._gateway.control_rpc(RpcControl(request.id))
@@ -70,7 +70,7 @@ class GatewayRpcs:
             raise from_code(response.code, response.text)
         return response, data
 
-    async def _first(self, responses: asyncio.Queue[tuple[RpcResponse, bytes]]) -> tuple[RpcResponse, bytes]:
+    async def _first_response(self, responses: asyncio.Queue[tuple[RpcResponse, bytes]]) -> tuple[RpcResponse, bytes]:
         """Raises Unavailable if the gateway hangs, so that the client tries another node."""
         for checks in itertools.count(1):
             with suppress(TimeoutError):
@@ -84,8 +84,7 @@ class GatewayRpcs:
         if response.id in self._waiting:
             self._waiting[response.id].put_nowait((response, data))
 
-    def lost(self) -> None:
-        """The gateway has ended."""
+    def on_gateway_exit(self) -> None:
         for number in self._waiting:
             self.receive(RpcResponse(number, code=Unavailable.code, text="the node's gateway has just ended"), b"")
 
@@ -109,7 +108,7 @@ class RpcPredictions:
         if request.may_wait and (needs_s := deadline_s(map(self._gateway.route, models))) > DEADLINE_S:
             return Prediction(request.model, 0, 0, needs_s=needs_s)
         is_replay = actor.role is Role.NODE  # of a durable request, whose sender will read the error
-        passed = RpcRequest(
+        forwarded = RpcRequest(
             next(self._rpcs.numbers),
             request.model,
             kind=request.kind,
@@ -117,7 +116,7 @@ class RpcPredictions:
             version=request.version,
             streaming=request.streaming,
             caller=actor.name,
-            sees_output=not is_replay and (actor.name == owner or actor.may(Role.ADMIN)),
+            can_read_logs=not is_replay and (actor.name == owner or actor.may(Role.ADMIN)),
             is_replay=is_replay,
             traceparent=request.traceparent[:ERROR_CHARACTERS_MAX],
             read_s=clock() - began_s,
@@ -126,7 +125,7 @@ class RpcPredictions:
         async def send_chunk(chunk: bytes) -> None:
             await send_all(lambda part: call.send(part, CHUNK_NOTE), chunk)
 
-        response, data = await self._rpcs.call(passed, content, send_chunk)
+        response, data = await self._rpcs.call(forwarded, content, send_chunk)
         assert response.prediction is not None
         await send_all(call.send, data)
         return response.prediction

@@ -29,19 +29,19 @@ READ_S: Final = 2.0
 """Requests that need a signature wait this long."""
 READ_AGAIN_S: Final = 10.0
 READS_MAX: Final = 4
-"""At once. A node that starts may have hundreds to read."""
+"""The limit on concurrent reads. A node that starts may have hundreds to read."""
 
 
-class _Version:
+class _VersionState:
     def __init__(self, record: ModelRecord) -> None:
         self.record = record
         self.signature: Signature | None = None
-        self.reading: asyncio.Task[None] | None = None
+        self.read_task: asyncio.Task[None] | None = None
         self.was_tried = False
 
 
 class GatewayRoutes:
-    """`changed` is called with a model whose route has changed."""
+    """`on_change` is called with a model whose route has changed."""
 
     def __init__(
         self,
@@ -49,31 +49,32 @@ class GatewayRoutes:
         machine: ClusterStateMachine,
         channels: ProcessChannels,
         store: Store | None,
-        changed: Callable[[str], None],
+        on_change: Callable[[str], None],
     ) -> None:
-        self._name, self._machine, self._channels, self._store, self._changed = name, machine, channels, store, changed
-        self._versions: dict[str, dict[int, _Version]] = {}  # by model and number
+        self._name, self._machine, self._channels, self._store = name, machine, channels, store
+        self._on_change = on_change
+        self._versions: dict[str, dict[int, _VersionState]] = {}  # by model and number
         self._reads, self._tasks = asyncio.Semaphore(READS_MAX), Tasks()
 
     def of(self, model: str) -> ModelRoute | None:
-        """None: the model is gone."""
+        """The model's route, or None if the model is gone."""
         registry, before = self._machine.registry, self._versions.pop(model, {})
         serving = registry.find(model)
         numbers = [] if serving is None else [serving.version, *self._machine.pinned_versions(model)]
-        versions: dict[int, _Version] = {}
+        versions: dict[int, _VersionState] = {}
         for number in dict.fromkeys(numbers):
             if (record := registry.version(model, number)) is not None:
                 # A model of the same name may have been deployed again.
                 is_known = number in before and before[number].record.files == record.files
-                versions[number] = before.pop(number) if is_known else _Version(record)
+                versions[number] = before.pop(number) if is_known else _VersionState(record)
                 versions[number].record = record
         for gone in before.values():
-            if gone.reading is not None:
-                gone.reading.cancel()
+            if gone.read_task is not None:
+                gone.read_task.cancel()
         if not versions:
             return None
         self._versions[model] = versions
-        first, *others = map(self._route, versions.values())
+        first, *others = map(self._build_route, versions.values())
         found = registry.rollout(model)
         rollout = (found.version, found.percent) if found is not None else None
         return msgspec.structs.replace(first, others=tuple(others), rollout=rollout)
@@ -81,14 +82,14 @@ class GatewayRoutes:
     async def stop(self) -> None:
         await self._tasks.end()
 
-    def _route(self, version: _Version) -> ModelRoute:
+    def _build_route(self, version: _VersionState) -> ModelRoute:
         record = version.record
         for channel in self._channels:
             if (channel.model, channel.version) == (record.model, record.version):
                 version.signature = channel.signature
         ready = [self._machine.roster.name(worker.node) for worker in record.workers if worker.state == "ready"]
-        if version.signature is None and version.reading is None and ready and self._store is not None:
-            version.reading = self._tasks.begin(self._read(self._store, version), "signature for the gateway")
+        if version.signature is None and version.read_task is None and ready and self._store is not None:
+            version.read_task = self._tasks.begin(self._fetch(self._store, version), "signature for the gateway")
         signature = version.signature
         return ModelRoute(
             model=record.model,
@@ -100,11 +101,11 @@ class GatewayRoutes:
             # The gateway needs no labels, and there may be 20,000.
             signature=None if signature is None else msgspec.structs.replace(signature, labels=()),
             digest="" if signature is None else rules_of(signature),
-            signature_pending=signature is None and version.reading is not None and not version.was_tried,
-            holders=tuple(name for name in ready if name != self._name),
+            signature_pending=signature is None and version.read_task is not None and not version.was_tried,
+            remote_nodes=tuple(name for name in ready if name != self._name),
         )
 
-    async def _read(self, store: Store, version: _Version) -> None:
+    async def _fetch(self, store: Store, version: _VersionState) -> None:
         record = version.record
         while version.signature is None:
             try:
@@ -115,6 +116,6 @@ class GatewayRoutes:
                 log.debug("signature not read", extra={"model": record.model, "error": str(error)})
             if version.signature is not None or not version.was_tried:
                 version.was_tried = True
-                self._changed(record.model)
+                self._on_change(record.model)
             if version.signature is None:
                 await asyncio.sleep(READ_AGAIN_S)

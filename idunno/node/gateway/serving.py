@@ -36,7 +36,7 @@ from idunno.wire.server import Server
 from idunno.worker.hosting.channels import ProcessChannels
 
 GRACE_S: Final = 1.0
-"""For the requests in flight when the node stops. Most take milliseconds."""
+"""The time that requests in flight get when the node stops. Most take milliseconds."""
 
 
 class Serving:
@@ -73,7 +73,7 @@ class Serving:
             spawn,
             relay=lambda batch, data: self._relay.submit(batch, data),
             user_calls=UserCalls(lambda: machine.roster, server.serve_socket),
-            get_invitation=lambda node: invitations.of(node),
+            get_invitation=lambda node: invitations.fetch(node),
             on_demand=on_demand,
             store=store,
             pair=pair,
@@ -100,15 +100,15 @@ class Serving:
         certificate, key = self._certificate
         if config.http_certificate:
             certificate, key = config.http_certificate, config.http_key
-        places = [Address(name, is_open(one)) for name, one in zip(protocols, sockets, strict=True)]
-        for shown, one, at in zip(addresses(sockets), sockets, places, strict=True):
+        configs = [Address(name, is_open(one)) for name, one in zip(protocols, sockets, strict=True)]
+        for shown, one, address_config in zip(addresses(sockets), sockets, configs, strict=True):
             host, port = one.getsockname()[:2]
-            self._bound[shown] = host, port, at
-        if any(place.is_open for place in places):
+            self._bound[shown] = host, port, address_config
+        if any(one.is_open for one in configs):
             _check_certificate(certificate, key)
         names = [name.strip() for name in config.http_names.split(",") if name.strip()]
-        place = parse_address(config.listen)[0], config.gateway_port
-        self._gateway.start(sockets, Listen(config.name, names, places, certificate, key, place))
+        peer_address = parse_address(config.listen)[0], config.gateway_port
+        self._gateway.start(sockets, Listen(config.name, names, configs, certificate, key, peer_address))
 
     def caught_up(self) -> None:
         """The state machine has every change that was acknowledged before this node started."""
@@ -133,8 +133,7 @@ class Serving:
 
 
 def _check_certificate(certificate: str, key: str) -> None:
-    """Now, because a gateway that cannot read them would be started again and again. Raises
-    InvalidArgument."""
+    """Raises InvalidArgument. A gateway that cannot read the files would restart forever."""
     try:
         http_context(certificate, key)
     except OSError as error:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from idunno.gateway.control.messages import ControlResponse, GetStats, Invitation, Invite
-from idunno.gateway.inference.core.history import KEPT, PastRequest
+from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.gateway.inference.core.stats import Counts
 
 TIMEOUT_S: Final = 2.0
@@ -22,16 +22,16 @@ class GatewayStats:
         self._send, self._numbers = send, itertools.count()
         self._waiting: dict[int, asyncio.Future[ControlResponse]] = {}
 
-    async def requests(self, *, after: int = 0, limit: int = KEPT, only_traced: bool = False) -> list[PastRequest]:
+    async def requests(self, *, after: int = 0, limit: int = KEPT_MAX, only_traced: bool = False) -> list[PastRequest]:
         """Newest first. `after`: the greatest number that the caller knows."""
         return (await self._call(GetStats(next(self._numbers), after, limit, only_traced))).requests
 
     async def counts(self) -> list[Counts]:
-        """Of all models, since the gateway began: the next one begins at 0."""
+        """The statistics of all models. They restart at 0 with each gateway."""
         return (await self._call(GetStats(next(self._numbers), counts=True))).counts
 
     async def invitation(self, node: str) -> Invitation:
-        """For the gateway of that node."""
+        """An invitation for the gateway of `node`."""
         return (await self._call(Invite(next(self._numbers), node))).invitation
 
     def receive(self, response: ControlResponse) -> None:

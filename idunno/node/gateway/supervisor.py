@@ -1,7 +1,7 @@
 # Keeps the gateway's process running, and sends it what to serve.
 #
-# Rule 1: the node listens, and hands its sockets to each gateway. So a gateway that ends costs its
-#         open connections, and others wait until the next one is there.
+# Rule 1: the node listens, and hands its sockets to each gateway. When a gateway exits, only its
+#         open connections are lost. New connections wait for the next gateway.
 # Rule 2: the node's loop never waits for the gateway. The newest unsent state of each model and
 #         channel is sent when there is room.
 # Rule 3: the first gateway is started when there is a model, or a client connects. A cluster that
@@ -65,21 +65,21 @@ from idunno.worker.storage.signatures import Store
 
 log = logging.getLogger("idunno.gateway")
 
-AGAIN_S: Final = 0.05
-"""The pause before the next gateway is started. It grows while gateways end soon."""
-AGAIN_MAX_S: Final = 30.0
-STEADY_S: Final = 60.0
-"""A gateway that ran this long resets the pause."""
-FULL_S: Final = 0.02
+RESTART_S: Final = 0.05
+"""The backoff before the next gateway is started. It grows while gateways exit early."""
+RESTART_MAX_S: Final = 30.0
+STABLE_S: Final = 60.0
+"""A gateway that ran this long resets the backoff."""
+RESEND_S: Final = 0.02
 """The pause before sending again to a gateway that had no room."""
-CLOSES_S: Final = 1.5
-"""For the batch in flight on a closing channel. The node has 10 s to stop."""
-STREAMS_S: Final = 60.0
+DRAIN_S: Final = 1.5
+"""The time that a draining channel has to finish its batch. The node has 10 s to stop."""
+STREAM_DRAIN_S: Final = 60.0
 """The same for open streams. A node that stops ends its gateway first, and so does not wait."""
 START_S: Final = 5.0
 """How long an RPC waits for a gateway that is restarting. Then the client tries another node."""
-AT_ONCE: Final = 16
-"""Messages read in one turn of the loop."""
+READS_MAX: Final = 16
+"""The limit on messages read per loop iteration."""
 
 
 class GatewaySupervisor:
@@ -108,24 +108,24 @@ class GatewaySupervisor:
         self._listen = Listen(name, [])
         self._relay, self._user_calls = relay, user_calls
         self._get_invitation, self._on_demand = get_invitation, on_demand
-        self._gateway_routes = GatewayRoutes(name, machine, channels, store, self._route_changed)
-        self._keys_due = user_calls is not None  # the gateway does not know the present ones
+        self._gateway_routes = GatewayRoutes(name, machine, channels, store, self._on_route_changed)
+        self._keys_due = user_calls is not None  # the gateway lacks the current keys
         self._packets: Packets | None = None
         self._outbox: Outbox[FromNode] = Outbox(self._send)
         self.stats = GatewayStats(self._send)
         self.rpcs = GatewayRpcs(self)
         self._tasks = Tasks()
-        self._unsent: dict[str, None] = {}  # models
+        self._unsent_models: dict[str, None] = {}
         self._unsent_applications: dict[str, None] = {}
-        self._routes_due = False  # even if there are no models
-        self._unopened: dict[int, ProcessChannel] = {}
-        self._withdrawn: set[int] = set()  # channels, until their processes have ended
+        self._routes_due = False  # send Routes even if no model has changed
+        self._unsent_channels: dict[int, ProcessChannel] = {}
+        self._draining: set[int] = set()  # channel numbers, until their processes have ended
         self._sync_timer: asyncio.TimerHandle | None = None
-        self._closing: dict[int, tuple[asyncio.Event, asyncio.Timeout]] = {}
+        self._drain_waits: dict[int, tuple[asyncio.Event, asyncio.Timeout]] = {}
         # The batches sent to the gateway, by id.
-        self._waiting: dict[int, asyncio.Future[tuple[Predicted, bytes]]] = {}
-        self._number, self._heard_s = 0, 0.0
-        self._wanted = asyncio.Event()
+        self._pending_batches: dict[int, asyncio.Future[tuple[Predicted, bytes]]] = {}
+        self._last_batch_id, self._last_message_s = 0, 0.0
+        self._start_requested = asyncio.Event()
         self._is_caught_up = False
         self._stopping = asyncio.Event()
 
@@ -136,7 +136,7 @@ class GatewaySupervisor:
         self._sockets, self._listen = sockets, listen or self._listen
         self._channels.listener = self
         if self._machine.registry.models() or self._machine.applications.each():
-            self._wanted.set()
+            self._start_requested.set()
         self._tasks.begin(self._keep_running(), "gateway")
 
     def caught_up(self) -> None:
@@ -166,19 +166,19 @@ class GatewaySupervisor:
 
     def follow(self, index: Index, effect: Effect) -> None:
         if isinstance(effect, ModelChanged):
-            self._wanted.set()
-            self._route_changed(effect.model)
+            self._start_requested.set()
+            self._on_route_changed(effect.model)
         elif isinstance(effect, ApplicationChanged):
-            self._wanted.set()
+            self._start_requested.set()
             self._unsent_applications[effect.name], self._routes_due = None, True
             self._sync_soon()
         elif isinstance(effect, RosterChanged):
             self._keys_due, self._routes_due = self._user_calls is not None, True
             self._sync_soon()
 
-    def has(self, model: str, version: int, *, or_withdrawn: bool = False) -> bool:
-        """Whether a process of this node takes requests. A withdrawn one finishes its streams."""
-        channels = (one for one in self._channels if or_withdrawn or one.number not in self._withdrawn)
+    def has_process(self, model: str, version: int, *, or_draining: bool = False) -> bool:
+        """Whether a process of this node takes requests. A draining one finishes its streams."""
+        channels = (one for one in self._channels if or_draining or one.number not in self._draining)
         return self._packets is not None and any((one.model, one.version) == (model, version) for one in channels)
 
     def route(self, model: str) -> ModelRoute | None:
@@ -188,39 +188,39 @@ class GatewaySupervisor:
         """Send a batch to a process of this node. Raises Exhausted, NotReady, DeadlineExceeded."""
         self.check_caught_up()
         model = batch.model
-        if not self.has(model, batch.version, or_withdrawn=True):
+        if not self.has_process(model, batch.version, or_draining=True):
             raise NotReady(f"node {self._name} has no process of model {model} now")
         self.sync()  # the gateway must know the channel
-        self._number += 1
-        number = self._number
+        self._last_batch_id += 1
+        number = self._last_batch_id
         if not self._send(Predict(number, model, batch.version, batch.batch), [data]):
             raise Exhausted(f"the gateway of node {self._name} is overloaded: try again")
         future: asyncio.Future[tuple[Predicted, bytes]] = asyncio.get_running_loop().create_future()
-        self._waiting[number] = future
+        self._pending_batches[number] = future
         try:
             async with asyncio.timeout(timeout_s):
                 return await future
         except TimeoutError:
             raise DeadlineExceeded(f"the request timed out waiting for model {model}") from None
         finally:
-            self._waiting.pop(number, None)
+            self._pending_batches.pop(number, None)
 
     def respond(self, predicted: Predicted, data: bytes) -> None:
         """Return the response to a batch that the gateway had relayed."""
-        if predicted.again:  # it must know first what has changed
+        if predicted.again:  # the gateway needs the changed route first
             self.sync()
         if self._packets is not None:
             self._outbox.put(predicted, [data])
 
     async def send_rpc(self, request: RpcRequest, data: bytes) -> None:
         """Wait until the gateway runs, knows all routes and has room. Raises Unavailable."""
-        self._wanted.set()
+        self._start_requested.set()
         ends_s = asyncio.get_running_loop().time() + START_S
         while not self._stopping.is_set() and asyncio.get_running_loop().time() < ends_s:
             self.sync()
             if self._sync_timer is None and self._send(request, [data]):
                 return
-            await asyncio.sleep(FULL_S)
+            await asyncio.sleep(RESEND_S)
         raise Unavailable(f"the gateway of node {self._name} is not running, or is overloaded: try again")
 
     def control_rpc(self, control: RpcControl) -> None:
@@ -228,11 +228,11 @@ class GatewaySupervisor:
             self._outbox.put(control)
 
     async def silent_s(self, probe_after_s: float) -> float:
-        """How long the gateway has sent nothing. It is probed first if that is longer than this."""
+        """How long the gateway has sent nothing. After `probe_after_s` it is probed first."""
         clock = asyncio.get_running_loop().time
-        if clock() - self._heard_s > probe_after_s:
+        if clock() - self._last_message_s > probe_after_s:
             await self.stats.requests(limit=0)
-        return clock() - self._heard_s
+        return clock() - self._last_message_s
 
     def _close_sockets(self) -> None:
         sockets, self._sockets = self._sockets, ()
@@ -243,48 +243,48 @@ class GatewaySupervisor:
     # -- called by the channels --------------------------------------------------------------------
 
     def channel_opened(self, channel: ProcessChannel) -> None:
-        self._wanted.set()
-        self._unopened[channel.number] = channel
-        self._route_changed(channel.model)
+        self._start_requested.set()
+        self._unsent_channels[channel.number] = channel
+        self._on_route_changed(channel.model)
 
     async def channel_closes(self, channel: ProcessChannel) -> None:
-        self._unopened.pop(channel.number, None)
-        self._withdrawn.add(channel.number)
-        free, timeout = self._closing[channel.number] = asyncio.Event(), asyncio.timeout(CLOSES_S)
+        self._unsent_channels.pop(channel.number, None)
+        self._draining.add(channel.number)
+        drained, timeout = self._drain_waits[channel.number] = asyncio.Event(), asyncio.timeout(DRAIN_S)
         try:
             if self._send(ChannelCloses(channel.number)):
                 async with timeout:
-                    await free.wait()
+                    await drained.wait()
         except TimeoutError:
             log.info("model stops with a request in flight", extra={"model": channel.model})
         finally:
-            del self._closing[channel.number]
+            del self._drain_waits[channel.number]
 
     def channel_closed(self, channel: ProcessChannel) -> None:
-        self._unopened.pop(channel.number, None)
-        self._withdrawn.discard(channel.number)
+        self._unsent_channels.pop(channel.number, None)
+        self._draining.discard(channel.number)
 
     # -- the process -------------------------------------------------------------------------------
 
     async def _keep_running(self) -> None:
-        loop, pause_s = asyncio.get_running_loop(), AGAIN_S
+        loop, backoff_s = asyncio.get_running_loop(), RESTART_S
         for listener in self._sockets:
-            loop.add_reader(listener.fileno(), self._wanted.set)
+            loop.add_reader(listener.fileno(), self._start_requested.set)
         try:
-            await self._wanted.wait()
+            await self._start_requested.wait()
         finally:
             for listener in self._sockets:
                 loop.remove_reader(listener.fileno())
         while True:
             began_s = loop.time()
-            how = await self._run()
+            how = await self._run_gateway()
             if self._stopping.is_set():
                 return
             log.error("gateway ended", extra={"how": how})
-            pause_s = AGAIN_S if loop.time() - began_s > STEADY_S else min(2 * pause_s, AGAIN_MAX_S)
-            await asyncio.sleep(pause_s)
+            backoff_s = RESTART_S if loop.time() - began_s > STABLE_S else min(2 * backoff_s, RESTART_MAX_S)
+            await asyncio.sleep(backoff_s)
 
-    async def _run(self) -> str:
+    async def _run_gateway(self) -> str:
         """Run one gateway until it ends. Returns how it ended."""
         here, there = self._pair()
         packets = Packets(here)
@@ -296,12 +296,12 @@ class GatewaySupervisor:
             return f"it cannot be started: {reason(error)}"
         try:
             self._packets = packets
-            loop.add_reader(packets.fileno(), self._readable)
+            loop.add_reader(packets.fileno(), self._on_readable)
             self._keys_due = self._user_calls is not None
             if not self._send(self._listen, (), [listener.fileno() for listener in self._sockets]):
                 return "its sockets could not be handed over"
-            self._unopened = {channel.number: channel for channel in self._channels}
-            self._unsent = dict.fromkeys(record.model for record in self._machine.registry.models())
+            self._unsent_channels = {channel.number: channel for channel in self._channels}
+            self._unsent_models = dict.fromkeys(record.model for record in self._machine.registry.models())
             self._unsent_applications = dict.fromkeys(record.name for record in self._machine.applications.each())
             self._routes_due = True
             self.sync()
@@ -311,15 +311,15 @@ class GatewaySupervisor:
             loop.remove_reader(packets.fileno())
             packets.close()
             await process.kill()
-            self._lost()
+            self._on_gateway_exit()
 
-    def _lost(self) -> None:
-        """The gateway has ended: drop what was in flight in both directions."""
-        self._outbox.forget()
-        self.rpcs.lost()
-        for free, _ in self._closing.values():
-            free.set()
-        waiting, self._waiting = self._waiting, {}
+    def _on_gateway_exit(self) -> None:
+        """Drop what was in flight in both directions."""
+        self._outbox.clear()
+        self.rpcs.on_gateway_exit()
+        for drained, _ in self._drain_waits.values():
+            drained.set()
+        waiting, self._pending_batches = self._pending_batches, {}
         for future in waiting.values():
             if not future.done():
                 future.set_exception(Unavailable(f"the gateway of node {self._name} has just ended"))
@@ -349,19 +349,18 @@ class GatewaySupervisor:
         if self._keys_due and self._user_calls is not None:
             self._keys_due = not self._send(self._user_calls.valid_keys())
         # Keys go first: with its first routes the gateway begins to reject unknown keys.
-        if not self._keys_due and (self._unsent or self._routes_due) and self._send(self._routes()):
-            self._unsent, self._unsent_applications, self._routes_due = {}, {}, False
-        for number, channel in list(self._unopened.items()):
-            if self._unsent or not self._send(
-                ChannelOpened(number, channel.model, channel.version), (), [channel.gateways.fileno()]
-            ):
+        if not self._keys_due and (self._unsent_models or self._routes_due) and self._send(self._routes_message()):
+            self._unsent_models, self._unsent_applications, self._routes_due = {}, {}, False
+        for number, channel in list(self._unsent_channels.items()):
+            opened = ChannelOpened(number, channel.model, channel.version)
+            if self._unsent_models or not self._send(opened, (), [channel.gateways.fileno()]):
                 break
-            del self._unopened[number]
-        if self._unsent or self._unopened or self._keys_due or self._routes_due:
-            self._sync_timer = asyncio.get_running_loop().call_later(FULL_S, self.sync)
+            del self._unsent_channels[number]
+        if self._unsent_models or self._unsent_channels or self._keys_due or self._routes_due:
+            self._sync_timer = asyncio.get_running_loop().call_later(RESEND_S, self.sync)
 
-    def _routes(self) -> Routes:
-        routes = {model: self._gateway_routes.of(model) for model in self._unsent}
+    def _routes_message(self) -> Routes:
+        routes = {model: self._gateway_routes.of(model) for model in self._unsent_models}
         changed = [route for route in routes.values() if route is not None]
         gone = [model for model, route in routes.items() if route is None]
         nodes = [node.name for node in self._machine.roster.nodes()]
@@ -370,38 +369,37 @@ class GatewaySupervisor:
         removed = [name for name, record in found.items() if record is None]
         return Routes(changed, gone, self._is_caught_up, nodes, applications, removed, clashes(self._machine))
 
-    def _route_changed(self, model: str) -> None:
-        self._unsent[model] = None
+    def _on_route_changed(self, model: str) -> None:
+        self._unsent_models[model] = None
         self._sync_soon()
 
     # -- receiving ---------------------------------------------------------------------------------
 
-    def _readable(self) -> None:
+    def _on_readable(self) -> None:
         assert self._packets is not None
-        self._heard_s = asyncio.get_running_loop().time()
+        self._last_message_s = asyncio.get_running_loop().time()
         try:
-            for packet in _next(self._packets, AT_ONCE):
+            for packet in _receive_packets(self._packets, READS_MAX):
                 try:
-                    self._take(packet)
+                    self._handle_packet(packet)
                 finally:
                     close_all(packet.descriptors)
         except DecodeError as error:
             log.error("message from the gateway cannot be read", extra={"error": str(error)})
         except Ended:
-            asyncio.get_running_loop().remove_reader(self._packets.fileno())  # `_run` sees its end, too
+            asyncio.get_running_loop().remove_reader(self._packets.fileno())  # `_run_gateway` sees its end, too
 
-    def _take(self, packet: Packet) -> None:
+    def _handle_packet(self, packet: Packet) -> None:
         match from_gateway(packet.head):
-            case ChannelFree(number=number, later=later) if number in self._closing:
-                free, timeout = self._closing[number]
+            case ChannelFree(number=number, later=later) if number in self._drain_waits:
+                drained, timeout = self._drain_waits[number]
                 if not later:
-                    free.set()
+                    drained.set()
                 elif not timeout.expired():
-                    timeout.reschedule(asyncio.get_running_loop().time() + STREAMS_S)
+                    timeout.reschedule(asyncio.get_running_loop().time() + STREAM_DRAIN_S)
             case LogLine() as line:
-                log.log(
-                    line.level, "%s", line.text, extra={f"gateway_{name}": text for name, text in line.fields.items()}
-                )
+                fields = {f"gateway_{name}": text for name, text in line.fields.items()}
+                log.log(line.level, "%s", line.text, extra=fields)
             case ControlResponse() as response:
                 self.stats.receive(response)
             case GetInvitation(node=node) if self._get_invitation is not None:
@@ -416,7 +414,7 @@ class GatewaySupervisor:
             case Predict() as batch:
                 self._relay(batch, bytes(packet.data))
             case Predicted() as predicted:
-                waiting = self._waiting.pop(predicted.id, None)
+                waiting = self._pending_batches.pop(predicted.id, None)
                 if waiting is not None and not waiting.done():
                     waiting.set_result((msgspec.structs.replace(predicted, worker=self._name), bytes(packet.data)))
 
@@ -426,8 +424,8 @@ class GatewaySupervisor:
             self._send(Invited(node, invitation))
 
 
-def _next(packets: Packets, most: int) -> Iterator[Packet]:
-    for _ in range(most):
+def _receive_packets(packets: Packets, limit: int) -> Iterator[Packet]:
+    for _ in range(limit):
         packet = packets.receive()
         if packet is None:
             return

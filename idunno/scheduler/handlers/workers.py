@@ -41,7 +41,7 @@ from idunno.scheduler.core.dispatch.leases import EndAttempt
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.scheduler.core.dispatch.task_size import Cost, least_queries, task_queries
 from idunno.scheduler.leader.leader import SchedulerLeader
-from idunno.scheduler.state.printed_lines import as_told_to, without_lines
+from idunno.scheduler.state.printed_lines import redact_for, without_lines
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 
 REFUSED: Final = (InvalidArgument, Conflict, PermissionDenied, NotFound)
@@ -161,7 +161,7 @@ class WorkerCalls:
         model = None if job is None else machine.registry.find(job.model)
         if job is None or model is None:
             return without_lines(failed.error)
-        return as_told_to(present_actor(machine.roster, job.client), model.owner, failed.error)
+        return redact_for(present_actor(machine.roster, job.client), model.owner, failed.error)
 
     async def worker_report(self, call: Call[WorkerReport]) -> Empty:
         request = call.request

@@ -9,21 +9,21 @@ from typing import Final
 from idunno.wire.calls import Actor, Role
 
 LAST_LINES: Final = "; last lines: "
-"""They follow this, to the end of the error."""
+"""In an error message, everything after this marker is what the process printed."""
 
 
 def without_lines(error: str) -> str:
     return error.partition(LAST_LINES)[0]
 
 
-def as_told_to(actor: Actor, owner: str, error: str) -> str:
-    """`owner`: that of the model."""
+def redact_for(actor: Actor, owner: str, error: str) -> str:
+    """`owner`: the model's owner."""
     return error if actor.name == owner or actor.may(Role.ADMIN) else without_lines(error)
 
 
-def as_told_over_http(model: str, death: str) -> str:
-    """How a process ended, and where to find its last lines."""
-    if LAST_LINES not in death:
-        return death
-    way = f"the model's owner sees what it printed by sending the same input with `idunno predict {model}`"
-    return f"{without_lines(death)}; {way}"
+def redact_with_hint(model: str, reason: str) -> str:
+    """Replace the last lines in a crash reason with a hint on how the owner can see them."""
+    if LAST_LINES not in reason:
+        return reason
+    hint = f"the model's owner sees what it printed by sending the same input with `idunno predict {model}`"
+    return f"{without_lines(reason)}; {hint}"

@@ -47,7 +47,7 @@ async def test_others_are_served_while_a_large_request_is_read_and_it_gets_the_s
         world.send("POST", "/v2/models/words/infer", small + b" " * oip.QUICK_BYTES)
         await asyncio.sleep(0)
         world.client.leave()
-        await until(lambda: not reader._turn.locked())
+        await until(lambda: not reader._lock.locked())
         assert (len(world.predictions.asked), world.site.memory.used) == (before, 0)
     finally:
         await reader.close()

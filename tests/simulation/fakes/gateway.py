@@ -45,7 +45,7 @@ class SimGateway(Process):
         link.gateway = self
         self.how = ""
         """How it ended; "": it runs."""
-        self._start = loop.call_later(START_S, loop.add_reader, link.fileno(), link.readable)
+        self._start = loop.call_later(START_S, loop.add_reader, link.fileno(), link.on_readable)
 
     def exit(self, how: str) -> None:
         if not self.how:
@@ -56,7 +56,7 @@ class SimGateway(Process):
             self.dispatcher.close()
             self.ended.set()
 
-    def has_no_node(self) -> None:
+    def on_node_lost(self) -> None:
         self.exit("exit status 0")
 
     def fail(self, name: str, error: BaseException) -> None:

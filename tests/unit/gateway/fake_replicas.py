@@ -94,7 +94,7 @@ class World:
         self.link, self.node, self.channels = NodeLink(Packets(here), loop.time), Packets(there), 0
         self.dispatcher = Dispatcher(loop, self.link)
         self.link.gateway = self.dispatcher  # type: ignore[assignment]
-        loop.add_reader(self.link.fileno(), self.link.readable)
+        loop.add_reader(self.link.fileno(), self.link.on_readable)
         self.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed")], [])
 
     def submit(self, **more: Any) -> Request:
@@ -124,5 +124,5 @@ async def world() -> AsyncIterator[World]:
 def hang(w: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """All that is in flight has taken too long."""
     with monkeypatch.context() as patch:
-        patch.setattr(LatencyTracker, "patience_s", lambda *_: -1.0)
+        patch.setattr(LatencyTracker, "stuck_after_s", lambda *_: -1.0)
         w.dispatcher._sweep()

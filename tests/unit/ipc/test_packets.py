@@ -44,9 +44,9 @@ def test_a_file_is_used_again_only_when_all_packets_are_read() -> None:
     here, there = ends()
     contents = [letter * size * INLINE_BYTES for letter, size in ((b"a", 3), (b"b", 2), (b"c", 4), (b"d", 2))]
     for content in contents[:2]:
-        assert here.send(b"h", [content], all_are_read=True)
+        assert here.send(b"h", [content], reuse_file=True)
         assert bytes(there.receive().data) == content
-    assert here.send(b"h", [contents[2]], all_are_read=True)
+    assert here.send(b"h", [contents[2]], reuse_file=True)
     assert here.send(b"h", [contents[3]])
     assert [bytes(there.receive().data) for _ in range(2)] == contents[2:]
     here.close()

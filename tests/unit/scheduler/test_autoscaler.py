@@ -50,11 +50,11 @@ def holders(world: World, model: str) -> list[int]:
 
 def test_a_gateway_counts_what_was_computed_and_how_long_rows_waited() -> None:
     meter, key = Meter(), ("m", 1)
-    meter.waiting(key, 4, 0.5)
-    meter.computed(key, 3, 0.00012)
-    meter.passed(key, 2)
+    meter.set_waiting(key, 4, 0.5)
+    meter.add_computed(key, 3, 0.00012)
+    meter.add_forwarded(key, 2)
     assert meter.take(1.0) == [Demand("m", 1, [(40, 3)], 2_000_000, 4, 2)]
-    meter.waiting(key, 0, 1.25)
+    meter.set_waiting(key, 0, 1.25)
     assert meter.take(2.0) == [Demand("m", 1, [], 1_000_000)]
     assert meter.take(3.0) == []
 

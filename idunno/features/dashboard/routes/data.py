@@ -29,52 +29,52 @@ from idunno.wire.calls import Role
 
 SNAPSHOT_S: Final = 10.0
 EVENTS_S: Final = 3_600.0
-"""Then the page reconnects."""
+"""The lifetime of an event stream. The page then reconnects."""
 STORE_S: Final = 2.0
 """The timeout for optional data."""
 TRAININGS_SHOWN: Final = 20
 PAGES_MAX: Final = 32
 LOG_LINES_MAX: Final = 1_000
-"""Per node; the newest of them are shown."""
+"""The limit on matching log lines per node. The newest are shown."""
 _OWN_PATHS: Final = (b"/dashboard/", b"/api/")
 
 
 class Dashboard:
-    def __init__(self, models: InferenceService, clients: UserClients, *, is_open: bool) -> None:
-        self._models, self._clients = models, clients
-        self._viewers = Viewers(clients, models.clock, is_open=is_open)
-        self._pages = 0
+    def __init__(self, service: InferenceService, clients: UserClients, *, is_open: bool) -> None:
+        self._service, self._clients = service, clients
+        self._viewers = Viewers(clients, service.clock, is_open=is_open)
+        self._open_pages = 0
 
     def routes(self, index: Action) -> Iterator[HttpRoute]:
         """`index` serves `/` to clients other than browsers."""
-        waits = self._clients.action
-        yield HttpRoute("GET", "/", partial(self._top, index=index), early=True)
+        action = self._clients.action
+        yield HttpRoute("GET", "/", partial(self._root, index=index), early=True)
         yield HttpRoute("GET", "/dashboard/{name}", serve_file, early=True)
         yield HttpRoute(
             "GET", "/dashboard/views/{name}", lambda request, name: serve_file(request, f"views/{name}"), early=True
         )
-        yield HttpRoute("GET", "/api/snapshot", waits(self._snapshot), early=True)
-        yield HttpRoute("GET", "/api/events", waits(self._events), early=True)
-        yield HttpRoute("GET", "/api/models/{model}", waits(self._model))
-        yield HttpRoute("GET", "/api/trainings", waits(self._trainings))
-        yield HttpRoute("GET", "/api/logs", waits(self._logs), early=True)
-        yield HttpRoute("POST", "/api/try/{model}", waits(self._try))
-        yield HttpRoute("POST", "/api/deploy/{model}", waits(self._deploy))
+        yield HttpRoute("GET", "/api/snapshot", action(self._snapshot), early=True)
+        yield HttpRoute("GET", "/api/events", action(self._events), early=True)
+        yield HttpRoute("GET", "/api/models/{model}", action(self._model))
+        yield HttpRoute("GET", "/api/trainings", action(self._trainings))
+        yield HttpRoute("GET", "/api/logs", action(self._logs), early=True)
+        yield HttpRoute("POST", "/api/try/{model}", action(self._predict))
+        yield HttpRoute("POST", "/api/deploy/{model}", action(self._deploy))
 
     def needs_no_key(self, request: Request) -> bool:
         """Called before a body is read."""
         if request.target.partition(b"?")[0] != b"/" and not request.target.startswith(_OWN_PATHS):
             return False
         has_body = request.headers.get(b"content-length", b"0") != b"0" or b"transfer-encoding" in request.headers
-        return not has_body or self._viewers.is_known(request)
+        return not has_body or self._viewers.was_signed_in(request)
 
-    def _top(self, request: Request, index: Action) -> None:
+    def _root(self, request: Request, index: Action) -> None:
         if (key := _query(request).get("key")) is not None:
             self._clients.action(self._sign_in)(request, key=key)
         elif b"text/html" in request.headers.get(b"accept", b""):
             serve_file(request, "index.html")
         else:
-            self._models.check_caught_up()
+            self._service.check_caught_up()
             index(request)
 
     async def _sign_in(self, request: Request, key: str) -> None:
@@ -105,14 +105,14 @@ class Dashboard:
 
     async def _events(self, request: Request) -> None:
         viewer = await self._viewers.viewer(request)
-        if self._pages >= PAGES_MAX:
+        if self._open_pages >= PAGES_MAX:
             raise Exhausted(f"{PAGES_MAX} dashboard pages are open at this node: close one, or use another node")
         task = asyncio.current_task()
         assert task is not None
         request.begin_stream(b"text/event-stream", PRIVATE + b"x-accel-buffering: no\r\n")
         drained = asyncio.Event()
         request.on_disconnect, request.on_drain = partial(_cancel, task), drained.set
-        self._pages += 1
+        self._open_pages += 1
         try:
             with suppress(IdunnoError):  # the page reconnects, and gets the reason then
                 async with (
@@ -129,13 +129,13 @@ class Dashboard:
                                 break
                             await drained.wait()  # a client that stops reading is disconnected
         finally:
-            self._pages -= 1
+            self._open_pages -= 1
             request.end_stream()
 
     async def _model(self, request: Request, model: str) -> None:
         """The model's inputs, and its drift if the viewer may see it."""
         viewer, body = await self._viewers.viewer(request), dict[str, Any](inputs=None, labels=())
-        if (signature := self._models.route(model).signature) is not None:
+        if (signature := self._service.route(model).signature) is not None:
             body |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
         async with self._clients.cluster_of(viewer.name) as cluster:
             with suppress(PermissionDenied):
@@ -173,18 +173,18 @@ class Dashboard:
         body = {name: getattr(found, name) for name in ("counts", "seconds", "truncated", "unreachable", "gone")}
         return _respond(request, {"matches": await asyncio.to_thread(newest, found.matches), **body})
 
-    async def _try(self, request: Request, model: str) -> None:
+    async def _predict(self, request: Request, model: str) -> None:
         if self._viewers.is_open:
             request.user = (await self._viewers.user(request, Role.USER)).name
         else:
             request.user = (await self._viewers.viewer(request)).name
         if not request.is_over:
-            NativeRoutes(self._models).predict(request, model)
+            NativeRoutes(self._service).predict(request, model)
 
     async def _deploy(self, request: Request, model: str) -> None:
         """The body is a file, or a form with the files of a folder."""
         user, args = await self._viewers.user(request, Role.USER), _query(request)
-        began_s = self._models.clock()
+        began_s = self._service.clock()
         if name := args.get("folder"):
             form = fields(request.body, request.headers.get(b"content-type", b""))
             files = {f"{name}/{field.file_name}": field.content for field in form}
@@ -197,7 +197,7 @@ class Dashboard:
             info = await cluster.deploy(model, folder / name)
         workers = [worker.node for worker in info.workers if worker.state == "ready"]
         body = {"model": info.model, "version": info.version, "state": info.state, "workers": workers}
-        _respond(request, body | {"seconds": round(self._models.clock() - began_s, 3)})
+        _respond(request, body | {"seconds": round(self._service.clock() - began_s, 3)})
 
 
 def _query(request: Request) -> dict[str, str]:

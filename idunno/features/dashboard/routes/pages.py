@@ -17,7 +17,7 @@ PRIVATE: Final = (
 )
 """The headers of all dashboard responses."""
 _HEADERS: Final = b"%bcontent-security-policy: %b\r\ncross-origin-opener-policy: same-origin\r\n" % (PRIVATE, POLICY)
-KINDS: Final = {
+CONTENT_TYPES: Final = {
     "html": b"text/html; charset=utf-8",
     "js": b"text/javascript; charset=utf-8",
     "css": b"text/css; charset=utf-8",
@@ -27,18 +27,18 @@ KINDS: Final = {
 
 def serve_file(request: Request, name: str) -> None:
     """Raises NotFound."""
-    content = _contents().get(name)
+    content = _load_files().get(name)
     if content is None:
         raise NotFound(f"the dashboard has no file {name[:80]!r}")
-    request.respond(content, kind=KINDS[name.rpartition(".")[2]], headers=_HEADERS)
+    request.respond(content, kind=CONTENT_TYPES[name.rpartition(".")[2]], headers=_HEADERS)
 
 
 @cache
-def _contents() -> dict[str, bytes]:
+def _load_files() -> dict[str, bytes]:
     top = files("idunno.features.dashboard") / "pages"
     return {
         prefix + entry.name: entry.read_bytes()
         for prefix, folder in (("", top), ("views/", top / "views"))
         for entry in folder.iterdir()
-        if entry.name.rpartition(".")[2] in KINDS
+        if entry.name.rpartition(".")[2] in CONTENT_TYPES
     }

@@ -16,15 +16,15 @@ from idunno.gateway.http.guard import check_page
 from idunno.gateway.http.request import Request
 from idunno.wire.calls import A, Actor, Method, Q, Role
 
-PROOF: Final = b"x-idunno-proof"
+PROOF_HEADER: Final = b"x-idunno-proof"
 CACHED_S: Final = 2.0
-KNOWN_S: Final = 60.0
-KNOWN_MAX: Final = 256
+SIGNED_IN_S: Final = 60.0
+SESSIONS_MAX: Final = 256
 TIMEOUT_S: Final = 5.0
-UNKNOWN_MAX: Final = 16
+LOOKUPS_MAX: Final = 16
 """The limit on concurrent calls to the node for unauthenticated browsers."""
 ANONYMOUS: Final = Actor("", Role.READER)
-HOW: Final = "`idunno dashboard` prints a link that signs you in"
+SIGN_IN_HINT: Final = "`idunno dashboard` prints a link that signs you in"
 
 
 class Viewers:
@@ -32,38 +32,38 @@ class Viewers:
 
     def __init__(self, clients: UserClients, clock: Callable[[], float], *, is_open: bool) -> None:
         self._clients, self._clock, self.is_open = clients, clock, is_open
-        self._known: dict[tuple[bytes, bytes], tuple[Actor, float]] = {}  # with the time of the lookup
-        self._unknown = asyncio.Semaphore(UNKNOWN_MAX)
+        self._sessions: dict[tuple[bytes, bytes], tuple[Actor, float]] = {}  # with the time of the lookup
+        self._lookups = asyncio.Semaphore(LOOKUPS_MAX)
 
     async def sign_in(self, key: str) -> Session:
         """Raises Unauthenticated."""
         return await self._call(SIGN_IN, SignIn(key))
 
     async def viewer(self, request: Request) -> Actor:
-        """NOBODY, if the address allows that. Raises PermissionDenied, Unauthenticated."""
+        """May be ANONYMOUS on loopback. Raises PermissionDenied, Unauthenticated."""
         check_page(request.headers)
         if b"authorization" in request.headers:
             return await self._clients.access.authenticate(request)
-        found = await self._signed_in(request) if PROOF in request.headers else await self._own_user(request)
+        found = await self._session_user(request) if PROOF_HEADER in request.headers else await self._own_user(request)
         if found is ANONYMOUS and self.is_open:
-            raise Unauthenticated(f"you are not signed in: {HOW}")
+            raise Unauthenticated(f"you are not signed in: {SIGN_IN_HINT}")
         return found
 
     async def user(self, request: Request, role: Role = Role.READER) -> Actor:
         """Raises PermissionDenied, Unauthenticated."""
         found = await self.viewer(request)
         if found is ANONYMOUS:
-            raise Unauthenticated(f"you are not signed in: {HOW}")
+            raise Unauthenticated(f"you are not signed in: {SIGN_IN_HINT}")
         if not found.may(role):
             raise PermissionDenied(
                 f"this needs the role {role.value}, but {found.name} has the role {found.role.value}"
             )
         return found
 
-    def is_known(self, request: Request) -> bool:
+    def was_signed_in(self, request: Request) -> bool:
         """Whether this browser was signed in recently. Only then is its body worth reading."""
-        known = self._known.get(_shown(request))
-        return known is not None and self._clock() - known[1] < KNOWN_S
+        cached = self._sessions.get(_credentials(request))
+        return cached is not None and self._clock() - cached[1] < SIGNED_IN_S
 
     async def _own_user(self, request: Request) -> Actor:
         try:
@@ -71,29 +71,29 @@ class Viewers:
         except Unauthenticated:
             return ANONYMOUS
 
-    async def _signed_in(self, request: Request) -> Actor:
-        cookies, proof = shown = _shown(request)
-        known = self._known.get(shown)
-        if known is not None and self._clock() - known[1] < CACHED_S:
-            return known[0]
+    async def _session_user(self, request: Request) -> Actor:
+        cookies, proof = credentials = _credentials(request)
+        cached = self._sessions.get(credentials)
+        if cached is not None and self._clock() - cached[1] < CACHED_S:
+            return cached[0]
         pairs = (part.strip().partition("=") for part in cookies.decode("latin-1").split(";"))
         ours = {name: value for name, _, value in pairs if name.startswith("idunno-")}
-        viewer = await self._call(WHO, Shown(ours, proof.decode("latin-1")), is_known=known is not None)
-        self._known.pop(shown, None)
+        viewer = await self._call(WHO, Shown(ours, proof.decode("latin-1")), was_signed_in=cached is not None)
+        self._sessions.pop(credentials, None)
         if not viewer.name:
             return ANONYMOUS
-        if len(self._known) >= KNOWN_MAX:
-            del self._known[next(iter(self._known))]
-        self._known[shown] = Actor(viewer.name, Role(viewer.role)), self._clock()
-        return self._known[shown][0]
+        if len(self._sessions) >= SESSIONS_MAX:
+            del self._sessions[next(iter(self._sessions))]
+        self._sessions[credentials] = Actor(viewer.name, Role(viewer.role)), self._clock()
+        return self._sessions[credentials][0]
 
-    async def _call(self, method: Method[Q, A], request: Q, *, is_known: bool = False) -> A:
+    async def _call(self, method: Method[Q, A], request: Q, *, was_signed_in: bool = False) -> A:
         self._clients.access.check_caught_up()
-        if self._unknown.locked() and not is_known:
+        if self._lookups.locked() and not was_signed_in:
             raise Exhausted("too many browsers are signing in at once: try again")
-        async with self._unknown, self._clients.as_reader() as cluster:
+        async with self._lookups, self._clients.as_reader() as cluster:
             return await cluster.session.call(method, request, timeout_s=TIMEOUT_S)
 
 
-def _shown(request: Request) -> tuple[bytes, bytes]:
-    return request.headers.get(b"cookie", b""), request.headers.get(PROOF, b"")
+def _credentials(request: Request) -> tuple[bytes, bytes]:
+    return request.headers.get(b"cookie", b""), request.headers.get(PROOF_HEADER, b"")

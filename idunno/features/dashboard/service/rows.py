@@ -30,7 +30,7 @@ from idunno.features.dashboard.core.snapshot import (
 )
 from idunno.features.dashboard.core.traffic import Traffic, together
 from idunno.features.dashboard.service.vitals import Vitals
-from idunno.gateway.inference.core.stats import APPLICATION, BOUNDS_S
+from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, BOUNDS_S
 from idunno.membership.core.messages import State
 from idunno.membership.core.ring import Ring
 from idunno.scheduler.state.views import job_waits_for, model_info, shown_state
@@ -159,7 +159,7 @@ class Rows:
     def applications(self, vitals: Mapping[str, Vitals]) -> list[ApplicationRow]:
         rows = []
         for record in sorted(self._machine.applications.each(), key=lambda record: record.name):
-            parts = [reported.traffic.get(APPLICATION + record.name) for reported in vitals.values()]
+            parts = [reported.traffic.get(APPLICATION_PREFIX + record.name) for reported in vitals.values()]
             rate = sum(part.per_s(part.rows) for part in parts if part is not None)
             rows.append(ApplicationRow(record.name, [_stage(stage) for stage in record.stages], round(rate, 1)))
         return rows

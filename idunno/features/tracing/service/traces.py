@@ -22,7 +22,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import JobRecord
 from idunno.features.tracing.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, Span, Trace
 from idunno.features.tracing.core.spans import context_of, is_sampled, parse_traceparent, span_id, with_stages
-from idunno.gateway.inference.core.history import KEPT, PastRequest
+from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.grep.query import is_alive
 from idunno.membership.core.messages import MemberView
 from idunno.scheduler.handlers.jobs import visible
@@ -139,7 +139,7 @@ class TraceService:
 
     async def _find(self, call: Call[Find]) -> Found:
         what, job = call.request.what, call.request.job
-        past = [] if self._requests is None or job else await self._requests(limit=3 * KEPT)
+        past = [] if self._requests is None or job else await self._requests(limit=3 * KEPT_MAX)
         return Found(
             [one for one in past if what in (one.request, context_of(one.request, one.traceparent).trace)][:SHOWN_MAX],
             {
@@ -213,7 +213,7 @@ class TraceService:
                 raise NotFound(f"{what!r} is too short: write at least {BEGINNING_MIN} characters of a job's id")
             others = f", and {', '.join(sorted(silent)[:8])} did not respond" if silent else ""
             raise NotFound(
-                f"no job, request or trace of yours has the id {what}; a node keeps its last {KEPT:,} requests{others}"
+                f"no job, request or trace of yours has the id {what}; a node keeps its last {KEPT_MAX:,} requests{others}"
             )
         contexts = [context_of(job.job, joined[job.job]) for job in jobs]
         contexts += [context_of(past.request, past.traceparent) for past in requests]

@@ -9,7 +9,7 @@ import msgspec
 
 from idunno.base.text import one_line
 from idunno.features.training.api import Printed
-from idunno.ipc.last_lines import SHOWN
+from idunno.ipc.last_lines import SHOWN_CHARS_MAX
 
 KEPT_BYTES: Final = 500_000
 """The newest ones. They fit into one response."""
@@ -41,9 +41,9 @@ class OutputBuffer:
         return Printed(self._attempt, self._offset, bytes(self._text))
 
     def last_lines(self, count: int = 3) -> str:
-        lines = self._text[-4 * SHOWN :].decode("utf-8", "replace").splitlines()
+        lines = self._text[-4 * SHOWN_CHARS_MAX :].decode("utf-8", "replace").splitlines()
         said = [one_line(line) for line in lines if line.strip(" ^~") and not line.startswith("idunno: ")]
-        return " | ".join(said[-count:])[-SHOWN:]
+        return " | ".join(said[-count:])[-SHOWN_CHARS_MAX:]
 
     async def after(self, attempt: int, offset: int, wait_s: float) -> Printed:
         if attempt == self._attempt and offset >= self._offset + len(self._text):

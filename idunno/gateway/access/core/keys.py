@@ -36,13 +36,13 @@ class Keys:
 
     def __init__(self) -> None:
         self._keys: dict[bytes, Key] = {}
-        self._left: dict[str, tuple[float, float]] = {}  # requests, and when that was counted
+        self._buckets: dict[str, tuple[float, float]] = {}  # by key id: tokens left, and the time of the last update
 
     def change(self, keys: Iterable[Key]) -> None:
         """Replace the valid keys."""
         self._keys = {key.secret_hash: key for key in keys}
         valid = {key.id for key in self._keys.values()}
-        self._left = {key: left for key, left in self._left.items() if key in valid}
+        self._buckets = {key: tokens for key, tokens in self._buckets.items() if key in valid}
 
     def find(self, text: bytes) -> Key | None:
         return self._keys.get(hash_key(text))
@@ -52,10 +52,10 @@ class Keys:
         rate = key.requests_per_s
         if not rate:
             return
-        left, then = self._left.get(key.id, (float(rate), now))
-        left = min(float(rate), left + (now - then) * rate)
-        self._left[key.id] = left if left < 1 else left - 1, now  # a refused request costs nothing
-        if left < 1:
+        tokens, updated = self._buckets.get(key.id, (float(rate), now))
+        tokens = min(float(rate), tokens + (now - updated) * rate)
+        self._buckets[key.id] = tokens if tokens < 1 else tokens - 1, now  # a refused request costs nothing
+        if tokens < 1:
             raise Exhausted(f"key {key.id} may send {rate} requests/s to this node: wait, or use more nodes")
 
 
@@ -63,15 +63,15 @@ class WrongKeys:
     """How often each address has presented a wrong key."""
 
     def __init__(self) -> None:
-        self._seen: dict[str, tuple[int, float]] = {}
+        self._counts: dict[str, tuple[int, float]] = {}
 
     def add(self, address: str, now: float) -> tuple[int, float]:
         """Returns the count so far, and how long to delay the response."""
-        count, last = self._seen.pop(address, (0, now))
+        count, last = self._counts.pop(address, (0, now))
         count = 1 if now - last > RESET_S else count + 1
-        if len(self._seen) >= ADDRESSES_MAX:
-            del self._seen[next(iter(self._seen))]
-        self._seen[address] = count, now
+        if len(self._counts) >= ADDRESSES_MAX:
+            del self._counts[next(iter(self._counts))]
+        self._counts[address] = count, now
         return count, min(DELAY_MAX_S, DELAY_S * 2 ** min(count - 1, 10))
 
 

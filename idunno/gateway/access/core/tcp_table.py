@@ -10,7 +10,7 @@ from typing import Final
 
 ESTABLISHED: Final = "01"
 NOBODY: Final = 65_534
-"""In a container: any user that it does not know."""
+"""The uid that a container shows for any user that it does not know."""
 
 
 def user_of(rows: Iterable[str], client: tuple[str, int], server: tuple[str, int]) -> int | None:

@@ -21,7 +21,7 @@ MARGIN_S: Final = 0.003
 millisecond resolution, and the transfer takes time too."""
 
 
-class PlannedVariant:
+class VariantState:
     __slots__ = ("_packer", "_route", "credit", "in_flight", "stats", "variant")
 
     def __init__(self, variant: Variant, stats: VariantStats) -> None:
@@ -39,16 +39,16 @@ class PlannedVariant:
         return self._packer.pack(content.content) or content
 
 
-class PlannedStage:
-    __slots__ = ("answering", "mode", "number", "output", "shadows")
+class StageState:
+    __slots__ = ("mode", "number", "output", "serving", "shadows")
 
-    def __init__(self, number: int, stage: Stage, planned: Sequence[PlannedVariant]) -> None:
+    def __init__(self, number: int, stage: Stage, state: Sequence[VariantState]) -> None:
         self.number, self.mode, self.output = number, stage.mode, stage.output
-        self.answering = [one for one in planned if not one.variant.shadow]
-        self.shadows = [one for one in planned if one.variant.shadow]
+        self.serving = [one for one in state if not one.variant.shadow]
+        self.shadows = [one for one in state if one.variant.shadow]
 
 
-def next_of(variants: Sequence[PlannedVariant]) -> PlannedVariant:
+def next_variant(variants: Sequence[VariantState]) -> VariantState:
     """The next variant, by smooth weighted round robin."""
     for one in variants:
         one.credit += one.variant.weight
@@ -60,23 +60,23 @@ def next_of(variants: Sequence[PlannedVariant]) -> PlannedVariant:
 class Plan:
     """`before`: the plan that this one replaces."""
 
-    __slots__ = ("application", "default", "late", "slo_s", "stages", "stats")
+    __slots__ = ("application", "default", "late_requests", "slo_s", "stages", "stats")
 
     def __init__(self, application: Application, before: Plan | None = None) -> None:
         self.application = application
         self.default = b"" if application.default is None else msgspec.json.encode(application.default)
         slo_s = application.latency_ms / 1000
         self.slo_s = slo_s - min(MARGIN_S, slo_s / 3)
-        self.late = 0  # requests that continue past the SLO, to fill the cache
+        self.late_requests = 0  # requests that continue past the SLO, to fill the cache
         self.stats: ApplicationStats = before.stats if before is not None else ApplicationStats()
-        kept = {(one.stage, one.model, one.version, one.shadow): one for one in self.stats.variants}
-        self.stats.variants, self.stages = [], list[PlannedStage]()
+        old_stats = {(one.stage, one.model, one.version, one.shadow): one for one in self.stats.variants}
+        self.stats.variants, self.stages = [], list[StageState]()
         for number, stage in enumerate(application.stages, 1):
-            planned = []
+            state = []
             for variant in stage.variants:
                 key = number, variant.model, variant.version, variant.shadow
-                stats = kept.setdefault(key, VariantStats(*key))
-                planned.append(PlannedVariant(variant, stats))
+                stats = old_stats.setdefault(key, VariantStats(*key))
+                state.append(VariantState(variant, stats))
                 if stats not in self.stats.variants:  # several outputs may choose one model
                     self.stats.variants.append(stats)
-            self.stages.append(PlannedStage(number, stage, planned))
+            self.stages.append(StageState(number, stage, state))

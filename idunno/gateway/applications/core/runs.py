@@ -27,7 +27,7 @@ from idunno.base.errors import (
     from_code,
 )
 from idunno.gateway.applications.core import stage_rows
-from idunno.gateway.applications.core.plans import Plan, PlannedStage, PlannedVariant, next_of
+from idunno.gateway.applications.core.plans import Plan, StageState, VariantState, next_variant
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.request import (
     Backend,
@@ -43,15 +43,15 @@ from idunno.gateway.inference.core.stream import Timer
 from idunno.scheduler.api.applications import Application, VariantStats, trial_of
 
 SHADOWS_MAX: Final = 256
-"""In flight per variant."""
-BEHIND_S: Final = 1.0
+"""The limit on shadow requests in flight per variant."""
+SHADOW_LAG_S: Final = 1.0
 """A shadow that lags by this long gets no more requests, because others may need its model."""
 SHADOW_BYTES_MAX: Final = 64 * 1024 * 1024
 LATE_MAX: Final = 8
 """Requests per application that continue past its SLO, so that their outputs get cached."""
-LATE: Final = "no answer came within the bound of"
+SLO_MISSED: Final = "no answer came within the bound of"
 """Stored with durable responses and matched there, so it must not change."""
-UNAVAILABLE: Final = (DeadlineExceeded, NotFound, NotReady, Unavailable, Exhausted)
+UNAVAILABLE_ERRORS: Final = (DeadlineExceeded, NotFound, NotReady, Unavailable, Exhausted)
 
 
 class ApplicationResponse(Outputs, frozen=True):
@@ -63,9 +63,9 @@ class ApplicationResponse(Outputs, frozen=True):
     """Why the values are the default. "": they are not."""
     is_late: bool = False
     job: str = ""
-    """Of a durable request."""
+    """The job id of a durable request."""
     number: int = 0
-    """Of a durable request: how many came before it."""
+    """For a durable request, how many came before it."""
 
 
 class Applications:
@@ -108,14 +108,14 @@ class Applications:
 
     def next_streaming_version(self, rollout: Plan) -> int:
         """The canary if it is its turn and it can stream; else 0, for the version that serves."""
-        variant = next_of(rollout.stages[0].answering).variant
+        variant = next_variant(rollout.stages[0].serving).variant
         route = self.route(variant.model, variant.version)
         can_stream = route is not None and route.state == "deployed" and route.signature and route.signature.streams
         return variant.version if can_stream else 0
 
     def submit(self, request: InferenceRequest, plan: Plan, max_age_s: int = 0) -> Run:
-        """The request ends with an ApplicationResponse. `max_age_s`: of cached outputs, if the
-        client accepts older ones than the application does."""
+        """The request ends with an ApplicationResponse. `max_age_s`: the client's limit on the age
+        of cached outputs, which applies if it exceeds the application's."""
         run = Run(self, plan, request, max(max_age_s, plan.application.cache_s))
         run.begin()
         return run
@@ -125,15 +125,15 @@ class Run:
     """One request as it passes through the stages."""
 
     __slots__ = (
-        *("_requests", "_input", "_pending", "_max_age_s", "_note", "_outer", "_rows", "_shadows", "_stage"),
+        *("_requests", "_input", "_pending", "_max_age_s", "_note", "_parent", "_rows", "_shadows", "_stage"),
         *("_timer", "_variants", "applications", "plan"),
     )
 
-    def __init__(self, applications: Applications, plan: Plan, outer: InferenceRequest, max_age_s: int) -> None:
-        assert not isinstance(outer.content, Relayed), "a relayed request has been through its application"
-        self.applications, self.plan, self._outer, self._max_age_s = applications, plan, outer, max_age_s
-        self._input: Body | PackedRows = outer.content  # of the last stage that was not chosen
-        self._stage = self._pending = self._rows = 0  # the stages that have begun; their open requests
+    def __init__(self, applications: Applications, plan: Plan, parent: InferenceRequest, max_age_s: int) -> None:
+        assert not isinstance(parent.content, Relayed), "a relayed request has been through its application"
+        self.applications, self.plan, self._parent, self._max_age_s = applications, plan, parent, max_age_s
+        self._input: Body | PackedRows = parent.content  # the input of the last stage that is not a "choose"
+        self._stage = self._pending = self._rows = 0  # stages begun; requests in flight; rows
         self._requests: list[_StageRequest] = []
         self._shadows: list[_Shadow] = []
         self._variants: list[str] = []
@@ -147,17 +147,17 @@ class Run:
             return
         try:
             if plan.application.input_type and isinstance(self._input, Body):
-                self._input = stage_rows.typed(self._input, plan.application.input_type)
+                self._input = stage_rows.check_type(self._input, plan.application.input_type)
         except InvalidArgument as error:
             self._end(InvalidArgument(f"application {plan.application.name}: {error}"))
             return
         if plan.slo_s:
-            self._timer = self.applications.later(plan.slo_s, self._is_late)
+            self._timer = self.applications.later(plan.slo_s, self._on_slo_timeout)
         self._begin_stage(())
 
     def cancel(self) -> None:
         """The response is no longer wanted."""
-        self._outer.finished = True
+        self._parent.finished = True
         if self._timer is not None:
             self._timer.cancel()
         requests, self._requests = self._requests, []
@@ -167,8 +167,8 @@ class Run:
 
     # -- called by the stage requests --------------------------------------------------------------
 
-    def completed(self, request: _StageRequest, response: Outputs) -> None:
-        if self._outer.finished:
+    def on_done(self, request: _StageRequest, response: Outputs) -> None:
+        if self._parent.finished:
             return
         self._note = self._note or response.note
         self._variants.append(f"{request.model}@{response.version}")
@@ -177,29 +177,26 @@ class Run:
             return
         stage = self.plan.stages[self._stage - 1]
         try:
-            values = self._values(stage, response)
+            values = self._stage_outputs(stage, response)
         except IdunnoError as error:
-            self._end(self._in_stage(error, request if stage.mode == "split" else None))
+            self._end(self._stage_error(error, request if stage.mode == "split" else None))
             return
         if stage.shadows or self.plan.application.trial:
-            self._plan_shadows(stage, request.planned, response)
+            self._plan_shadows(stage, request.state, response)
         self._rows = len(values)
         if self._stage < len(self.plan.stages):
             self._begin_stage(values)
         else:
-            self._end(
-                ApplicationResponse(
-                    response.version, tuple(values), response.tensors, self._note, tuple(self._variants)
-                )
-            )
+            variants = tuple(self._variants)
+            self._end(ApplicationResponse(response.version, tuple(values), response.tensors, self._note, variants))
 
-    def failed(self, request: _StageRequest, error: IdunnoError) -> None:
-        if self._outer.finished:
+    def on_failed(self, request: _StageRequest, error: IdunnoError) -> None:
+        if self._parent.finished:
             return
-        if self.plan.default and isinstance(error, UNAVAILABLE):
-            self._end_with_default(str(self._in_stage(error, request)), is_late=isinstance(error, DeadlineExceeded))
+        if self.plan.default and isinstance(error, UNAVAILABLE_ERRORS):
+            self._end_with_default(str(self._stage_error(error, request)), is_late=isinstance(error, DeadlineExceeded))
         else:
-            self._end(self._in_stage(error, request))
+            self._end(self._stage_error(error, request))
 
     # -- inside ------------------------------------------------------------------------------------
 
@@ -209,112 +206,112 @@ class Run:
         self._stage += 1
         if stage.mode == "choose":
             try:
-                requests = self._chosen(stage, values)
+                requests = self._choose_requests(stage, values)
             except IdunnoError as error:
-                self._end(self._in_stage(error, None))
+                self._end(self._stage_error(error, None))
                 return
         else:
             if self._stage > 1:
                 self._input = stage_rows.as_input(values)
-            planned = stage.answering
-            if stage.mode == "split" and len(planned) > 1:
-                planned = [self._next_ready(planned)]
-            requests = [_StageRequest(self, one, self._input, self._outer) for one in planned]
+            state = stage.serving
+            if stage.mode == "split" and len(state) > 1:
+                state = [self._next_ready(state)]
+            requests = [_StageRequest(self, one, self._input, self._parent) for one in state]
         self._requests, self._pending = requests, len(requests)
         if not self._rows and isinstance(requests[0].content, PackedRows):
             self._rows = requests[0].content.rows
         for request in requests:
-            if not self._outer.finished:
+            if not self._parent.finished:
                 request.submit(self._max_age_s)
 
-    def _next_ready(self, variants: Sequence[PlannedVariant]) -> PlannedVariant:
-        chosen = next_of(variants)
+    def _next_ready(self, variants: Sequence[VariantState]) -> VariantState:
+        chosen = next_variant(variants)
         if self._is_ready(chosen) or not (ready := [one for one in variants if self._is_ready(one)]):
             return chosen
         chosen.stats.skipped += 1
         return max(ready, key=lambda one: one.credit)
 
-    def _is_ready(self, planned: PlannedVariant) -> bool:
-        route = self.applications.route(planned.variant.model, planned.variant.version)
+    def _is_ready(self, state: VariantState) -> bool:
+        route = self.applications.route(state.variant.model, state.variant.version)
         if route is None or route.state != "deployed":
             return False
         return isinstance(self._input, Body) or self._input.digest == route.digest
 
-    def _chosen(self, stage: PlannedStage, values: Sequence[bytes]) -> list[_StageRequest]:
+    def _choose_requests(self, stage: StageState, values: Sequence[bytes]) -> list[_StageRequest]:
         """Raises ModelFailed, InvalidArgument."""
-        by_output = {one.variant.when: one for one in stage.answering}
-        places: dict[PlannedVariant, list[int]] = {}
-        for place, value in enumerate(values):
-            places.setdefault(by_output[stage_rows.choice(value, by_output)], []).append(place)
-        if len(places) == 1:
-            return [_StageRequest(self, one, self._input, self._outer, at) for one, at in places.items()]
+        by_output = {one.variant.when: one for one in stage.serving}
+        indices: dict[VariantState, list[int]] = {}
+        for index, value in enumerate(values):
+            indices.setdefault(by_output[stage_rows.choice(value, by_output)], []).append(index)
+        if len(indices) == 1:
+            return [_StageRequest(self, one, self._input, self._parent, at) for one, at in indices.items()]
         rows = stage_rows.rows_of(self._input) if isinstance(self._input, Body) else None
-        if not places or rows is None or len(rows) != len(values):
+        if not indices or rows is None or len(rows) != len(values):
             raise InvalidArgument(
                 "the rows go to different models: send them as a JSON list or JSON lines, or each alone"
             )
         return [
-            _StageRequest(self, one, stage_rows.as_input([rows[place] for place in at]), self._outer, at)
-            for one, at in places.items()
+            _StageRequest(self, one, stage_rows.as_input([rows[index] for index in at]), self._parent, at)
+            for one, at in indices.items()
         ]
 
-    def _values(self, stage: PlannedStage, last: Outputs) -> Sequence[bytes]:
+    def _stage_outputs(self, stage: StageState, last: Outputs) -> Sequence[bytes]:
         """The stage's outputs, once all its models have responded. Raises ModelFailed."""
         for request in self._requests if self._stage > 1 else ():
-            sent = len(request.places) or self._rows
+            sent = len(request.indices) or self._rows
             if len(request.row_outputs) != sent:
                 raise ModelFailed(f"{request.model} read {sent} rows as {len(request.row_outputs)}")
         values: Sequence[bytes] = last.values
         if stage.mode == "choose":
-            placed = sorted(pair for one in self._requests for pair in zip(one.places, one.row_outputs, strict=True))
-            values = [value for _, value in placed]
+            indexed = sorted(pair for one in self._requests for pair in zip(one.indices, one.row_outputs, strict=True))
+            values = [value for _, value in indexed]
         if stage.mode != "join":
-            return stage_rows.part_of(values, stage.output) if stage.output else values
-        by_variant = {str(one.planned.variant): one.row_outputs for one in self._requests}
+            return stage_rows.select_part(values, stage.output) if stage.output else values
+        by_variant = {str(one.state.variant): one.row_outputs for one in self._requests}
         if stage.output:
-            by_variant = {name: stage_rows.part_of(rows, stage.output) for name, rows in by_variant.items()}
-        return stage_rows.joined(by_variant)
+            by_variant = {name: stage_rows.select_part(rows, stage.output) for name, rows in by_variant.items()}
+        return stage_rows.join_outputs(by_variant)
 
-    def _plan_shadows(self, stage: PlannedStage, answering: PlannedVariant, response: Outputs) -> None:
+    def _plan_shadows(self, stage: StageState, serving: VariantState, response: Outputs) -> None:
         pairs = [(one, one.stats) for one in stage.shadows]
-        if self.plan.application.trial and answering is not stage.answering[0]:
-            pairs.append((stage.answering[0], answering.stats))  # the version that the canary replaces
-        for planned, stats in pairs:
-            if self._is_ready(planned):
-                self._shadows.append(_Shadow(self.applications, planned, self._input, response, stage.output, stats))
+        if self.plan.application.trial and serving is not stage.serving[0]:
+            pairs.append((stage.serving[0], serving.stats))  # the version that the canary replaces
+        for state, stats in pairs:
+            if self._is_ready(state):
+                self._shadows.append(_Shadow(self.applications, state, self._input, response, stage.output, stats))
             else:
                 stats.skipped += 1
 
-    def _in_stage(self, error: IdunnoError, request: _StageRequest | None) -> IdunnoError:
+    def _stage_error(self, error: IdunnoError, request: _StageRequest | None) -> IdunnoError:
         application = self.plan.application
         if application.trial:
             if request is None or not request.version:
                 return error
             return from_code(error.code, f"canary version {request.version}: {error}")
-        model = f" ({request.planned.variant})" if request is not None else ""
+        model = f" ({request.state.variant})" if request is not None else ""
         cause = str(error)
-        if request is not None and 0 < len(request.places) < self._rows:
-            cause = _renumbered(cause, request.places)
+        if request is not None and 0 < len(request.indices) < self._rows:
+            cause = _renumber_row(cause, request.indices)
         text = f"stage {self._stage}{model} of application {application.name}: {cause}"
         stages = self.plan.stages[1 : self._stage]
         if isinstance(error, (InvalidArgument, DecodeError)) and any(stage.mode != "choose" for stage in stages):
             return ModelFailed(text)  # the rejected input is not the client's
         return from_code(error.code, text)
 
-    def _is_late(self) -> None:
+    def _on_slo_timeout(self) -> None:
         self._timer, plan = None, self.plan
         waiting = [request for request in self._requests if not request.finished]
-        if self._max_age_s and plan.late < LATE_MAX:
+        if self._max_age_s and plan.late_requests < LATE_MAX:
             self._requests = []
             for request in waiting:
-                request.is_late, plan.late = True, plan.late + 1
-        error = DeadlineExceeded(f"{LATE} {plan.application.latency_ms:g} ms")
+                request.is_late, plan.late_requests = True, plan.late_requests + 1
+        error = DeadlineExceeded(f"{SLO_MISSED} {plan.application.latency_ms:g} ms")
         if waiting:
-            self.failed(waiting[0], error)
+            self.on_failed(waiting[0], error)
 
     def _end_with_default(self, why: str, *, is_late: bool = False) -> None:
-        content = self._outer.content
-        rows = self._rows or (stage_rows.likely_rows(content) if isinstance(content, Body) else 1)
+        content = self._parent.content
+        rows = self._rows or (stage_rows.estimate_rows(content) if isinstance(content, Body) else 1)
         self.plan.stats.defaults += 1
         self._end(ApplicationResponse(0, (self.plan.default,) * rows, (), "", tuple(self._variants), why, is_late))
 
@@ -322,59 +319,59 @@ class Run:
         self.cancel()
         if isinstance(outcome, ApplicationResponse):
             self.plan.stats.answered += 1
-            self._outer.done(outcome)
+            self._parent.done(outcome)
         else:
             self.plan.stats.failed += 1
-            self._outer.failed(outcome)
+            self._parent.failed(outcome)
         for shadow in self._shadows:
             shadow.submit()
 
 
-def _renumbered(cause: str, places: Sequence[int]) -> str:
-    """Map a row number in a model's error back to the request: the model got only `places`."""
+def _renumber_row(cause: str, indices: Sequence[int]) -> str:
+    """Map a row number in a model's error back to the request: the model got only `indices`."""
     found = re.match(r"row (\d{1,9}): ", cause)
-    if found is None or int(found[1]) >= len(places):
+    if found is None or int(found[1]) >= len(indices):
         return cause
-    return f"row {places[int(found[1])]}: {cause[found.end() :]}"
+    return f"row {indices[int(found[1])]}: {cause[found.end() :]}"
 
 
 class _StageRequest(InferenceRequest):
-    """A stage's request to one of its models. `places`: of its rows, in a "choose" stage."""
+    """A stage's request to one of its models. `indices`: its rows' indices in a "choose"."""
 
-    __slots__ = ("_began", "_given", "_outer", "_rollout", "_run", "is_late", "places", "planned", "row_outputs")
+    __slots__ = ("_began", "_parent", "_rollout", "_run", "_source", "indices", "is_late", "row_outputs", "state")
 
     def __init__(
         self,
         run: Run,
-        planned: PlannedVariant,
-        given: Body | PackedRows,
-        outer: InferenceRequest,
-        places: Sequence[int] = (),
+        state: VariantState,
+        source: Body | PackedRows,
+        parent: InferenceRequest,
+        indices: Sequence[int] = (),
     ) -> None:
-        variant = planned.variant
+        variant = state.variant
         super().__init__(
             variant.model,
-            planned.packed(given, run.applications.route(variant.model, variant.version)),
-            client=outer.client,
-            deadline=outer.deadline,
+            state.packed(source, run.applications.route(variant.model, variant.version)),
+            client=parent.client,
+            deadline=parent.deadline,
             version=variant.version,
-            values=outer.values,
+            values=parent.values,
         )
-        self._run, self._given, self._outer, self.planned, self.places = run, given, outer, planned, places
+        self._run, self._source, self._parent, self.state, self.indices = run, source, parent, state, indices
         self._began, self.is_late = run.applications.clock(), False
         self._rollout: Run | None = None
         self.row_outputs: Sequence[bytes] = ()
 
     @property
-    def sees_output(self) -> bool:  # type: ignore[override]
-        return self._outer.sees_output
+    def can_read_logs(self) -> bool:  # type: ignore[override]
+        return self._parent.can_read_logs
 
     def submit(self, max_age_s: int) -> None:
         applications = self._run.applications
         rollout = None if self.version or self._run.plan.application.trial else applications.rollout(self.model)
         route = applications.route(self.model, self.version) if max_age_s else None
         if rollout is not None:
-            self.content = self._given  # each version has its own signature
+            self.content = self._source  # each version has its own signature
             self._rollout = applications.submit(self, rollout, max_age_s)
         elif route is not None and not route.is_unloaded:
             applications.cache.submit(self, route.version, max_age_s)
@@ -388,64 +385,64 @@ class _StageRequest(InferenceRequest):
             self._run.applications.cache.cancel(self)
 
     def done(self, response: Outputs) -> None:
-        stats = self.planned.stats
+        stats = self.state.stats
         stats.answered += 1
         stats.seconds += self._run.applications.clock() - self._began
-        self.row_outputs, self._outer.trip = response.values, self.trip
-        self._run.plan.late -= self.is_late
-        self._run.completed(self, response)
+        self.row_outputs, self._parent.trip = response.values, self.trip
+        self._run.plan.late_requests -= self.is_late
+        self._run.on_done(self, response)
 
     def failed(self, error: IdunnoError) -> None:
-        if isinstance(error, Conflict) and self.content is not self._given:  # another version serves by now
-            self.content, self.finished = self._given, False
+        if isinstance(error, Conflict) and self.content is not self._source:  # another version serves by now
+            self.content, self.finished = self._source, False
             self.submit(0)
             return
-        self.planned.stats.failed += 1
-        self._run.plan.late -= self.is_late
-        self._run.failed(self, error)
+        self.state.stats.failed += 1
+        self._run.plan.late_requests -= self.is_late
+        self._run.on_failed(self, error)
 
 
 class _Shadow(InferenceRequest):
     """Replays a request on another variant and compares the outputs, or only their `part` if the
     stage names one. The differences are counted in `stats`."""
 
-    __slots__ = ("_applications", "_began", "_given", "_part", "_planned", "_response", "_stats")
+    __slots__ = ("_applications", "_began", "_part", "_response", "_source", "_state", "_stats")
 
     def __init__(
         self,
         applications: Applications,
-        planned: PlannedVariant,
-        given: Body | PackedRows,
+        state: VariantState,
+        source: Body | PackedRows,
         response: Outputs,
         part: str,
         stats: VariantStats,
     ) -> None:
-        variant, self._began = planned.variant, applications.clock()
+        variant, self._began = state.variant, applications.clock()
         super().__init__(
             variant.model,
-            given,
+            source,
             client="shadows",
             deadline=self._began + deadline_s([applications.route(variant.model, variant.version)]),
             version=variant.version,
             values=not response.tensors,
         )
-        self._applications, self._planned, self._given = applications, planned, given
+        self._applications, self._state, self._source = applications, state, source
         self._response, self._part, self._stats = response, part, stats
 
     def submit(self) -> None:
-        applications, in_flight = self._applications, self._planned.in_flight
+        applications, in_flight = self._applications, self._state.in_flight
         self._began = applications.clock()
-        is_behind = bool(in_flight) and (len(in_flight) >= SHADOWS_MAX or self._began - in_flight[0] > BEHIND_S)
+        is_behind = bool(in_flight) and (len(in_flight) >= SHADOWS_MAX or self._began - in_flight[0] > SHADOW_LAG_S)
         if is_behind or applications.shadow_bytes + self._size() > SHADOW_BYTES_MAX:
             self._stats.skipped += 1
             return
         in_flight.append(self._began)
         applications.shadow_bytes += self._size()
-        self.content = self._planned.packed(self._given, applications.route(self.model, self.version))
+        self.content = self._state.packed(self._source, applications.route(self.model, self.version))
         applications.backend.submit(self)
 
     def done(self, response: Outputs) -> None:
-        self._ended()
+        self._release()
         stats = self._stats
         if stats.shadow:
             stats.answered += 1
@@ -456,17 +453,17 @@ class _Shadow(InferenceRequest):
         stats.deviating += found.count("deviating")
 
     def failed(self, error: IdunnoError) -> None:
-        self._ended()
+        self._release()
         if self._stats.shadow:
             self._stats.failed += 1
         else:
             self._stats.skipped += 1
 
-    def _ended(self) -> None:
-        self._planned.in_flight.popleft()
+    def _release(self) -> None:
+        self._state.in_flight.popleft()
         self._applications.shadow_bytes -= self._size()
 
     def _size(self) -> int:
-        given, response = self._given, self._response
-        parts = (given.content,) if isinstance(given, Body) else given.inputs
+        source, response = self._source, self._response
+        parts = (source.content,) if isinstance(source, Body) else source.inputs
         return sum(map(len, (*parts, *response.values, *(tensor.data for tensor in response.tensors))))

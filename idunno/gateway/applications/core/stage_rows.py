@@ -11,36 +11,40 @@ from typing import Any, Final, Literal
 import msgspec
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.gateway.inference.core.packing import CODES
+from idunno.gateway.inference.core.packing import STRUCT_CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, Outputs, Tensor
 
 READ_BYTES_MAX: Final = 100 * 1024
 """Larger bodies are not parsed for a statistic or a default: that would block other requests."""
 TOLERANCE: Final = 1e-3
 """As in the batch-invariance check."""
-_WHOLE: Final = b"0123456789+-[], \t\r\n"
-_CHARACTERS: Final = {"integers": _WHOLE, "floats": _WHOLE + b".eE", "doubles": _WHOLE + b".eE"}
+_INTEGER_CHARS: Final = b"0123456789+-[], \t\r\n"
+_ALLOWED_CHARS: Final = {
+    "integers": _INTEGER_CHARS,
+    "floats": _INTEGER_CHARS + b".eE",
+    "doubles": _INTEGER_CHARS + b".eE",
+}
 _BOM: Final = b"\xef\xbb\xbf"
 _is_text: Final = re.compile(rb'[\s\[]*"').match
-_array: Final = re.compile(
+_npy_header: Final = re.compile(
     rb"(?s)\x93NUMPY.{4,6}\{'descr': '.(.)\d+', 'fortran_order': \w+, 'shape': \((\d{1,9}, \d)?"
 ).match
 """The header of an .npy file: the kind of its items, and the first axis if there are several."""
-_ITEMS: Final = {"integers": b"iu", "floats": b"iuf", "doubles": b"iuf", "strings": b"U"}
-_rows: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
-_lines: Final = msgspec.json.Decoder(msgspec.Raw).decode_lines
-_parts: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_UNREADABLE: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+_NPY_KINDS: Final = {"integers": b"iu", "floats": b"iuf", "doubles": b"iuf", "strings": b"U"}
+_decode_list: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
+_decode_lines: Final = msgspec.json.Decoder(msgspec.Raw).decode_lines
+_decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_DECODE_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
 
-def typed(body: Body, input_type: str) -> Body:
+def check_type(body: Body, input_type: str) -> Body:
     """Check the body against `input_type`, and set its kind. Raises InvalidArgument."""
     content = body.content.removeprefix(_BOM)
-    if (array := _array(content)) is not None and array[1] in _ITEMS.get(input_type, b""):
+    if (array := _npy_header(content)) is not None and array[1] in _NPY_KINDS.get(input_type, b""):
         return body
     if input_type == "strings" and not _is_text(content):
         raise InvalidArgument("it takes strings: send a JSON string, or a list of them")
-    if input_type in _CHARACTERS and content.translate(None, _CHARACTERS[input_type]):
+    if input_type in _ALLOWED_CHARS and content.translate(None, _ALLOWED_CHARS[input_type]):
         raise InvalidArgument(f"it takes {input_type}: send a list of them as JSON, or a list of such lists")
     if input_type == "strings" and body.kind != "jsonl" and b"\n" not in content.strip():
         return Body(body.content, "json")  # as a plain text it would keep its quotes
@@ -57,25 +61,25 @@ def rows_of(body: Body) -> list[bytes] | None:
     """The items of a JSON list, or lines of JSON; None for everything else."""
     try:
         if body.kind == "jsonl":
-            return list(map(bytes, _lines(body.content)))
-        return list(map(bytes, _rows(body.content)))
-    except _UNREADABLE:
+            return list(map(bytes, _decode_lines(body.content)))
+        return list(map(bytes, _decode_list(body.content)))
+    except _DECODE_ERRORS:
         return None
 
 
-def likely_rows(body: Body) -> int:
+def estimate_rows(body: Body) -> int:
     """Estimate the number of rows when no model has reported it."""
-    if (array := _array(body.content)) is not None:
+    if (array := _npy_header(body.content)) is not None:
         return min(int(array[2].partition(b",")[0]), ROWS_MAX) if array[2] else 1
     rows = rows_of(body) if len(body.content) <= READ_BYTES_MAX else None
     return len(rows) if rows and (body.kind == "jsonl" or rows[0][:1] in b'[{"') else 1
 
 
-def part_of(outputs: Sequence[bytes], name: str) -> list[bytes]:
+def select_part(outputs: Sequence[bytes], name: str) -> list[bytes]:
     """Raises ModelFailed."""
     found = []
     for output in outputs:
-        parts = _parts(output) if output[:1] == b"{" else {}
+        parts = _decode_object(output) if output[:1] == b"{" else {}
         if name not in parts:
             has = f"it has {', '.join(parts)[:200]}" if parts else "it is a single value"
             raise ModelFailed(f"its output has no part {name!r}: {has}")
@@ -83,7 +87,7 @@ def part_of(outputs: Sequence[bytes], name: str) -> list[bytes]:
     return found
 
 
-def joined(outputs: Mapping[str, Sequence[bytes]]) -> list[bytes]:
+def join_outputs(outputs: Mapping[str, Sequence[bytes]]) -> list[bytes]:
     """For each row, an object with every model's output. Raises ModelFailed."""
     if len(set(map(len, outputs.values()))) > 1:
         counts = ", ".join(f"{name} {len(rows)}" for name, rows in outputs.items())
@@ -92,7 +96,7 @@ def joined(outputs: Mapping[str, Sequence[bytes]]) -> list[bytes]:
     return [b"{%b}" % b",".join(map(bytes.__add__, keys, row)) for row in zip(*outputs.values(), strict=True)]
 
 
-def choice(output: bytes, named: Collection[str]) -> str:
+def choice(output: bytes, choices: Collection[str]) -> str:
     """The `when` that the output selects. Raises ModelFailed.
 
     A string is compared without its quotes, 1 is 1.0, and true is True.
@@ -103,15 +107,15 @@ def choice(output: bytes, named: Collection[str]) -> str:
         text = output.decode(errors="replace")
         spellings = [text, text.removesuffix(".0"), f"{text}.0", text.capitalize()]
     for when in spellings:
-        if when in named:
+        if when in choices:
             return when
     shown = spellings[0][:80]
     if output[:1] in (b"{", b"["):  # all rows would go to `else`, and nobody would notice
         raise ModelFailed(
             f"the output {shown} is not a single value: name a part in the previous stage, as MODEL/label"
         )
-    if "" not in named:
-        raise ModelFailed(f"the output {shown} selects no model: the choices are {', '.join(named)}")
+    if "" not in choices:
+        raise ModelFailed(f"the output {shown} selects no model: the choices are {', '.join(choices)}")
     return ""
 
 
@@ -122,7 +126,7 @@ def differences(one: Outputs, other: Outputs, part: str = "") -> list[str]:
     left, right = one.values or _as_rows(one.tensors), other.values or _as_rows(other.tensors)
     if part:
         try:
-            left, right = part_of(left, part), part_of(right, part)
+            left, right = select_part(left, part), select_part(right, part)
         except ModelFailed:
             return ["different"] * len(left)
     return list(map(difference, left, right)) if len(left) == len(right) else ["different"] * len(left)
@@ -133,13 +137,13 @@ def _as_rows(tensors: Sequence[Tensor]) -> list[bytes]:
     found: list[dict[str, Sequence[Any]]] = [{} for _ in range(rows)]
     for tensor in tensors if rows else ():
         items: Sequence[Any] = list(tensor.data)
-        if tensor.type in CODES:
-            items = [item for (item,) in struct.iter_unpack(f"<{CODES[tensor.type]}", tensor.data)]
+        if tensor.type in STRUCT_CODES:
+            items = [item for (item,) in struct.iter_unpack(f"<{STRUCT_CODES[tensor.type]}", tensor.data)]
         elif tensor.type != "bool":
             items = msgspec.json.decode(tensor.data)
         width = len(items) // rows
-        for place, row in enumerate(found):
-            row[tensor.name] = items[place * width : (place + 1) * width]
+        for index, row in enumerate(found):
+            row[tensor.name] = items[index * width : (index + 1) * width]
     return list(map(msgspec.json.encode, found))
 
 
@@ -151,7 +155,7 @@ def difference(one: bytes, other: bytes) -> Literal["", "deviating", "different"
         return "deviating" if one.count(b",") == other.count(b",") and b'"' not in one else "different"
     try:
         pairs: list[tuple[Any, Any]] = [(msgspec.json.decode(one), msgspec.json.decode(other))]
-    except _UNREADABLE:
+    except _DECODE_ERRORS:
         return "different"
     deviates = False
     while pairs:

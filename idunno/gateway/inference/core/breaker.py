@@ -21,41 +21,41 @@ QUICK_S: Final = 0.5
 
 
 class Breaker:
-    """Of one version of a model, as one node sees it."""
+    """The circuit breaker of one model version on this node."""
 
-    __slots__ = ("_count", "_has_worked", "_pause_s", "_until", "_why")
+    __slots__ = ("_failures", "_has_worked", "_open_until", "_pause_s", "_reason")
 
     def __init__(self) -> None:
-        self._count, self._pause_s, self._until, self._why = 0, PAUSE_S, 0.0, ""
+        self._failures, self._pause_s, self._open_until, self._reason = 0, PAUSE_S, 0.0, ""
         self._has_worked = False
 
     def check(self, model: str, now: float) -> None:
         """Raises NotReady while the breaker is open."""
-        if self._count < FAILURES:
+        if self._failures < FAILURES:
             return
-        if now < self._until:
+        if now < self._open_until:
             raise NotReady(
-                f"model {model} failed the last {self._count} requests to this node, so it is not tried again for "
-                f"{self._until - now:.1f} s: {self._why}"
+                f"model {model} failed the last {self._failures} requests to this node, so it is not tried again for "
+                f"{self._open_until - now:.1f} s: {self._reason}"
             )
-        self._until = now + self._pause_s  # for all but this one
+        self._open_until = now + self._pause_s  # this request is the probe; all others are refused
 
-    def worked(self) -> None:
+    def record_success(self) -> None:
         self._has_worked = True
-        if self._count:
-            self._count, self._pause_s = 0, PAUSE_S
+        if self._failures:
+            self._failures, self._pause_s = 0, PAUSE_S
 
-    def failed(self, error: IdunnoError, took_s: float, now: float) -> bool:
-        """Record a failure. Returns whether the breaker is open."""
+    def record_failure(self, error: IdunnoError, took_s: float, now: float) -> bool:
+        """Returns whether the breaker is open."""
         if isinstance(error, ModelFailed) and not (self._has_worked and took_s < QUICK_S):
             # The error's text may contain the client's data.
-            self._why = "it fails on its inputs; admins see the errors in the dashboard, under Requests"
+            self._reason = "it fails on its inputs; admins see the errors in the dashboard, under Requests"
         elif isinstance(error, DeadlineExceeded) and took_s >= SLOW_S:
-            self._why = f"it did not respond within {took_s:.0f} s"
+            self._reason = f"it did not respond within {took_s:.0f} s"
         else:
             return False
-        self._count += 1
-        if self._count > FAILURES:
+        self._failures += 1
+        if self._failures > FAILURES:
             self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
-        self._until = now + self._pause_s
-        return self._count >= FAILURES
+        self._open_until = now + self._pause_s
+        return self._failures >= FAILURES

@@ -17,7 +17,7 @@ from idunno.gateway.inference.core.request import Backend, InferenceRequest, Out
 BYTES_MAX: Final = 64 * 1024 * 1024
 ENTRY_BYTES_MAX: Final = BYTES_MAX // 16
 OVERHEAD_BYTES: Final = 500
-"""Per entry, beside its values."""
+"""The memory that an entry takes in addition to its values."""
 _max_age: Final = re.compile(rb"(?:^|[,\s])max-age=(\d{1,9})(?:$|[,\s])", re.IGNORECASE).search
 
 
@@ -33,27 +33,21 @@ class _Entry(NamedTuple):
     size: int
 
 
-class _Joined(InferenceRequest):
+class _MergedRequest(InferenceRequest):
     """Equal requests, sent as one."""
 
     __slots__ = ("_cache", "key", "members", "started")
 
     def __init__(self, cache: Cache, key: bytes, first: InferenceRequest, now: float) -> None:
-        super().__init__(
-            first.model,
-            first.content,
-            client=first.client,
-            deadline=first.deadline,
-            version=first.version,
-            values=first.values,
-        )
+        super().__init__(first.model, first.content, client=first.client, deadline=first.deadline)
+        self.version, self.values = first.version, first.values
         self._cache, self.key, self.members, self.started = cache, key, [first], now
 
     def done(self, outputs: Outputs) -> None:
-        self._cache.completed(self, outputs)
+        self._cache.on_done(self, outputs)
 
     def failed(self, error: IdunnoError) -> None:
-        self._cache.failed(self, error)
+        self._cache.on_failed(self, error)
 
 
 class Cache:
@@ -63,7 +57,7 @@ class Cache:
         self._backend, self._clock = backend, clock
         self._entries: OrderedDict[bytes, _Entry] = OrderedDict()  # least recently used first
         self._size = 0
-        self._in_flight: dict[bytes, _Joined] = {}
+        self._in_flight: dict[bytes, _MergedRequest] = {}
 
     def submit(self, request: InferenceRequest, version: int, max_age_s: float) -> None:
         """`version`: the one that serves."""
@@ -74,58 +68,58 @@ class Cache:
             request.finished = True
             request.done(entry.outputs)
             return
-        joined = self._in_flight.get(key)
-        if joined is not None and joined.deadline <= request.deadline:
-            joined.members.append(request)
+        merged = self._in_flight.get(key)
+        if merged is not None and merged.deadline <= request.deadline:
+            merged.members.append(request)
             return
-        joined = self._in_flight[key] = _Joined(self, key, request, now)
-        self._backend.submit(joined)
+        merged = self._in_flight[key] = _MergedRequest(self, key, request, now)
+        self._backend.submit(merged)
 
     def cancel(self, request: InferenceRequest) -> None:
         """The client left. Its request may have bypassed the cache."""
         self._backend.cancel(request)
         request.finished = True
-        for joined in [one for one in self._in_flight.values() if request in one.members]:
-            if all(member.finished for member in joined.members):
-                self._forget(joined)
-                self._backend.cancel(joined)
+        for merged in [one for one in self._in_flight.values() if request in one.members]:
+            if all(member.finished for member in merged.members):
+                self._forget(merged)
+                self._backend.cancel(merged)
 
-    def completed(self, joined: _Joined, outputs: Outputs) -> None:
-        self._forget(joined)
-        self._keep(joined, outputs)
-        for member in joined.members:
+    def on_done(self, merged: _MergedRequest, outputs: Outputs) -> None:
+        self._forget(merged)
+        self._store(merged, outputs)
+        for member in merged.members:
             if not member.finished:
-                member.finished, member.trip = True, joined.trip
+                member.finished, member.trip = True, merged.trip
                 member.done(outputs)
 
-    def failed(self, joined: _Joined, error: IdunnoError) -> None:
+    def on_failed(self, merged: _MergedRequest, error: IdunnoError) -> None:
         """Errors are not cached. A member that has time left is submitted again."""
-        self._forget(joined)
+        self._forget(merged)
         now = self._clock()
-        for member in joined.members:
+        for member in merged.members:
             if member.finished:
                 continue
-            if isinstance(error, DeadlineExceeded) and member.deadline > max(now, joined.deadline):
+            if isinstance(error, DeadlineExceeded) and member.deadline > max(now, merged.deadline):
                 self._backend.submit(member)
             else:
-                member.finished, member.trip = True, joined.trip
+                member.finished, member.trip = True, merged.trip
                 member.failed(error)
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _forget(self, joined: _Joined) -> None:
-        if self._in_flight.get(joined.key) is joined:
-            del self._in_flight[joined.key]
+    def _forget(self, merged: _MergedRequest) -> None:
+        if self._in_flight.get(merged.key) is merged:
+            del self._in_flight[merged.key]
 
-    def _keep(self, joined: _Joined, outputs: Outputs) -> None:
+    def _store(self, merged: _MergedRequest, outputs: Outputs) -> None:
         size = OVERHEAD_BYTES + sum(map(len, outputs.values)) + sum(len(one.data) for one in outputs.tensors)
         if size > ENTRY_BYTES_MAX:
             return
         # A new version may have served it.
-        key = digest(joined, outputs.version)
+        key = digest(merged, outputs.version)
         before = self._entries.pop(key, None)
         self._size += size - (before.size if before is not None else 0)
-        self._entries[key] = _Entry(outputs.without_wait(), joined.started, size)
+        self._entries[key] = _Entry(outputs.without_wait(), merged.started, size)
         while self._size > BYTES_MAX:
             _, oldest = self._entries.popitem(last=False)
             self._size -= oldest.size

@@ -1,5 +1,4 @@
-# Counts what each model computed here and how long its requests
-# waited, for the scheduler, which places models by it.
+# Measures each model's compute and queue time on this node, for the scheduler's placement.
 from __future__ import annotations
 
 from collections import defaultdict
@@ -7,18 +6,18 @@ from typing import Final, TypeAlias
 
 from idunno.scheduler.core.common.messages import Demand
 
-BITS: Final = 6
+DURATION_BITS: Final = 6
 """Significant bits of a duration. That is accurate to 3 %, and leaves few distinct values."""
 
 Key: TypeAlias = tuple[str, int]  # model, version
 
 
 class _Counts:
-    __slots__ = ("computed", "passed", "since", "waited_s", "waiting")
+    __slots__ = ("computed", "forwarded", "since", "waited_s", "waiting")
 
     def __init__(self) -> None:
         self.computed: defaultdict[int, int] = defaultdict(int)  # rows, by the microseconds that each took
-        self.passed = self.waiting = 0
+        self.forwarded = self.waiting = 0
         self.waited_s = self.since = 0.0
 
 
@@ -28,18 +27,17 @@ class Meter:
     def __init__(self) -> None:
         self._counts: defaultdict[Key, _Counts] = defaultdict(_Counts)
 
-    def computed(self, key: Key, rows: int, took_s: float) -> None:
+    def add_computed(self, key: Key, rows: int, took_s: float) -> None:
         """A process of this node has run a batch of this many rows."""
         if rows > 0 and 0 <= took_s < 1e6:  # the process reports both, and is not trusted
             each_us = round(took_s * 1e6 / rows)
-            dropped = max(0, each_us.bit_length() - BITS)
+            dropped = max(0, each_us.bit_length() - DURATION_BITS)
             self._counts[key].computed[each_us >> dropped << dropped] += rows
 
-    def passed(self, key: Key, rows: int) -> None:
-        """This many rows were forwarded to another node."""
-        self._counts[key].passed += rows
+    def add_forwarded(self, key: Key, rows: int) -> None:
+        self._counts[key].forwarded += rows
 
-    def waiting(self, key: Key, rows: int, now: float) -> None:
+    def set_waiting(self, key: Key, rows: int, now: float) -> None:
         """This many rows are in the queue from now on."""
         counts = self._counts[key]
         counts.waited_s += counts.waiting * (now - counts.since)
@@ -47,11 +45,11 @@ class Meter:
 
     def take(self, now: float) -> list[Demand]:
         """What was counted since the last call."""
-        found = []
+        demands = []
         before, self._counts = self._counts, defaultdict(_Counts)
         for key, counts in before.items():
             waited_us = round((counts.waited_s + counts.waiting * (now - counts.since)) * 1e6)
-            found.append(Demand(*key, list(counts.computed.items()), waited_us, counts.waiting, counts.passed))
+            demands.append(Demand(*key, list(counts.computed.items()), waited_us, counts.waiting, counts.forwarded))
             if counts.waiting:
-                self.waiting(key, counts.waiting, now)
-        return found
+                self.set_waiting(key, counts.waiting, now)
+        return demands

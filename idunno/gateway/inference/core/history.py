@@ -1,8 +1,8 @@
 # The most recent requests at this gateway, and where their time went.
 #
 # Rule 1: a request costs one tuple. Strings and stages are built when the history is read.
-# Rule 2: requests that failed, and those that are part of a trace, are kept apart, because a busy
-#         gateway serves KEPT others within a few milliseconds.
+# Rule 2: failed and traced requests have their own buffers, because a busy gateway serves
+#         KEPT_MAX others within a few milliseconds.
 # Rule 3: nothing of a request's content is kept here.
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ import msgspec
 
 from idunno.gateway.inference.core.request import RoundTrip
 
-KEPT: Final = 1_000
-"""Of each sort: successful, failed and traced."""
+KEPT_MAX: Final = 1_000
+"""The number of requests in each buffer: successful, failed and traced."""
 ERROR_CHARACTERS_MAX: Final = 300
 _traceparent: Final = re.compile(rb"00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}").fullmatch
 
@@ -25,13 +25,13 @@ class Stages(msgspec.Struct, frozen=True):
     """Seconds, in this order. Together they are the time of the request."""
 
     read: float
-    """From its first byte until its rows were ready to be queued."""
+    """From the request's first byte until its rows were ready to be queued."""
     wait: float
     """In the queue."""
     way: float
-    """To the process and back, with the wait at another node or behind a chunk of a job."""
+    """In transit to the process and back, with waits at another node or behind a job's chunk."""
     compute: float
-    """Of the whole batch."""
+    """In the model, for the entire batch."""
     answer: float
     """From the process's response until the client's response was sent."""
 
@@ -40,7 +40,7 @@ class PastRequest(msgspec.Struct, frozen=True, kw_only=True):
     request: str
     """Its id, as in the response's X-Request-Id header."""
     number: int
-    """It grows with each request that this gateway ends, also from one gateway to the next."""
+    """A sequence number that grows with each finished request, also across gateway restarts."""
     at: float
     """When it began, in seconds since 1970."""
     model: str
@@ -66,24 +66,24 @@ its outcome was known, and when that was written; the number in its id."""
 
 
 class History:
-    """`clock`: that of the entries. `salt` makes this gateway's ids differ from those of others."""
+    """`clock`: the entries' clock. `salt` makes this gateway's ids differ from those of others."""
 
     def __init__(self, clock: Callable[[], float], wall_time: Callable[[], float], salt: int) -> None:
         self._clock, self._wall_time = clock, wall_time
         # No gateway ends a request each microsecond, so the next one begins above these numbers.
         self.number = int(wall_time() * 1e6)
-        self._id = b"%08x%%x" % (salt & 0xFFFFFFFF)
-        self.header = b"x-request-id: %b\r\n" % self._id  # with a place for the number
-        self.succeeded: deque[Entry] = deque(maxlen=KEPT)
-        self.failed: deque[Entry] = deque(maxlen=KEPT)
-        self._traced: deque[tuple[Entry, str]] = deque(maxlen=KEPT)
+        self._id_format = b"%08x%%x" % (salt & 0xFFFFFFFF)
+        self.header = b"x-request-id: %b\r\n" % self._id_format  # with a placeholder for the number
+        self.succeeded: deque[Entry] = deque(maxlen=KEPT_MAX)
+        self.failed: deque[Entry] = deque(maxlen=KEPT_MAX)
+        self._traced: deque[tuple[Entry, str]] = deque(maxlen=KEPT_MAX)
 
     def next_number(self) -> int:
         self.number += 1
         return self.number
 
     def request_id(self, number: int) -> str:
-        return (self._id % number).decode()
+        return (self._id_format % number).decode()
 
     def trace(self, entry: Entry, traceparent: bytes) -> None:
         """The request came with this header. As the standard requires, an invalid one is
@@ -91,7 +91,7 @@ class History:
         if _traceparent(traceparent.strip()):
             self._traced.append((entry, traceparent.strip().decode()))
 
-    def last(self, node: str, *, after: int = 0, limit: int = KEPT, only_traced: bool = False) -> list[PastRequest]:
+    def last(self, node: str, *, after: int = 0, limit: int = KEPT_MAX, only_traced: bool = False) -> list[PastRequest]:
         """Newest first. `after`: the greatest number that the caller knows."""
         parents = {entry[0]: parent for entry, parent in self._traced}
         entries = [entry for entry, _ in self._traced]
@@ -100,9 +100,9 @@ class History:
         new = {entry[0]: entry for entry in entries if entry[0] > after}
         to_wall_s = self._wall_time() - self._clock()
         numbers = sorted(new, reverse=True)[:limit]
-        return [self._past(new[number], node, to_wall_s, parents.get(number, "")) for number in numbers]
+        return [self._to_past_request(new[number], node, to_wall_s, parents.get(number, "")) for number in numbers]
 
-    def _past(self, entry: Entry, node: str, to_wall_s: float, traceparent: str) -> PastRequest:
+    def _to_past_request(self, entry: Entry, node: str, to_wall_s: float, traceparent: str) -> PastRequest:
         number, model, version, client, status, error, rows, began, queued, trip, finished, written, id_number = entry
         sent = returned = finished
         if trip is not None:

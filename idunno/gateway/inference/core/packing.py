@@ -1,8 +1,7 @@
 # Packs JSON numbers into binary rows for a model, without involving its process.
 #
-# Rule 1: only what is plainly one row or a list of rows is packed, and it becomes exactly what the
-#         readers of jobs make of it (idunno/inputs). They read everything else,
-#         errors included.
+# Rule 1: only an unambiguous row or list of rows is packed, with exactly the result of the input
+#         readers (idunno/inputs). Those read everything else, and report the errors.
 from __future__ import annotations
 
 import re
@@ -16,7 +15,7 @@ from idunno.gateway.inference.core.request import ROWS_MAX, ModelRoute, PackedRo
 from idunno.inputs.common.shapes import Shape, fitted, is_one_row
 from idunno.models.signature import Signature, TensorSpec, row_size
 
-CODES: Final = {
+STRUCT_CODES: Final = {
     "float16": "e",
     "float32": "f",
     "float64": "d",
@@ -30,10 +29,10 @@ CODES: Final = {
     "uint64": "Q",
 }
 """The types of numbers as `struct` names them."""
-_EXACT: Final = 2**53
-"""Up to here a whole number is the same as a float. Above it rounding depends on its neighbours."""
-_Float: Final = Annotated[float, msgspec.Meta(gt=-float(_EXACT), lt=float(_EXACT))]
-_Int: Final = Annotated[int, msgspec.Meta(gt=-_EXACT, lt=_EXACT)]
+_EXACT_MAX: Final = 2**53
+"""Floats hold integers exactly up to this. Above it, rounding depends on the other values."""
+_Float: Final = Annotated[float, msgspec.Meta(gt=-float(_EXACT_MAX), lt=float(_EXACT_MAX))]
+_Int: Final = Annotated[int, msgspec.Meta(gt=-_EXACT_MAX, lt=_EXACT_MAX)]
 _SHAPES_MAX: Final = 1000
 _nesting: Final = re.compile(rb"[\s\[]*").match
 
@@ -43,15 +42,15 @@ class Packer:
 
     def __init__(self, spec: TensorSpec, digest: str) -> None:
         self._spec, self._digest = spec, digest
-        self._code = CODES[spec.type]
+        self._code = STRUCT_CODES[spec.type]
         depth = len(spec.row_shape) + 1
         value: Any = _Float if spec.type.startswith("float") else _Int
         self._decoders: list[msgspec.json.Decoder[list[Any]]] = []
         for _ in range(max(depth, 2)):
             value = list[value]
             self._decoders.append(msgspec.json.Decoder(value))
-        self._rows: dict[Shape, int] = {}  # how many there are in a value of this shape; 0: it is unclear
-        self._one = struct.Struct(f"<{row_size(spec)}{self._code}")
+        self._row_counts: dict[Shape, int] = {}  # the row count of each input shape; 0: ambiguous
+        self._row_struct = struct.Struct(f"<{row_size(spec)}{self._code}")
 
     def pack(self, body: bytes) -> PackedRows | None:
         """None: the model's process reads it."""
@@ -71,21 +70,21 @@ class Packer:
                     return None
                 shape.append(width)
                 values = list(chain.from_iterable(values))
-            rows = self._count(tuple(shape))
+            rows = self._count_rows(tuple(shape))
             if not 0 < rows <= ROWS_MAX:
                 return None
-            pack = self._one if rows == 1 else struct.Struct(f"<{len(values)}{self._code}")
+            pack = self._row_struct if rows == 1 else struct.Struct(f"<{len(values)}{self._code}")
             return PackedRows((pack.pack(*values),), rows, self._digest)
         except (msgspec.MsgspecError, struct.error, OverflowError, UnicodeDecodeError):
             return None
 
-    def _count(self, shape: Shape) -> int:
-        rows = self._rows.get(shape)
+    def _count_rows(self, shape: Shape) -> int:
+        rows = self._row_counts.get(shape)
         if rows is None:
-            wanted = self._spec.row_shape
-            rows = 1 if is_one_row(shape, wanted) else shape[0] if fitted(shape[1:], wanted) is not None else 0
-            if len(self._rows) < _SHAPES_MAX:
-                self._rows[shape] = rows
+            row_shape = self._spec.row_shape
+            rows = 1 if is_one_row(shape, row_shape) else shape[0] if fitted(shape[1:], row_shape) is not None else 0
+            if len(self._row_counts) < _SHAPES_MAX:
+                self._row_counts[shape] = rows
         return rows
 
 
@@ -99,4 +98,4 @@ def packer(route: ModelRoute) -> Packer | None:
 
 def is_packable(signature: Signature) -> bool:
     """Whether each input has numeric rows of a fixed size."""
-    return all(spec.type in CODES and spec.batch_axis is not None and row_size(spec) for spec in signature.inputs)
+    return all(one.type in STRUCT_CODES and one.batch_axis is not None and row_size(one) for one in signature.inputs)

@@ -8,49 +8,48 @@ from typing import Final
 from idunno.base.errors import Conflict, IdunnoError, ModelFailed, TooLarge
 from idunno.gateway.inference.core.request import RESPONSE_BYTES_MAX, InferenceRequest, Outputs, PackedRows, Tensor
 
-FEWER: Final = "send fewer rows, or run a batch job with `idunno infer`"
-_row: Final = re.compile(r"row (\d+): ").match
+TOO_LARGE_HINT: Final = "send fewer rows, or run a batch job with `idunno infer`"
+_match_row: Final = re.compile(r"row (\d+): ").match
 """How a process names a row of a request that has several (runner/requests.py)."""
 
 
 class RequestPart(InferenceRequest):
     """Some rows of a larger request."""
 
-    __slots__ = ("_first", "_place", "_rows", "_whole")
+    __slots__ = ("_first_row", "_index", "_rows", "_split")
 
-    def __init__(self, whole: SplitRequest, place: int, first: int, content: PackedRows) -> None:
-        """`place`: among the parts. `first`: the number of its first row."""
-        of = whole.request
-        super().__init__(
-            of.model, content, client=of.client, deadline=of.deadline, version=of.version, values=of.values
-        )
-        self._whole, self._place, self._first, self._rows = whole, place, first, content.rows
-
-    @property
-    def of(self) -> InferenceRequest:
-        return self._whole.request
+    def __init__(self, split: SplitRequest, index: int, first: int, content: PackedRows) -> None:
+        """`index`: its position among the parts. `first`: the number of its first row."""
+        parent = split.request
+        super().__init__(parent.model, content, client=parent.client, deadline=parent.deadline)
+        self.version, self.values = parent.version, parent.values
+        self._split, self._index, self._first_row, self._rows = split, index, first, content.rows
 
     @property
-    def sees_output(self) -> bool:  # type: ignore[override]
-        return self.of.sees_output
+    def parent(self) -> InferenceRequest:
+        return self._split.request
+
+    @property
+    def can_read_logs(self) -> bool:  # type: ignore[override]
+        return self.parent.can_read_logs
 
     @property
     def is_wanted(self) -> bool:
-        return not self.of.finished
+        return not self.parent.finished
 
     def done(self, outputs: Outputs) -> None:
-        self.of.trip = self.trip
-        self._whole.completed(self._place, outputs)
+        self.parent.trip = self.trip
+        self._split.on_part_done(self._index, outputs)
 
     def failed(self, error: IdunnoError) -> None:
-        self.of.trip = self.trip
+        self.parent.trip = self.trip
         if isinstance(error, ModelFailed):  # the client counts the rows of its whole request
             text = str(error)
-            if found := _row(text):
-                error = ModelFailed(f"row {self._first + int(found[1])}: {text[found.end() :]}")
+            if found := _match_row(text):
+                error = ModelFailed(f"row {self._first_row + int(found[1])}: {text[found.end() :]}")
             elif self._rows == 1:
-                error = ModelFailed(f"row {self._first}: {text}")
-        self._whole.fail(error)
+                error = ModelFailed(f"row {self._first_row}: {text}")
+        self._split.fail(error)
 
 
 class SplitRequest:
@@ -58,24 +57,24 @@ class SplitRequest:
 
     def __init__(self, request: InferenceRequest, content: PackedRows, rows: int) -> None:
         self.request = request
-        self.parts = [RequestPart(self, at, at * rows, part) for at, part in enumerate(_cut(content, rows))]
+        self.parts = [RequestPart(self, i, i * rows, part) for i, part in enumerate(_split_rows(content, rows))]
         self._results: list[Outputs | None] = [None] * len(self.parts)
         self._size = 0
 
-    def completed(self, place: int, outputs: Outputs) -> None:
+    def on_part_done(self, index: int, outputs: Outputs) -> None:
         self._size += sum(map(len, outputs.values)) + sum(len(tensor.data) for tensor in outputs.tensors)
         if self._size > RESPONSE_BYTES_MAX:
             self._results = []
-            self.fail(TooLarge(f"the response is larger than {RESPONSE_BYTES_MAX >> 20} MiB: {FEWER}"))
+            self.fail(TooLarge(f"the response is larger than {RESPONSE_BYTES_MAX >> 20} MiB: {TOO_LARGE_HINT}"))
         if self.request.finished:
             return
-        self._results[place] = outputs
+        self._results[index] = outputs
         results = [one for one in self._results if one is not None]
         if len({one.version for one in results}) > 1:
             self.fail(Conflict("the model was replaced by a new version between two rows: send the request again"))
         elif len(results) == len(self._results) and not self.request.finished:
             self.request.finished = True
-            self.request.done(_merged(results))
+            self.request.done(_merge_outputs(results))
 
     def fail(self, error: IdunnoError) -> None:
         """One failed part fails the request, and cancels the other parts."""
@@ -86,7 +85,7 @@ class SplitRequest:
             self.request.failed(error)
 
 
-def _cut(content: PackedRows, rows: int) -> Iterator[PackedRows]:
+def _split_rows(content: PackedRows, rows: int) -> Iterator[PackedRows]:
     sizes = [len(data) // content.rows for data in content.inputs]
     for first in range(0, content.rows, rows):
         last = min(first + rows, content.rows)
@@ -94,14 +93,14 @@ def _cut(content: PackedRows, rows: int) -> Iterator[PackedRows]:
         yield PackedRows(parts, last - first, content.digest)
 
 
-def _merged(results: Sequence[Outputs]) -> Outputs:
+def _merge_outputs(results: Sequence[Outputs]) -> Outputs:
     values = tuple(value for outputs in results for value in outputs.values)
-    tensors = tuple(map(_concatenated, zip(*(outputs.tensors for outputs in results), strict=True)))
+    tensors = tuple(map(_concatenate, zip(*(outputs.tensors for outputs in results), strict=True)))
     note = next((outputs.note for outputs in results if outputs.note), "")
     return Outputs(results[0].version, values, tensors, note)
 
 
-def _concatenated(parts: Sequence[Tensor]) -> Tensor:
+def _concatenate(parts: Sequence[Tensor]) -> Tensor:
     """An output for the rows of all parts."""
     first = parts[0]
     if first.type in ("text", "json"):

@@ -1,7 +1,7 @@
 # The requests that wait for the processes of one version of a model.
 #
-# Rule 1: nothing waits for a batch to fill. As soon as a process is idle, it gets what has come by
-#         then, as far as that takes about BATCH_S.
+# Rule 1: nothing waits for a batch to fill. As soon as a process is idle, it gets the queued
+#         requests, up to about BATCH_S of work.
 # Rule 2: clients are served round robin, so that one with many requests does not delay the others.
 #         A request of many rows is split into parts, and others come in between.
 # Rule 3: requests that can share a batch share a subqueue: rows packed by the same signature, or
@@ -23,13 +23,13 @@ from idunno.ipc.chunk_size import ChunkSize
 from idunno.models.signature import Signature
 
 WAITING_MAX: Final = 65_536
-"""Rows and files. More cannot be served in time by any model that this queue is needed for."""
+"""The limit on queued rows and files. A model that needs a queue cannot serve more in time."""
 BATCH_S: Final = 0.02
-"""Longer batches make no model much faster, and the next requests would wait for them."""
+"""The target duration of a batch. Longer ones gain little throughput, and delay other requests."""
 BATCH_ROWS: Final = 256
 BATCH_BYTES: Final = 8 * 1024 * 1024
-SHARED_S: Final = 0.001
-"""What takes longer than this is divided among the processes that are idle."""
+SPLIT_S: Final = 0.001
+"""Work that takes longer than this is divided among the idle processes."""
 SUBQUEUES_KEPT: Final = 16
 RELAYED: Final = "relayed"
 STREAMS: Final = "streams"
@@ -40,21 +40,20 @@ Key: TypeAlias = tuple[bool, str]
 class Subqueue:
     """Requests that can share a batch, by client."""
 
-    __slots__ = ("clients", "key", "speed")
+    __slots__ = ("clients", "key", "sizer")
 
     def __init__(self, key: Key) -> None:
-        self.key, self.speed = key, ChunkSize()
+        self.key, self.sizer = key, ChunkSize()
         self.clients: OrderedDict[Hashable, deque[InferenceRequest]] = OrderedDict()
 
-    def most_rows(self) -> int:
-        """In one batch."""
-        return min(BATCH_ROWS, self.speed.rows(BATCH_S))
+    def batch_rows(self) -> int:
+        return min(BATCH_ROWS, self.sizer.rows(BATCH_S))
 
 
 class Queue:
     def __init__(self) -> None:
         self._subqueues: OrderedDict[Key, Subqueue] = OrderedDict()  # the one whose turn it is comes first
-        self._alone: deque[InferenceRequest] = deque()
+        self._retries: deque[InferenceRequest] = deque()
         self._rows = 0
         self.signature: Signature | None = None  # None: not known here, and left to the process
 
@@ -79,15 +78,15 @@ class Queue:
         if self._rows + rows > WAITING_MAX:
             raise Exhausted(f"{self._rows} rows wait for model {request.model} already: try again later")
         self._rows += rows
-        if request.deaths:
-            self._alone.append(request)
+        if request.failed_attempts:
+            self._retries.append(request)
             return
         subqueue = self._subqueues.get(key)
         if subqueue is None:
-            subqueue = self._add(key)
-        is_whole = self.signature is not None and self.signature.whole
-        if rows > 1 and isinstance(content, PackedRows) and not is_whole and rows > (most := subqueue.most_rows()):
-            parts: deque[InferenceRequest] = deque(SplitRequest(request, content, most).parts)
+            subqueue = self._add_subqueue(key)
+        may_split = self.signature is None or not self.signature.whole
+        if rows > 1 and isinstance(content, PackedRows) and may_split and rows > (limit := subqueue.batch_rows()):
+            parts: deque[InferenceRequest] = deque(SplitRequest(request, content, limit).parts)
         else:
             parts = deque((request,))
         waiting = subqueue.clients.get(request.client)
@@ -97,57 +96,57 @@ class Queue:
             waiting.extend(parts)
 
     def take(self, idle: int = 1, *, is_remote: bool = False) -> tuple[list[InferenceRequest], Subqueue | None]:
-        """The next batch, for one of `idle` idle processes or for another node. Report the time
-        that it took to the subqueue."""
-        while self._alone:
-            request = self._alone.popleft()
+        """The next batch, for one of `idle` idle processes or for another node. The caller reports
+        its duration to the subqueue's sizer."""
+        while self._retries:
+            request = self._retries.popleft()
             self._rows -= _rows(request)
             if not request.finished:
                 return [request], None
         for key, subqueue in self._subqueues.items():
-            if subqueue.clients and not (is_remote and key[1] == RELAYED) and (batch := self._batch(subqueue, idle)):
+            if subqueue.clients and not (is_remote and key[1] == RELAYED) and (batch := self._gather(subqueue, idle)):
                 self._subqueues.move_to_end(key)
                 return batch, subqueue
         return [], None
 
     def requests(self) -> int:
-        """How many wait. A request of many rows counts once for each of its parts."""
-        return sum(not one.finished for one in self._each())
+        """The number of queued requests. Each part of a split request counts."""
+        return sum(not one.finished for one in self._all_requests())
 
     def clear(self) -> list[InferenceRequest]:
-        """Take all that is left."""
-        left = [one for one in self._each() if not one.finished]
+        """Remove all requests, and return the unfinished ones."""
+        unfinished = [one for one in self._all_requests() if not one.finished]
         for subqueue in self._subqueues.values():
             subqueue.clients.clear()
-        self._alone.clear()
+        self._retries.clear()
         self._rows = 0
-        return left
+        return unfinished
 
     def expired(self, now: float) -> list[InferenceRequest]:
         """The requests past their deadline. They leave the queue when their turn comes."""
-        return [one for one in self._each() if not one.finished and one.deadline <= now]
+        return [one for one in self._all_requests() if not one.finished and one.deadline <= now]
 
-    def _add(self, key: Key) -> Subqueue:
-        """A new subqueue. Empty ones are kept for a while, because they know their speed."""
+    def _add_subqueue(self, key: Key) -> Subqueue:
+        """A new subqueue. Empty ones are kept for a while, for their sizer's measurements."""
         idle = [one for one, subqueue in self._subqueues.items() if not subqueue.clients]
         if len(idle) >= SUBQUEUES_KEPT:
             del self._subqueues[idle[0]]
         subqueue = self._subqueues[key] = Subqueue(key)
         return subqueue
 
-    def _batch(self, subqueue: Subqueue, idle: int) -> list[InferenceRequest]:
+    def _gather(self, subqueue: Subqueue, idle: int) -> list[InferenceRequest]:
         clients, batch = subqueue.clients, list[InferenceRequest]()
         is_unmerged = self.signature is not None and self.signature.merged is False
-        most = 1 if is_unmerged and not subqueue.speed.is_quicker_than(SHARED_S) else subqueue.most_rows()
+        limit = 1 if is_unmerged and not subqueue.sizer.is_quicker_than(SPLIT_S) else subqueue.batch_rows()
         if idle > 1:
-            most = min(most, max(subqueue.speed.rows(SHARED_S), -(-self._rows // idle)))
+            limit = min(limit, max(subqueue.sizer.rows(SPLIT_S), -(-self._rows // idle)))
         rows = size = 0
-        while clients and rows < most and size < BATCH_BYTES:
+        while clients and rows < limit and size < BATCH_BYTES:
             client, waiting = clients.popitem(False)
             request = waiting.popleft()
             content = request.content
             count = content.rows if type(content) is PackedRows else _rows(request)
-            if batch and rows + count > most and not request.finished:
+            if batch and rows + count > limit and not request.finished:
                 waiting.appendleft(request)
                 clients[client] = waiting
                 clients.move_to_end(client, last=False)
@@ -166,8 +165,8 @@ class Queue:
                 rows += count
         return batch
 
-    def _each(self) -> Iterator[InferenceRequest]:
-        yield from self._alone
+    def _all_requests(self) -> Iterator[InferenceRequest]:
+        yield from self._retries
         for subqueue in self._subqueues.values():
             for waiting in subqueue.clients.values():
                 yield from waiting

@@ -21,16 +21,15 @@ from idunno.models.signature import Signature
 from idunno.models.timeouts import TIMEOUT_MAX_S
 
 ROWS_MAX: Final = 4_096
-"""In one request. `idunno infer` is made for more."""
+"""The limit on rows per request. Larger inputs belong in a job (`idunno infer`)."""
 BYTES_MAX: Final = 64 * 1024 * 1024
-"""Of one request, decompressed."""
+"""The limit on a request's decompressed size."""
 RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
 DEADLINE_S: Final = 30.0
-"""For a request that names none, unless its model has a timeout: see `deadline_s`."""
+"""The default timeout of a request. `deadline_s` adds the model's own call timeout."""
 DEADLINE_MAX_S: Final = DEADLINE_S + TIMEOUT_MAX_S
-WAITED: Final = "the request waited {:.1f} s for the model to be loaded"
-"""The end of a note."""
-_WAITED: Final = re.compile(f"(; )?{WAITED.replace('{:.1f}', '[0-9.]+')}$")
+LOAD_WAIT_NOTE: Final = "the request waited {:.1f} s for the model to be loaded"
+_LOAD_WAIT: Final = re.compile(f"(; )?{LOAD_WAIT_NOTE.replace('{:.1f}', '[0-9.]+')}$")
 
 
 class Body(msgspec.Struct, frozen=True, gc=False):
@@ -87,13 +86,13 @@ class Outputs(msgspec.Struct, frozen=True, gc=False):
     values: tuple[bytes, ...] = ()
     """For each row the JSON that `idunno infer` writes as its `output`."""
     tensors: tuple[Tensor, ...] = ()
-    """Instead of `values`, if these were not wanted."""
+    """Set instead of `values` if the request wants tensors."""
     note: str = ""
-    """What the client must know of how its input was read, and of a wait for the model."""
+    """A note for the client on how its input was read, or on a wait for the model to load."""
 
     def without_wait(self) -> Outputs:
         """For the cache: without the note about waiting for a load."""
-        return msgspec.structs.replace(self, note=_WAITED.sub("", self.note))
+        return msgspec.structs.replace(self, note=_LOAD_WAIT.sub("", self.note))
 
 
 class Chunk(Outputs, frozen=True, gc=False):
@@ -109,7 +108,7 @@ class Pin(NamedTuple):
 
 
 class RoundTrip(msgspec.Struct, gc=False):
-    """Of a batch to a process and back."""
+    """The timing of a batch's trip to a process and back."""
 
     sent: float
     returned: float = 0.0
@@ -123,11 +122,11 @@ class RoundTrip(msgspec.Struct, gc=False):
 class InferenceRequest:
     """One request. Its sender subclasses this to receive the outcome."""
 
-    __slots__ = ("client", "content", "deadline", "deaths", "finished", "model", "trip", "values", "version")
+    __slots__ = ("client", "content", "deadline", "failed_attempts", "finished", "model", "trip", "values", "version")
 
     pin: Pin | None = None
     """Only this process can serve the request."""
-    sees_output = False
+    can_read_logs = False
     """Whether an error may quote what a crashed process has printed (printed_lines.py)."""
 
     def __init__(
@@ -143,12 +142,12 @@ class InferenceRequest:
         self.model, self.content = model, content
         self.client = client  # the unit of round robin in the queue: a connection
         self.deadline = deadline  # by the loop's clock
-        self.version = version  # 0: the one that serves
+        self.version = version  # 0: the serving version
         self.values = values  # JSON values, or else tensors
         # The backend owns the rest.
-        self.deaths = 0  # of processes that had it; one in which it was stuck counts, too
+        self.failed_attempts = 0  # attempts in which the process died or was stuck
         self.finished = False  # done, failed or cancelled
-        self.trip: RoundTrip | None = None  # its last one
+        self.trip: RoundTrip | None = None  # the latest attempt
 
     def done(self, outputs: Outputs) -> None:
         raise NotImplementedError
@@ -174,10 +173,10 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     signature: Signature | None = msgspec.field(default=None, name="contract")
     """Without its labels. None: not known here; each request goes as a Body."""
     digest: str = ""
-    """Of the signature's inputs, for PackedRows."""
+    """The digest of the signature's inputs, for PackedRows."""
     signature_pending: bool = msgspec.field(default=False, name="contract_comes")
-    """The node is reading it. This route is replaced within seconds, with it or without."""
-    holders: tuple[str, ...] = ()
+    """The node is reading the signature, and replaces this route within seconds in any case."""
+    remote_nodes: tuple[str, ...] = msgspec.field(default=(), name="holders")
     """The other nodes that have a process for it, or start one on demand."""
     others: tuple[ModelRoute, ...] = ()
     """The other versions that are served, because an application or a rollout names them."""
@@ -185,7 +184,7 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """The canary or shadow version, and its percentage of the requests."""
 
     def of(self, version: int) -> ModelRoute | None:
-        """None: that version is not served. 0 is the one that serves."""
+        """The route of `version` (0: the serving version), or None if it is not served."""
         if version in (0, self.version):
             return self
         return next((other for other in self.others if other.version == version), None)
@@ -215,20 +214,20 @@ def digest(request: InferenceRequest, version: int) -> bytes:
         kind, parts = f"file {content.kind}", (content.content,)
     else:
         kind, parts = "relayed", (content.data,)
-    head = f"{request.model}\0{version}\0{request.values}\0{kind}\0{list(map(len, parts))}"
-    made = hashlib.blake2b(head.encode(), digest_size=16)
+    prefix = f"{request.model}\0{version}\0{request.values}\0{kind}\0{list(map(len, parts))}"
+    hasher = hashlib.blake2b(prefix.encode(), digest_size=16)
     for part in parts:
-        made.update(part)
-    return made.digest()
+        hasher.update(part)
+    return hasher.digest()
 
 
 class Load(NamedTuple):
-    """Of one model at this node's gateway."""
+    """The load of one model at this gateway."""
 
     batches: int
-    """Sent to processes since the gateway started."""
+    """The number of batches sent since the gateway started."""
     waiting: int
-    """Requests that no process has yet."""
+    """The number of queued requests."""
 
 
 class Backend(Protocol):
@@ -245,8 +244,8 @@ class Backend(Protocol):
         ...
 
     @property
-    def knows_all(self) -> bool:
-        """Whether a model that is not in `routes` does not exist."""
+    def is_caught_up(self) -> bool:
+        """Whether the node has reported all models, so that `routes` is complete."""
         ...
 
     def load(self, model: str) -> Load: ...

@@ -15,64 +15,61 @@ from typing import Final, TypeVar
 
 from idunno.gateway.inference.core.request import RoundTrip
 
-NEW_SHARE: Final = 0.3
-"""The last batch's weight in a mean: three slow ones change the choice, a single one seldom
-does."""
-HALF_S: Final = 1.0
+EWMA_WEIGHT: Final = 0.3
+"""The last batch's weight in the means: three slow batches change the choice, one seldom does."""
+HALF_LIFE_S: Final = 1.0
 """The half-life of a measurement."""
-GAIN_S: Final = 0.001
-"""Another node must be sooner by this much, because forwarding costs CPU time on both."""
-STUCK_S: Final = 1.0
-"""No batch is stuck sooner: a chunk of a job or a busy machine may hold it up."""
-STUCK_TIMES: Final = 4
-UNKNOWN_S: Final = 1.25
+GAIN_MIN_S: Final = 0.001
+"""Another node must be quicker by this much, because forwarding costs CPU time on both."""
+STUCK_MIN_S: Final = 1.0
+"""The minimum time before a batch is stuck: a chunk of a job or a busy machine may delay it."""
+STUCK_FACTOR: Final = 4
+INITIAL_LATENCY_S: Final = 1.25
 """The latency assumed for a model before its first response."""
-SLOWEST_HALF_S: Final = 60.0
+PEAK_HALF_LIFE_S: Final = 60.0
 """The half-life of a slow response, if quicker ones have followed."""
 
 
-class Slowest:
+class PeakLatency:
     """The slowest recent response of one version of a model, from any process."""
 
-    __slots__ = ("_measured", "seconds")
+    __slots__ = ("_measured_at", "seconds")
 
     def __init__(self) -> None:
-        self.seconds, self._measured = UNKNOWN_S, -math.inf
+        self.seconds, self._measured_at = INITIAL_LATENCY_S, -math.inf
 
-    def took(self, seconds: float, now: float) -> None:
-        self.seconds = max(seconds, self.seconds * 0.5 ** ((now - self._measured) / SLOWEST_HALF_S))
-        self._measured = now
+    def record(self, seconds: float, now: float) -> None:
+        self.seconds = max(seconds, self.seconds * 0.5 ** ((now - self._measured_at) / PEAK_HALF_LIFE_S))
+        self._measured_at = now
 
 
 class LatencyTracker:
     """How soon a replica responds: a process of this node, or all processes of another one."""
 
     __slots__ = (
-        *("_batch_s", "_last_sent", "_measured", "_transit_s", "in_flight", "least_s"),
+        *("_batch_s", "_last_sent", "_measured_at", "_transit_s", "in_flight", "min_s"),
         *("processes", "reported_stuck", "row_s", "stuck"),
     )
 
     def __init__(self, processes: int = 1) -> None:
         self.processes = processes
         self.in_flight = 0  # batches
-        self.stuck = 0  # of these
-        self.reported_stuck = 0  # of its processes, according to their own gateway
+        self.stuck = 0  # batches in flight that are stuck
+        self.reported_stuck = 0  # stuck processes, according to their own gateway
         self.row_s = self._batch_s = self._transit_s = 0.0
-        self.least_s = 0.0  # what the smallest request takes: `row_s` counts a whole file as one row
-        self._measured = self._last_sent = 0.0
+        self.min_s = 0.0  # the duration of a one-row request; `row_s` counts a file as one row
+        self._measured_at = self._last_sent = 0.0
 
     @property
     def has_room(self) -> bool:
-        """One batch more than it has processes, so that none of them waits for the network."""
+        """A replica takes one batch more than it has processes, so none waits for the network."""
         working = self.processes - max(self.stuck, self.reported_stuck)
         return working > 0 and self.in_flight - self.stuck <= working
 
-    def patience_s(self, slowest: Slowest) -> float:
-        """A batch that takes longer is stuck."""
-        return max(STUCK_S, STUCK_TIMES * (slowest.seconds + self._transit_s))
+    def stuck_after_s(self, peak: PeakLatency) -> float:
+        return max(STUCK_MIN_S, STUCK_FACTOR * (peak.seconds + self._transit_s))
 
     def on_send(self, now: float) -> None:
-        """A batch was sent to it."""
         self.in_flight += 1
         self._last_sent = now
 
@@ -80,17 +77,17 @@ class LatencyTracker:
         """A batch has ended. `rows`: 0 if it got no response."""
         self.in_flight -= 1
         if rows:
-            new = NEW_SHARE if trip.returned - self._measured < HALF_S else 1.0
-            self.row_s += new * (trip.compute_s / rows - self.row_s)
-            self._batch_s += new * (trip.compute_s - self._batch_s)
-            self._transit_s += new * (max(0.0, trip.returned - trip.sent - trip.compute_s) - self._transit_s)
-            self._measured = trip.returned
+            weight = EWMA_WEIGHT if trip.returned - self._measured_at < HALF_LIFE_S else 1.0
+            self.row_s += weight * (trip.compute_s / rows - self.row_s)
+            self._batch_s += weight * (trip.compute_s - self._batch_s)
+            self._transit_s += weight * (max(0.0, trip.returned - trip.sent - trip.compute_s) - self._transit_s)
+            self._measured_at = trip.returned
 
     def wait_s(self, now: float) -> float:
         """How long a row sent now would wait for its response."""
-        seconds: float = (self._transit_s + self.row_s) * 0.5 ** (max(0.0, now - self._measured) / HALF_S)
+        seconds: float = (self._transit_s + self.row_s) * 0.5 ** (max(0.0, now - self._measured_at) / HALF_LIFE_S)
         if self.in_flight >= self.processes:
-            # The rest of the batch that is there. One that is overdue may take as long again.
+            # Add the running batch's remaining time or, if it is overdue, the time it is overdue.
             seconds += abs(self._batch_s - (now - self._last_sent))
         return seconds
 
@@ -99,7 +96,7 @@ Replica = TypeVar("Replica", bound=LatencyTracker)
 
 
 def better_of_two(replicas: Sequence[Replica], now: float, rng: random.Random) -> Replica | None:
-    """Of those with room."""
+    """The quicker of two random replicas that have room."""
     free = [replica for replica in replicas if replica.has_room]
     drawn = rng.sample(free, 2) if len(free) > 1 else free
     return min(drawn, key=lambda replica: replica.wait_s(now), default=None)

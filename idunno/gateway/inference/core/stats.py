@@ -10,24 +10,24 @@ from idunno.gateway.inference.core.request import RoundTrip
 
 BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """The upper bounds of the latency histogram's buckets."""
-APPLICATION: Final = "app:"
-"""Before the name of an application among those of models, because one of each may share a name."""
+APPLICATION_PREFIX: Final = "app:"
+"""The prefix of an application's name in statistics, because a model may have the same name."""
 
 
 class RequestStats(msgspec.Struct):
     answered: int = 0
-    """Requests."""
+    """The number of successful requests."""
     failures: dict[str, int] = {}
-    """By the code of the error."""
+    """The number of failed requests, by error code."""
     answered_s: float = 0.0
-    """From the last byte received to the response."""
+    """The total latency of successful requests, from the last byte received to the response."""
     failed_s: float = 0.0
     classes: list[int] = msgspec.field(default_factory=lambda: [0] * (len(BOUNDS_S) + 1))
     """The latency histogram of successful requests."""
     waited_s: float = 0.0
-    """Of `answered_s`, in the queue."""
+    """The part of `answered_s` spent in the queue."""
     computed_s: float = 0.0
-    """Of `answered_s`, in a process. Each request of a batch counts all its time."""
+    """The part of `answered_s` spent in a process. Each request counts its batch's full time."""
     rows: int = 0
     last: float = 0.0
     """When the last request succeeded, by the loop's clock."""
@@ -57,7 +57,7 @@ class Counts(msgspec.Struct, frozen=True):
 
     model: str
     version: int
-    """The one that serves. The statistics are those of all versions."""
+    """The serving version. The statistics are those of all versions."""
     stats: RequestStats = msgspec.field(name="figures")
     batches: int
     waiting: int

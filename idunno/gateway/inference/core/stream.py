@@ -18,7 +18,7 @@ from idunno.ipc.inference import Step
 
 PAUSE_S: Final = 60.0
 """How long a client may leave no room for the next chunk."""
-LATE_S: Final = 1.0
+GRACE_S: Final = 1.0
 """After a step's deadline, the dispatcher has this long to report what the step waited for."""
 
 
@@ -63,7 +63,7 @@ class Streams:
 class Stream:
     def __init__(self, streams: Streams, stream_id: int, request: StreamedRequest, version: int) -> None:
         self._streams, self._id, self.request, self._version = streams, stream_id, request, version
-        self._step_s = request.deadline - streams.clock()
+        self._step_timeout_s = request.deadline - streams.clock()
         self._pin: Pin | None = None
         self._pending: StepRequest | None = None
         self._timer: Timer | None = None
@@ -91,7 +91,7 @@ class Stream:
             self.cancel()
             self.request.failed(error)
 
-    def received(self, step: StepRequest, outputs: Outputs) -> None:
+    def on_step_done(self, step: StepRequest, outputs: Outputs) -> None:
         request, self._pending, self._note = self.request, None, self._note or outputs.note
         assert step.trip is not None
         is_open = isinstance(outputs, Chunk) and bool(outputs.values)
@@ -109,21 +109,21 @@ class Stream:
             elif not request.finished:
                 self._fail_after(PAUSE_S, f"the client has not read the stream for {PAUSE_S:g} s")
 
-    def step_failed(self, error: IdunnoError) -> None:
+    def on_step_failed(self, error: IdunnoError) -> None:
         self._pending = None
         self.fail(error)
 
     def _send(self, kind: Step, body: Body = Body(b"")) -> None:  # noqa: B008 - it is immutable
-        keep_s = 2 * self._step_s + PAUSE_S  # the trips of this chunk and of the next step
+        keep_s = 2 * self._step_timeout_s + PAUSE_S  # the trips of this chunk and of the next step
         content = StreamStep(body.content, body.kind, stream=self._id, step=kind, sequence=self.chunks, keep_s=keep_s)
         step = self._pending = StepRequest(
-            self, content, self._streams.clock() + self._step_s, self._version, self._pin
+            self, content, self._streams.clock() + self._step_timeout_s, self._version, self._pin
         )
         if kind == "close":
             self._pin = None
         else:
-            why = f"model {step.model} has produced no chunk for {self._step_s:.0f} s"
-            self._fail_after(self._step_s + LATE_S, why)
+            why = f"model {step.model} has produced no chunk for {self._step_timeout_s:.0f} s"
+            self._fail_after(self._step_timeout_s + GRACE_S, why)
         self._streams.backend.submit(step)
 
     def _fail_after(self, seconds: float, why: str) -> None:
@@ -140,19 +140,19 @@ class Stream:
 
 
 class StepRequest(InferenceRequest):
-    __slots__ = ("_stream", "pin", "sees_output")
+    __slots__ = ("_stream", "can_read_logs", "pin")
 
     def __init__(self, stream: Stream, content: StreamStep, deadline: float, version: int, pin: Pin | None) -> None:
         request = stream.request
         super().__init__(request.model, content, client=request.client, deadline=deadline, version=version)
-        self._stream, self.pin, self.sees_output = stream, pin, request.sees_output
+        self._stream, self.pin, self.can_read_logs = stream, pin, request.can_read_logs
 
     @property
-    def of(self) -> InferenceRequest:
+    def parent(self) -> InferenceRequest:
         return self._stream.request
 
     def done(self, outputs: Outputs) -> None:
-        self._stream.received(self, outputs)
+        self._stream.on_step_done(self, outputs)
 
     def failed(self, error: IdunnoError) -> None:
-        self._stream.step_failed(error)
+        self._stream.on_step_failed(error)

@@ -437,7 +437,7 @@ def _has_only(application: Application, model: str, version: int = 0) -> bool:
 
 
 def _default_text(application: Application) -> str:
-    """As the client wrote it, unless that is too long for a label."""
+    """The default output as the client wrote it, unless that is too long for a label."""
     default = application.default
     return application.labels[DEFAULT] or (
         default if isinstance(default, str) else msgspec.json.encode(default).decode()

@@ -33,7 +33,7 @@ class Meter:
         return {"rate": self.count / max(now - self._began, 1e-3), **self._decayed(now)}
 
     def times(self) -> dict[str, int]:
-        """Of the newest requests, in microseconds."""
+        """Latency quantiles of the newest requests, in microseconds."""
         times = sorted(self._times_us) or [0]
         mean = sum(times) / len(times)
         std = math.dist(times, [mean] * len(times)) / math.sqrt(len(times))

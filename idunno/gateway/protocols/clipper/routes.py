@@ -102,7 +102,7 @@ class Queries:
         request.respond(b"Feedback received? 1")
 
     def metrics(self, request: Request) -> None:
-        """Of the queries that came to this address. Every value is a string."""
+        """The metrics of the requests that came to this address. Every value is a string."""
         now, unit = self._service.clock(), {"unit": "events per second"}
         plans, unused = self._service.applications.plans, Meter(self._began)
         names = sorted(name for name, plan in plans.items() if not is_version(plan.application))

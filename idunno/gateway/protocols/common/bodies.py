@@ -23,7 +23,7 @@ from idunno.models.signature import TEXT, Signature, row_size
 FORM: Final = b"application/x-www-form-urlencoded"
 WHAT_TO_SEND: Final = "send a row or a list of rows as JSON, a CSV, or an image"
 CELLS_CHECKED: Final = 100
-"""Of a line that may be a row. All other requests wait while they are checked."""
+"""The limit on cells checked to see whether a line is a row. All other requests wait meanwhile."""
 _file_name: Final = re.compile(
     rb"[^\n,;]{1,300}(?:%b)" % "|".join(map(re.escape, SUFFIXES)).encode(), re.IGNORECASE
 ).fullmatch

@@ -12,7 +12,7 @@ from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, Pac
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
 from idunno.scheduler.api.calls import Streaming
 
-SIGNATURE_S: Final = 0.01
+POLL_S: Final = 0.01
 """How often a request checks whether the signature that it needs has arrived."""
 _CACHE: Final = b"cache-control"
 KEY: Final = b"idempotency-key"
@@ -49,8 +49,8 @@ class HttpPrediction(ClientRequest):
     def is_durable(self) -> bool:
         """Whether the request is stored before it is served."""
         plan, request = self.endpoint.plan, self.request
-        is_wanted = KEY in request.headers or prefers_async(request) or (plan is not None and plan.application.durable)
-        return is_wanted and self.values and not self.version
+        opted_in = KEY in request.headers or prefers_async(request)
+        return (opted_in or (plan is not None and plan.application.durable)) and self.values and not self.version
 
     def respond(self, outputs: Outputs) -> None:
         self.request.id_header = self.service.history.header % self.number
@@ -77,7 +77,7 @@ def wait_for_signature(request: Request, again: Handler) -> None:
         if not request.is_over:
             request.handle(again)
 
-    asyncio.get_running_loop().call_later(SIGNATURE_S, retry)
+    asyncio.get_running_loop().call_later(POLL_S, retry)
 
 
 def check_ready(service: InferenceService, request: Request) -> None:

@@ -21,10 +21,10 @@ def until_caught_up(backend: Backend, early: Router, usual: Router) -> Router:
 
     def handle(request: Request) -> None:
         # Connections cache the handler with the headers, so it must choose again each time.
-        (usual if backend.knows_all else early)(request)(request)
+        (usual if backend.is_caught_up else early)(request)(request)
 
     def route(request: Request) -> Handler:
-        if backend.knows_all:
+        if backend.is_caught_up:
             return usual(request)
         if _is_large(request):
             raise NotReady(CATCHING_UP)

@@ -32,7 +32,7 @@ DROPPED_HEADERS: Final = (b":", b"content-", b"accept-encoding")
 """Prefixes of headers that gRPC uses otherwise than the shared HTTP code would."""
 _PREFIX: Final = struct.Struct(">?I")
 """Whether the message is compressed, and its length."""
-_HEAD: Final = [(b":status", b"200"), (b"content-type", b"application/grpc")]
+_OK_HEADERS: Final = [(b":status", b"200"), (b"content-type", b"application/grpc")]
 
 
 class _Stream(Request):
@@ -53,7 +53,7 @@ class GrpcConnection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, None)  # until connection_made
         self._h2: Any = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False))
         self._streams: dict[int, _Stream] = {}
-        self._since = site.now  # it is idle, or its client reads nothing
+        self._since = site.now  # when the connection became idle, or the client stopped reading
         self._is_paused = False
 
     # -- called by the transport -------------------------------------------------------------------
@@ -68,20 +68,20 @@ class GrpcConnection(asyncio.Protocol):
         self._h2.initiate_connection()
         self._h2.update_settings({codes.INITIAL_WINDOW_SIZE: WINDOW_BYTES})
         self._h2.increment_flow_control_window(WINDOW_BYTES)
-        self._write()
+        self._flush()
 
     def connection_lost(self, error: Exception | None) -> None:
         self.site.connections.discard(cast(Connection, self))
         if self.site.is_stopping and not self.site.connections:
-            self.site.emptied.set()
+            self.site.drained.set()
         for stream in list(self._streams.values()):
-            self._forget(stream)
+            self._close_stream(stream)
 
     def data_received(self, data: bytes) -> None:
         try:
             events = self._h2.receive_data(data)
         except h2.exceptions.ProtocolError:  # h2 has written the reason for the client
-            self._write()
+            self._flush()
             self._transport.close()
             return
         # h2 has read them all, and accepts no response for a call that has ended meanwhile.
@@ -90,13 +90,13 @@ class GrpcConnection(asyncio.Protocol):
             return
         cancelled = {event.stream_id for event in events if isinstance(event, h2.events.StreamReset)}
         for number in cancelled & self._streams.keys():
-            self._forget(self._streams[number])
+            self._close_stream(self._streams[number])
         for event in events:
             if isinstance(event, h2.events.DataReceived):
                 self._h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
             if getattr(event, "stream_id", 0) not in cancelled:
-                self._take(event)
-        self._write()
+                self._handle_event(event)
+        self._flush()
 
     def pause_writing(self) -> None:
         self._is_paused, self._since = True, self.site.now
@@ -129,7 +129,7 @@ class GrpcConnection(asyncio.Protocol):
         stream = cast(_Stream, request)
         if stream.is_over or self._transport.is_closing():
             return
-        head = [*_HEAD, tuple(stream.id_header.strip().split(b": "))] if stream.id_header else _HEAD
+        head = [*_OK_HEADERS, tuple(stream.id_header.strip().split(b": "))] if stream.id_header else _OK_HEADERS
         message = body if status == 200 else None
         if status in (404, 503) and stream.target.endswith(b"Ready"):
             message = b""  # "not ready" is an ordinary response here
@@ -137,16 +137,16 @@ class GrpcConnection(asyncio.Protocol):
         if message is None:
             refusal = [(b"grpc-status", b"%d" % STATUSES.get(status, INTERNAL)), (b"grpc-message", body)]
             self._h2.send_headers(stream.number, head + refusal, end_stream=True)
-            self._forget(stream)
+            self._close_stream(stream)
         else:
             self._h2.send_headers(stream.number, head)
             stream.unsent, stream.since = memoryview(_PREFIX.pack(False, len(message)) + message), self.site.now
             self.hold(stream, len(message))
             self._send(stream)
-        self._write()
+        self._flush()
 
     def shut_down(self) -> None:
-        self._write()
+        self._flush()
 
     def abort(self) -> None:
         self._transport.abort()
@@ -165,7 +165,7 @@ class GrpcConnection(asyncio.Protocol):
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _take(self, event: Any) -> None:
+    def _handle_event(self, event: Any) -> None:
         if isinstance(event, h2.events.WindowUpdated | h2.events.RemoteSettingsChanged):
             self._send_all()
             return
@@ -176,17 +176,17 @@ class GrpcConnection(asyncio.Protocol):
             return
         try:
             if isinstance(event, h2.events.RequestReceived):
-                self._begin(stream, dict(event.headers))
+                self._on_headers(stream, dict(event.headers))
             elif isinstance(event, h2.events.DataReceived):
                 stream.parts.append(event.data)
-                self._count(stream, len(event.data))
+                self._count_bytes(stream, len(event.data))
             elif isinstance(event, h2.events.StreamEnded):
                 self._dispatch(stream, b"".join(stream.parts))
         except IdunnoError as error:
             stream.parts = None
             stream.refuse(error)
 
-    def _begin(self, stream: _Stream, headers: dict[bytes, bytes]) -> None:
+    def _on_headers(self, stream: _Stream, headers: dict[bytes, bytes]) -> None:
         stream.headers = {name: value for name, value in headers.items() if not name.startswith(DROPPED_HEADERS)}
         stream.headers[b"host"] = headers.get(b":authority") or headers.get(b"host", b"")
         stream.method, stream.target = b"POST", headers.get(b":path", b"")
@@ -195,7 +195,7 @@ class GrpcConnection(asyncio.Protocol):
             raise Unsupported(f"unknown call {call[:80]!r}; supported: {', '.join(CALLS)}")
         stream.handler = self.site.router(stream)
 
-    def _count(self, stream: _Stream, size: int) -> None:
+    def _count_bytes(self, stream: _Stream, size: int) -> None:
         self.hold(stream, size)
         if stream.size > config.BODY_BYTES_MAX:
             raise TooLarge(f"the message has more than {config.BODY_BYTES_MAX >> 20} MiB: use `idunno infer`")
@@ -216,7 +216,7 @@ class GrpcConnection(asyncio.Protocol):
     def _send_all(self) -> None:
         for stream in [one for one in self._streams.values() if one.unsent]:
             self._send(stream)
-        self._write()
+        self._flush()
 
     def _send(self, stream: _Stream) -> None:
         """Send as much of the response as the client has room for."""
@@ -227,12 +227,12 @@ class GrpcConnection(asyncio.Protocol):
             self._h2.send_data(stream.number, bytes(stream.unsent[:room]))
             stream.unsent, stream.since = stream.unsent[room:], self.site.now
             if stream.unsent:
-                self._write()
+                self._flush()
         if not stream.unsent:
             self._h2.send_headers(stream.number, [(b"grpc-status", b"0")], end_stream=True)
-            self._forget(stream)
+            self._close_stream(stream)
 
-    def _forget(self, stream: _Stream) -> None:
+    def _close_stream(self, stream: _Stream) -> None:
         del self._streams[stream.number]
         self.site.memory.free(stream.size)
         self._since = self.site.now
@@ -240,7 +240,7 @@ class GrpcConnection(asyncio.Protocol):
             stream.on_disconnect()
         stream.on_disconnect, stream.response = None, b""
 
-    def _write(self) -> None:
+    def _flush(self) -> None:
         if self._transport.is_closing():
             return
         if data := self._h2.data_to_send():

@@ -17,14 +17,7 @@ from idunno.gateway.http.router import Action, HttpRoute
 from idunno.gateway.inference.core.request import Outputs
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.grpc.messages import CALLS, MESSAGES, SERVICE
-from idunno.gateway.protocols.oip.core.requests import (
-    AXES_MAX,
-    ITEM_CODES,
-    LENGTH,
-    OUTPUTS_MAX,
-    TYPES,
-    datatype,
-)
+from idunno.gateway.protocols.oip.core.requests import AXES_MAX, ITEM_CODES, LENGTH, OUTPUTS_MAX, TYPES, datatype
 from idunno.gateway.protocols.oip.core.responses import Writer, raw_bytes
 from idunno.gateway.protocols.oip.repository import Repository
 from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, TensorPrediction

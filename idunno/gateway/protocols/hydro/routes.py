@@ -41,7 +41,7 @@ KIND, PIPELINE, TRANSPORT = "hydro", "hydro-pipeline", "hydro-transport"
 """Labels. Those of the parts, as the client named them, are `hydro-1`, `hydro-2` and so on."""
 TEXT: Final = b"text/plain; charset=utf-8"
 JSON_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Of a body that is read here, while all other requests wait."""
+"""The size limit of a body that is parsed here, while all other requests wait."""
 V3_ERRORS: Final = {400: "BadRequest", 404: "NotFound"}
 _first_input: Final = re.compile(rb'\s*\{\s*"([^"]{1,256})"\s*:([\s\[]{0,256})').match
 
@@ -89,7 +89,7 @@ def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
 
 
 def id_of(name: str) -> int:
-    """It has 48 bits, so that JavaScript reads it exactly."""
+    """An id of 48 bits, so that JavaScript reads it exactly."""
     return int.from_bytes(hashlib.blake2b(name.encode(), digest_size=6).digest())
 
 
@@ -166,7 +166,7 @@ class _Object(HttpPrediction):
         plan = self.endpoint.plan
         if plan is None or not plan.stages:
             return self.endpoint.route.signature, ""
-        variant = plan.stages[place].answering[0].variant
+        variant = plan.stages[place].serving[0].variant
         route = self.service.applications.route(variant.model, variant.version)
         return route.signature if route is not None else None, plan.stages[place].output
 
@@ -219,7 +219,7 @@ class _Manager:
         return [_model(info) for info in self._models.values()]
 
     async def runtimes(self, key: str = "") -> Any:
-        """Of all models or of one, the newest first."""
+        """The runtimes of all models or of one, the newest first."""
         found = []
         for name in [_named(key, self._models, "model")] if key else self._models:
             info = self._models[name]
@@ -306,7 +306,7 @@ class _Manager:
         return _pipeline(self._applications[_named(key, self._of_kind("pipeline"), "pipeline")])
 
     async def put_pipeline(self) -> Any:
-        """Of a `chain` of SERVICE/STAGE, or of `stages` with the ids of services."""
+        """Create a pipeline from a `chain` of SERVICE/STAGE, or from `stages` of service ids."""
         stages, parts = [], []
         for link in self._get("chain", list[str], []):
             stages.append(self._stage_of_link(link))
@@ -345,7 +345,7 @@ class _Manager:
         return {name: one for name, one in self._applications.items() if _kind(one) == kind}
 
     def _stage_of_link(self, link: str) -> Stage:
-        """Of SERVICE/STAGE: the model STAGE, or else the service."""
+        """The stage for SERVICE/STAGE: the model STAGE, or else the service."""
         service, _, path = link.partition("/")
         if path not in self._models:
             return self._stage_of(service)[1]
@@ -357,7 +357,7 @@ class _Manager:
         return Stage([Variant(path)])
 
     def _stage_of(self, key: str) -> tuple[str, Stage]:
-        """Of the service, weighted service or model with this name or id."""
+        """The stage of the service, weighted service or model with this name or id."""
         services = self._of_kind("service") | self._of_kind("weighted")
         names = (*services, *self._models)
         if SERVICE + key in services and not _with_id(key, names):
@@ -465,7 +465,7 @@ def _kind(application: Application) -> str:
 
 
 def _parts(application: Application) -> list[str]:
-    """As the client named them; `idunno app set` may have changed the stages since."""
+    """The stages as the client named them; `idunno app set` may have changed them since."""
     count = len(application.variants() if application.labels[KIND] == "weighted" else application.stages)
     return [application.labels.get(f"hydro-{at}", "") for at in range(1, count + 1)]
 

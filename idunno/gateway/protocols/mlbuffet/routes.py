@@ -26,7 +26,7 @@ from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Load, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
-from idunno.gateway.protocols.common.predictions import SIGNATURE_S, HttpPrediction, check_ready, wait_for_signature
+from idunno.gateway.protocols.common.predictions import POLL_S, HttpPrediction, check_ready, wait_for_signature
 from idunno.runtimes.onnx.files import first_shape
 from idunno.wire.calls import Role
 
@@ -213,7 +213,7 @@ class Inferrer:
         """Wait until this gateway has the change, because a script's next request relies on it."""
         routes, ends = self._service.backend.routes, self._service.clock() + ROUTE_WAIT_S
         while (routes[model].version if model in routes else None) != version and self._service.clock() < ends:  # noqa: ASYNC110
-            await asyncio.sleep(SIGNATURE_S)
+            await asyncio.sleep(POLL_S)
 
     def _found(self, name: str, *, applications: bool = False) -> str:
         """iris.onnx may have been deployed as iris. Raises NotFound, Conflict."""

@@ -21,12 +21,7 @@ from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, Body, ModelRoute, Outputs, PackedRows, parts_of
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.predictions import (
-    HttpPrediction,
-    check_ready,
-    check_serves,
-    wait_for_signature,
-)
+from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, check_serves, wait_for_signature
 from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.gateway.protocols.oip.core.responses import Writer
 from idunno.wire.calls import Role
@@ -90,27 +85,27 @@ class OipRoutes:
     # -- a model -----------------------------------------------------------------------------------
 
     def model(self, request: Request, model: str, version: str = "") -> None:
-        route = self._serving(model, version)
+        route = self._serving_route(model, version)
         if route.signature_pending:
             return wait_for_signature(request, lambda request: self.model(request, model, version))
         return self.reply(request, oip.metadata(route))
 
     def model_ready(self, request: Request, model: str, version: str = "") -> None:
-        check_serves(self._serving(model, version))
+        check_serves(self._serving_route(model, version))
         self.reply(request, {"name": model, "ready": True})
 
     def config(self, request: Request, model: str, version: str = "") -> None:
         raise Unsupported("Triton's model configuration is not supported: see the model's metadata, without /config")
 
     def infer(self, request: Request, model: str, version: str = "") -> None:
-        json_size = _size(request.headers[_JSON_SIZE]) if _JSON_SIZE in request.headers else None
+        json_size = _parse_size(request.headers[_JSON_SIZE]) if _JSON_SIZE in request.headers else None
         self.submit(TensorPrediction, request, model, version, json_size)
 
     def submit(
         self, kind: type[TensorPrediction], request: Request, model: str, version: str, json_size: int | None
     ) -> None:
         """`json_size`: where the binary tensors begin in the body."""
-        number = _version(model, version) if version else 0
+        number = _parse_version(model, version) if version else 0
         endpoint = self._service.endpoint(model, number)
         if endpoint.route.signature_pending:
             return wait_for_signature(request, lambda _: self.submit(kind, request, model, version, json_size))
@@ -128,14 +123,14 @@ class OipRoutes:
         tensors.content = content
         return tensors.submit()
 
-    def _serving(self, model: str, version: str) -> ModelRoute:
+    def _serving_route(self, model: str, version: str) -> ModelRoute:
         """Raises NotFound for a version that does not serve."""
-        return self._service.endpoint(model, _version(model, version) if version else 0).route
+        return self._service.endpoint(model, _parse_version(model, version) if version else 0).route
 
     # -- statistics and repository -----------------------------------------------------------------
 
     def statistics(self, request: Request, model: str, version: str = "") -> None:
-        self.reply(request, {"model_stats": [self._statistics(self._serving(model, version))]})
+        self.reply(request, {"model_stats": [self._statistics(self._serving_route(model, version))]})
 
     def all_statistics(self, request: Request) -> None:
         routes = self._service.backend.routes.values()
@@ -168,7 +163,7 @@ class OipRoutes:
 
     def listing(self, only_ready: bool) -> list[dict[str, str]]:
         routes = sorted(self._service.backend.routes.items())
-        return [_listed(route) for _, route in routes if route.state == "deployed" or not only_ready]
+        return [_index_entry(route) for _, route in routes if route.state == "deployed" or not only_ready]
 
 
 class _IndexRequest(msgspec.Struct):
@@ -194,7 +189,7 @@ class TensorPrediction(HttpPrediction):
                 return None if self.content is _UNREAD else super().repack(endpoint)
         self._parsed, content = reader.read(body, json_size)
         if self._parsed.parameters is not None:
-            self._take_timeout(self._parsed.parameters)
+            self._apply_timeout(self._parsed.parameters)
         return content
 
     async def submit_when_read(self, read_large: ReadLarge) -> None:
@@ -204,10 +199,10 @@ class TensorPrediction(HttpPrediction):
         except IdunnoError as error:
             return self.failed(error)
         request.connection.hold(request, sum(map(len, parts_of(self.content))))
-        self._take_timeout(self._parsed.parameters or {})
+        self._apply_timeout(self._parsed.parameters or {})
         return request.handle(lambda _: self.submit())
 
-    def _take_timeout(self, parameters: dict[str, Any]) -> None:
+    def _apply_timeout(self, parameters: dict[str, Any]) -> None:
         timeout_us = parameters.get("timeout")
         if isinstance(timeout_us, int) and timeout_us > 0:
             self.deadline = self.started + min(timeout_us, DEADLINE_MAX_S * 1e6) / 1e6
@@ -233,14 +228,14 @@ class TensorPrediction(HttpPrediction):
         return encodings.respond(self.request, body, b"application/octet-stream", header)
 
 
-def _version(model: str, version: str) -> int:
+def _parse_version(model: str, version: str) -> int:
     """Raises NotFound."""
     if not (version.isascii() and version.isdecimal() and len(version) < 10 and int(version)):
         raise NotFound(f"model {model} has no version {version[:20]!r}: versions are numbers")
     return int(version)
 
 
-def _size(header: bytes) -> int:
+def _parse_size(header: bytes) -> int:
     if not header.isdigit() or len(header) > 12:
         raise InvalidArgument(
             f"Inference-Header-Content-Length is not a number: {header[:40].decode(errors='replace')!r}"
@@ -248,6 +243,6 @@ def _size(header: bytes) -> int:
     return int(header)
 
 
-def _listed(route: ModelRoute) -> dict[str, str]:
+def _index_entry(route: ModelRoute) -> dict[str, str]:
     state = "READY" if route.state == "deployed" else "UNAVAILABLE"
     return {"name": route.model, "version": str(route.version), "state": state, "reason": route.reason}

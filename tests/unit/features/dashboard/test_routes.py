@@ -110,13 +110,13 @@ async def test_without_a_name_there_is_only_the_empty_page():
 async def test_no_cookie_or_link_counts_before_the_node_has_caught_up():
     async with serving() as site:
         ada = await site.sign_in()
-        site.is_caught_up = site.predictions.knows_all = False
+        site.is_caught_up = site.predictions.is_caught_up = False
         for line in ("GET /api/snapshot", "GET /api/logs", "GET /?key=x", "POST /api/try/digits"):
             assert (await site.ask(line, ada))[0] == 503, line
         assert (await site.ask("GET /", "accept: text/html\r\n"))[0] == 200
         with pytest.raises(NotReady):
             await site.sign_in()
-        site.is_caught_up = site.predictions.knows_all = True
+        site.is_caught_up = site.predictions.is_caught_up = True
         assert (await site.ask("GET /api/snapshot", ada))[0] == 200
 
 

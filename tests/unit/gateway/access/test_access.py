@@ -97,14 +97,14 @@ async def test_a_revoked_key_ends_at_once_though_its_requests_are_known_by_heart
 )
 async def test_a_node_that_has_not_caught_up_only_says_that_it_lives(protocol, live, refused, is_open) -> None:
     world, key = World(is_open=is_open, protocol=protocol), f"Bearer {SHOP}"
-    world.predictions.knows_all = False
+    world.predictions.is_caught_up = False
     for line in refused:
         assert (await world.ask(*line.split(), ROW, authorization=key))[0] == 503, line
     if live is not None:
         assert (await world.ask("GET", live, bytes(2_000)))[0] == 503  # a stranger's body is not kept
         for _ in range(2):  # the second one has a known head
             assert (await world.ask("GET", live))[0] == 200
-        world.predictions.knows_all = True
+        world.predictions.is_caught_up = True
         assert (await world.ask("GET", live))[0] == (401 if is_open else 200)
 
 

@@ -13,7 +13,7 @@ import pytest
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.gateway.applications.core import runs
 from idunno.gateway.applications.core.runs import Applications
-from idunno.gateway.applications.core.stage_rows import difference, differences, likely_rows, typed
+from idunno.gateway.applications.core.stage_rows import check_type, difference, differences, estimate_rows
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.request import Body, InferenceRequest, ModelRoute, Outputs, Tensor
 from idunno.scheduler.api.applications import Application, Stage, Variant
@@ -133,11 +133,11 @@ def test_arrays_and_lines_have_their_type_and_get_a_default_for_each_row() -> No
         return Body(file.getvalue(), "npy")
 
     bodies = array(3, 2), array(3), Body(b"1\n2\n", "jsonl"), Body(b"[1, 2]")
-    assert list(map(likely_rows, bodies)) == [3, 1, 2, 1]
-    assert typed(array(3, 2), "floats") == array(3, 2)
+    assert list(map(estimate_rows, bodies)) == [3, 1, 2, 1]
+    assert check_type(array(3, 2), "floats") == array(3, 2)
     with pytest.raises(InvalidArgument, match="it takes integers"):
-        typed(array(3, 2), "integers")
-    assert typed(Body(b'"meow"'), "strings").kind == "json"
+        check_type(array(3, 2), "integers")
+    assert check_type(Body(b'"meow"'), "strings").kind == "json"
 
 
 def test_a_number_chooses_however_it_is_written_and_an_object_never_goes_to_else() -> None:
@@ -216,7 +216,7 @@ def test_a_late_answer_fills_the_cache_and_a_default_does_not() -> None:
     client = gateway.begin([[1, 2]])
     gateway.timers[0][1]()
     gateway.work()
-    assert (client.outputs, gateway.ask([[1, 2]]), len(gateway.asked), gateway.plan.late) == ([-1], [3], 1, 0)
+    assert (client.outputs, gateway.ask([[1, 2]]), len(gateway.asked), gateway.plan.late_requests) == ([-1], [3], 1, 0)
 
 
 def test_a_client_that_leaves_takes_its_batch_with_it() -> None:

@@ -30,7 +30,7 @@ async def linked() -> AsyncIterator[tuple[World, World, Process]]:
     """n1, n2, and the process of n2."""
     async with world() as here, world() as there:
         process = Process(there)
-        here.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", holders=("n2",))], [])
+        here.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", remote_nodes=("n2",))], [])
         await invite(here, there)
         await until(lambda: has_replica(here))
         yield here, there, process
@@ -49,7 +49,7 @@ async def passed_to_node(w: World) -> bytes:
 
 async def test_a_gateway_without_the_model_asks_for_a_link_and_does_not_wait_for_it() -> None:
     async with world() as w:
-        w.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", holders=("n2",))], [])
+        w.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", remote_nodes=("n2",))], [])
         w.submit(content=b"aaaa")
         assert from_gateway((await next_of(w.node)).head) == GetInvitation("n2")
         assert await passed_to_node(w) == b"aaaa"
@@ -120,7 +120,7 @@ async def test_what_the_other_node_had_is_asked_again(fault: str, monkeypatch: p
             {
                 "process dies": process.die,
                 "gateway ends": there.dispatcher.inbound.close,
-                "node is removed": lambda: there.dispatcher.inbound.keep(["n2"]),
+                "node is removed": lambda: there.dispatcher.inbound.retain_nodes(["n2"]),
             }[fault]()
         assert await passed_to_node(here) == b"aaaa"
 
@@ -160,7 +160,7 @@ async def test_a_slow_model_is_no_silence(monkeypatch: pytest.MonkeyPatch) -> No
             LinkConnection, "send", lambda end, message, data=(): (pings.append(message), send(end, message, data))
         )
         request = here.submit()
-        await until(lambda: len(pings) > 4 * outbound.PINGS)
+        await until(lambda: len(pings) > 4 * outbound.PINGS_MAX)
         await process.answer()
         await request.ended()
         assert request.trip.worker == "n2"
@@ -170,7 +170,7 @@ async def test_a_gateway_that_stops_leaves_the_routes_and_answers_what_it_has() 
     async with linked() as (here, there, process):
         request = here.submit()
         await until(lambda: there.dispatcher.load("m").batches == 1)
-        there.dispatcher.inbound.leave()
+        there.dispatcher.inbound.drain()
         await until(lambda: not has_replica(here))
         await process.answer()
         await request.ended()
@@ -183,6 +183,6 @@ async def test_there_is_no_link_without_the_right_ticket_and_certificate(wrong: 
         Process(there)
         await invite(here, there, **{wrong: bytes(32)})
         (peer,) = here.dispatcher.outbound._peers.values()
-        await until(lambda: peer.is_over)
+        await until(lambda: peer.is_closed)
         await asyncio.sleep(0)
         assert not has_replica(here)

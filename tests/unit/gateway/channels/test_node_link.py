@@ -26,7 +26,7 @@ def test_the_sockets_of_all_addresses_arrive(ends) -> None:
     link, node = ends
     with socket.socket() as one:
         node.send(encode(Listen("n1", ["x" * 200_000])), (), [one.fileno()] * HTTP_ADDRESSES_MAX)  # with a file
-    link.readable()
+    link.on_readable()
     _, sockets = link.gateway.listen.call_args.args
     assert len(sockets) == HTTP_ADDRESSES_MAX
     for one in sockets:
@@ -36,7 +36,7 @@ def test_the_sockets_of_all_addresses_arrive(ends) -> None:
 def test_a_packet_that_is_cut_off_ends_the_gateway(ends) -> None:
     link, node = ends
     socket.send_fds(node._socket, [bytes(16)], [node.fileno()] * (DESCRIPTORS_MAX + 8))
-    link.readable()
+    link.on_readable()
     assert link.gateway.fail.called
 
 
@@ -49,5 +49,5 @@ def test_lost_state_ends_the_gateway_and_a_lost_batch_does_not(ends, head, fails
     for method in (link.gateway.listen, link.gateway.change_keys, link.gateway.get_stats):
         method.side_effect = OSError()
     node.send(head)
-    link.readable()
+    link.on_readable()
     assert link.gateway.fail.called == fails

@@ -12,7 +12,7 @@ def broken() -> Breaker:
     breaker = Breaker()
     for _ in range(FAILURES):
         breaker.check("m", 0.0)
-        breaker.failed(ModelFailed("index 77 of alice"), 0.1, 0.0)
+        breaker.record_failure(ModelFailed("index 77 of alice"), 0.1, 0.0)
     return breaker
 
 
@@ -24,11 +24,11 @@ def test_one_request_is_let_through_after_each_pause() -> None:
     with pytest.raises(NotReady) as caught:
         breaker.check("m", PAUSE_S)
     assert "alice" not in str(caught.value)
-    breaker.failed(ModelFailed("no"), 0.1, PAUSE_S)
+    breaker.record_failure(ModelFailed("no"), 0.1, PAUSE_S)
     with pytest.raises(NotReady):
         breaker.check("m", 2.9 * PAUSE_S)
     breaker.check("m", 3 * PAUSE_S)
-    breaker.worked()
+    breaker.record_success()
     for _ in range(3):
         breaker.check("m", 3 * PAUSE_S)
 
@@ -38,7 +38,7 @@ def test_a_try_whose_client_left_is_followed_by_another_and_pauses_stay_short() 
     for _ in range(20):
         now += PAUSE_MAX_S
         breaker.check("m", now)
-        breaker.failed(ModelFailed("no"), 0.1, now)
+        breaker.record_failure(ModelFailed("no"), 0.1, now)
     breaker.check("m", now + PAUSE_MAX_S)  # nobody hears what becomes of this one
     breaker.check("m", now + 2 * PAUSE_MAX_S)
 
@@ -47,19 +47,19 @@ def test_only_the_models_own_failures_in_a_row_count() -> None:
     breaker = Breaker()
     for _ in range(2 * FAILURES):
         for error in (InvalidArgument("no"), Exhausted("full"), DeadlineExceeded("you gave it a moment")):
-            assert not breaker.failed(error, 0.1, 0.0)
-        breaker.failed(ModelFailed("no"), 0.1, 0.0)
-        breaker.worked()
-    assert [breaker.failed(DeadlineExceeded("silent"), SLOW_S, 0.0) for _ in range(FAILURES)][-1]
+            assert not breaker.record_failure(error, 0.1, 0.0)
+        breaker.record_failure(ModelFailed("no"), 0.1, 0.0)
+        breaker.record_success()
+    assert [breaker.record_failure(DeadlineExceeded("silent"), SLOW_S, 0.0) for _ in range(FAILURES)][-1]
 
 
 def test_rows_that_a_working_model_rejects_at_once_lock_nobody_out() -> None:
     breaker = Breaker()
-    breaker.worked()
+    breaker.record_success()
     for _ in range(2 * FAILURES):
-        breaker.failed(ModelFailed("the model rejects this row"), 0.01, 0.0)
+        breaker.record_failure(ModelFailed("the model rejects this row"), 0.01, 0.0)
         breaker.check("m", 0.0)
-    assert [breaker.failed(ModelFailed("it died"), QUICK_S, 0.0) for _ in range(FAILURES)][-1]
+    assert [breaker.record_failure(ModelFailed("it died"), QUICK_S, 0.0) for _ in range(FAILURES)][-1]
 
 
 def test_a_model_that_fails_all_requests_is_not_asked_any_more(caplog: pytest.LogCaptureFixture) -> None:

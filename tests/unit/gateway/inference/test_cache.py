@@ -6,7 +6,7 @@ import pytest
 from idunno.base.errors import DeadlineExceeded
 from idunno.gateway.inference.core import cache
 from idunno.gateway.inference.core.cache import max_age
-from idunno.gateway.inference.core.request import WAITED, Outputs
+from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE, Outputs
 from tests.support.fake_gateway import World
 
 AGE = {"cache_control": "max-age=60"}
@@ -43,7 +43,7 @@ def test_equal_requests_are_one_until_the_last_client_has_left() -> None:
 
 @pytest.mark.parametrize("note", ["", "columns were guessed"])
 def test_a_kept_answer_says_how_the_input_was_read_but_not_that_it_waited(note: str) -> None:
-    world, first = World(holds=True), "; ".join(filter(None, (note, WAITED.format(12.5))))
+    world, first = World(holds=True), "; ".join(filter(None, (note, LOAD_WAIT_NOTE.format(12.5))))
     world.send("POST", "/models/digits", ROW, **AGE)
     world.predictions.asked[0].done(Outputs(3, (b"1",), note=first))
     assert first.encode() in world.client.answers()[0][2]

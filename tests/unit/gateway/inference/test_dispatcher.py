@@ -13,8 +13,8 @@ from idunno.gateway.inference import dispatcher as predictions
 from idunno.gateway.inference.core.request import Body, InferenceRequest, ModelRoute, Outputs
 from idunno.gateway.inference.core.routing import LatencyTracker
 from idunno.gateway.inference.dispatcher import Dispatcher
-from idunno.gateway.inference.pool import LONE
-from idunno.ipc.chunk_size import FIRST
+from idunno.gateway.inference.pool import BYPASS_AFTER
+from idunno.ipc.chunk_size import FIRST_ROWS
 from idunno.ipc.inference import BatchResponse, BodyRequest, Output, Refusal, RowsRequest
 from idunno.ipc.packets import Ended, Packets, pair
 from idunno.models.timeouts import TIMED_OUT
@@ -132,7 +132,7 @@ async def test_a_slow_model_does_not_run_twice_in_its_only_process_and_is_waited
         await process.answer(took_s=7.0)
         await request.ended()
         assert (request.error, w.dispatcher.load("m")) == (None, (1, 0))
-        assert LatencyTracker().patience_s(w.dispatcher._slowest["m", 1]) == 28.0
+        assert LatencyTracker().stuck_after_s(w.dispatcher._peaks["m", 1]) == 28.0
 
 
 async def test_what_killed_processes_is_refused_as_a_whole_and_by_that_version_alone() -> None:
@@ -227,7 +227,7 @@ async def test_a_note_goes_to_the_client_whose_file_it_is_about() -> None:
 async def test_a_response_in_parts_keeps_its_note() -> None:
     async with world() as w:
         process = Process(w)
-        request = w.submit(content=b"aaaa" * (FIRST + 1))
+        request = w.submit(content=b"aaaa" * (FIRST_ROWS + 1))
         await process.answer(notes={0: "it waited"})
         await process.answer()
         await request.ended()
@@ -320,7 +320,7 @@ async def test_a_channel_that_closes_answers_what_is_in_flight_and_gets_nothing_
         old, new = Process(w), None
         request = w.submit()
         message, _ = await old.next_batch()
-        w.dispatcher.withdraw(old.number)
+        w.dispatcher.drain_channel(old.number)
         new = Process(w)
         other = w.submit()
         await new.answer()
@@ -330,7 +330,7 @@ async def test_a_channel_that_closes_answers_what_is_in_flight_and_gets_nothing_
         await request.ended()
         assert request.answer == Outputs(1, (b"1",))
         assert from_gateway((await next_of(w.node)).head) == ChannelFree(old.number)
-        w.dispatcher.withdraw(new.number)  # idle
+        w.dispatcher.drain_channel(new.number)  # idle
         assert from_gateway((await next_of(w.node)).head) == ChannelFree(new.number)
 
 
@@ -458,11 +458,11 @@ async def test_requests_that_come_one_by_one_pass_the_queue_by_and_the_node_hear
     monkeypatch.setattr(predictions, "SWEEP_S", 0.01)
     async with world() as w:
         process = Process(w)
-        for _ in range(LONE):
+        for _ in range(BYPASS_AFTER):
             request = w.submit()
             await process.answer()
             await request.ended()
         w.submit()
-        assert w.dispatcher.load("m") == (LONE + 1, 0)
+        assert w.dispatcher.load("m") == (BYPASS_AFTER + 1, 0)
         (demand,) = from_gateway((await next_of(w.node)).head).demands
         assert (demand.model, demand.version) == ("m", 1)

@@ -32,10 +32,10 @@ def test_failed_and_traced_requests_outlast_many_others() -> None:
     world.ask("POST", "/models/digits", b"[1, 2]")
     world.ask("POST", "/models/digits", b"[1, 2, 3, 4]", traceparent=PARENT)
     world.ask("POST", "/models/digits", b"[1, 2, 3, 4]", traceparent="00-<b>")
-    for _ in range(history.KEPT):
+    for _ in range(history.KEPT_MAX):
         world.send("POST", "/models/digits", b"[1, 2, 3, 4]")
     *others, traced, failed = world.models.history.last("n1", limit=10_000)
-    assert len(others) == history.KEPT
+    assert len(others) == history.KEPT_MAX
     assert (failed.status, traced.traceparent) == (400, PARENT)
     assert "shape" in failed.error
     assert [one.number for one in world.models.history.last("n1", only_traced=True)] == [traced.number]

@@ -11,7 +11,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
-from idunno.gateway.inference.core.packing import CODES, packer
+from idunno.gateway.inference.core.packing import STRUCT_CODES, packer
 from idunno.gateway.inference.core.request import ROWS_MAX, ModelRoute, PackedRows
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.formats import open_source
@@ -72,7 +72,7 @@ def requests(draw: st.DrawFn) -> tuple[tuple[int, ...], object]:
     return wanted, value
 
 
-@given(requests(), st.sampled_from(sorted(CODES)), st.sampled_from([None, 0, 1]))
+@given(requests(), st.sampled_from(sorted(STRUCT_CODES)), st.sampled_from([None, 0, 1]))
 @settings(max_examples=examples(400), deadline=None)
 @example(((3,), [[1, 2, 3], [4, 5, 6]]), "float32", None)
 @example(((3,), [2**53 + 1, 0, 0]), "float32", None)

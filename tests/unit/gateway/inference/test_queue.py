@@ -55,7 +55,7 @@ def test_they_travel_together_only_if_they_are_very_quick(took_s: float, size: i
         queue.put(rows(client))
     _, line = queue.take()
     assert line is not None
-    line.speed.took(1, took_s)
+    line.sizer.took(1, took_s)
     assert len(queue.take()[0]) == size
 
 
@@ -87,14 +87,14 @@ def test_a_batch_takes_about_the_time_that_it_should() -> None:
         queue.put(rows(f"client {at}"))
     first, line = queue.take()
     assert line is not None
-    line.speed.took(len(first), len(first) * queueing.BATCH_S / 2)
+    line.sizer.took(len(first), len(first) * queueing.BATCH_S / 2)
     assert [len(batch) for batch in drained(queue)][:3] == [2, 2, 2]
 
 
 def test_what_was_in_a_process_that_died_goes_first_and_alone() -> None:
     queue = Queue()
     others, poison = [rows("a"), rows("b")], rows("c")
-    poison.deaths = 1
+    poison.failed_attempts = 1
     for prediction in (*others, poison):
         queue.put(prediction)
     assert drained(queue) == [[poison], others]

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from idunno.gateway.inference.core.request import RoundTrip
-from idunno.gateway.inference.core.routing import LatencyTracker, Slowest, better_of_two, last_wait_s
+from idunno.gateway.inference.core.routing import LatencyTracker, PeakLatency, better_of_two, last_wait_s
 
 
 def measured(transit_s: float, compute_s: float = 0.01, processes: int = 1, at: float = 100.0) -> LatencyTracker:
@@ -57,8 +57,8 @@ def test_a_process_in_which_a_batch_is_stuck_does_not_count() -> None:
 
 
 def test_patience_goes_by_the_slowest_recent_answer() -> None:
-    latency, slowest = LatencyTracker(), Slowest()
-    assert latency.patience_s(slowest) == 5.0
-    for now, took_s, patience_s in ((1, 0.01, 1), (2, 3, 12), (62, 0.01, 6), (9000, 3, 12), (9600, 0.01, 1)):
-        slowest.took(took_s, now)
-        assert latency.patience_s(slowest) == patience_s
+    latency, peak = LatencyTracker(), PeakLatency()
+    assert latency.stuck_after_s(peak) == 5.0
+    for now, took_s, stuck_after_s in ((1, 0.01, 1), (2, 3, 12), (62, 0.01, 6), (9000, 3, 12), (9600, 0.01, 1)):
+        peak.record(took_s, now)
+        assert latency.stuck_after_s(peak) == stuck_after_s

@@ -368,7 +368,7 @@ def test_the_repository_lists_models(world: World) -> None:
 
 
 def test_a_node_that_does_not_know_all_models_yet_calls_none_unknown(world: World) -> None:
-    world.predictions.knows_all = False
+    world.predictions.is_caught_up = False
     assert world.ask("POST", "/models/none", b"[1]")[0] == 503
     assert world.ask("GET", "/readyz")[0] == world.ask("GET", "/v2/health/ready")[0] == 503
 

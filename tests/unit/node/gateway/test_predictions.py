@@ -63,7 +63,7 @@ async def test_a_chunk_is_credited_once_the_client_has_it_and_a_lost_gateway_fai
     await asyncio.sleep(20)
     assert gateway.controls == []
     taken.set()
-    rpcs.lost()
+    rpcs.on_gateway_exit()
     with pytest.raises(Unavailable):
         await call
     assert gateway.controls == [RpcControl(4)]

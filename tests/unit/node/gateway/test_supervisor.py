@@ -101,7 +101,7 @@ class World:
 
 @asynccontextmanager
 async def world(monkeypatch: pytest.MonkeyPatch, user_calls: UserCalls | None = None) -> AsyncIterator[World]:
-    monkeypatch.setattr(supervisor, "AGAIN_S", 0.001)
+    monkeypatch.setattr(supervisor, "RESTART_S", 0.001)
     made = World(user_calls)
     made.process.start([])
     made.process.caught_up()
@@ -157,7 +157,7 @@ async def test_a_gateway_is_told_nothing_of_the_past_while_the_log_is_replayed()
     keys, routes = [(await w.gateways.heard())[0] for _ in range(2)]
     assert keys == ValidKeys([])
     assert isinstance(routes, Routes)
-    assert (routes.are_all, [route.version for route in routes.changed]) == (True, [2])
+    assert (routes.is_caught_up, [route.version for route in routes.changed]) == (True, [2])
     await w.process.stop()
 
 
@@ -191,7 +191,7 @@ async def test_a_batch_is_served_or_fails_with_its_gateway(monkeypatch: pytest.M
         with pytest.raises(NotReady, match="node n1 has no process of model m now"):
             await w.process.send_batch(Predict(0, "m", 1, b""), b"", 1.0)
         w.load()
-        await until(lambda: w.process.has("m", 1))
+        await until(lambda: w.process.has_process("m", 1))
         asking = asyncio.create_task(w.process.send_batch(Predict(0, "m", 1, b"question"), b"data", 20.0))
         asked = await next_kind(w, Predict)
         w.gateways.say(Predicted(asked.id, b"answer"), b"more")
@@ -240,15 +240,15 @@ async def test_a_withdrawn_process_gets_only_the_steps_of_its_streams(monkeypatc
         await next_kind(w, ChannelOpened)
         closing = asyncio.create_task(w.channels.withdraw(channel))
         await next_kind(w, ChannelCloses)
-        assert not w.process.has("m", 1)
+        assert not w.process.has_process("m", 1)
         step = asyncio.create_task(w.process.send_batch(Predict(0, "m", 1, b"step"), b"", 20.0))
         w.gateways.say(Predicted((await next_kind(w, Predict)).id, b"chunk"))
         await step
         w.gateways.say(ChannelFree(channel.number))
         await closing
-        assert not w.process.has("m", 1)
+        assert not w.process.has_process("m", 1)
         w.load()
-        assert w.process.has("m", 1)
+        assert w.process.has_process("m", 1)
 
 
 def test_a_port_that_the_user_chose_must_be_free_and_the_default_is_the_next_one() -> None:
@@ -281,7 +281,7 @@ class Nodes:
 
     def register(self, method: object, handler: Callable[..., object]) -> None: ...
 
-    def has(self, model: str, version: int) -> bool:
+    def has_process(self, model: str, version: int) -> bool:
         return "here" in self.answers
 
     async def send_batch(self, *_: object) -> tuple[Predicted, bytes]:
@@ -377,7 +377,7 @@ async def test_a_mistake_of_ours_is_a_response_too() -> None:
 
 
 async def test_nobody_waits_for_a_node_that_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.node.gateway.relay.SILENT_S", 0.01)
+    monkeypatch.setattr("idunno.node.gateway.relay.HEDGE_S", 0.01)
     registry = Registry()
     registry.record = record(on=(ME, OTHER))
     nodes = Nodes(me=["silent"], other=[Predicted(0, b"answer")])

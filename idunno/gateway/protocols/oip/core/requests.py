@@ -21,7 +21,7 @@ from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 import msgspec
 
 from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
-from idunno.gateway.inference.core.packing import CODES
+from idunno.gateway.inference.core.packing import STRUCT_CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, ModelRoute, PackedRows
 from idunno.models.signature import BYTES, JSON, TEXT, Signature, TensorSpec, declares_tensors, row_size, takes_raw
 
@@ -34,21 +34,21 @@ DATATYPES: Final = {
 }
 """Every other type is BYTES: strings, and non-tensor values as JSON strings."""
 TYPES: Final = {name: type_ for type_, name in DATATYPES.items()} | {"BYTES": TEXT}
-ITEM_CODES: Final = CODES | {"bool": "?"}
+ITEM_CODES: Final = STRUCT_CODES | {"bool": "?"}
 ITEM_BYTES: Final = {type_: struct.calcsize(f"<{code}") for type_, code in ITEM_CODES.items()}
 OUTPUTS_MAX: Final = 1000
-"""Per response. A request may name the same output repeatedly."""
+"""The limit on outputs per response. A request may name the same output repeatedly."""
 AXES_MAX: Final = 32
-"""As many as numpy has had for long."""
+"""The limit on a tensor's axes, as in numpy 1."""
 QUICK_BYTES: Final = 100 * 1024
-"""Of values that are read one by one: a megabyte takes 5 to 100 ms."""
+"""The limit on data parsed value by value in the loop: a megabyte takes 5 to 100 ms."""
 PARAMETERS: Final = ("timeout", "binary_data_output", "binary_data", "classification")
 """The parameters that are honoured or rejected. A large request loses all others."""
 LENGTH: Final = struct.Struct("<I")
-_WORDS: Final = Literal["NaN", "Infinity", "-Infinity"]
+_NON_FINITE: Final = Literal["NaN", "Infinity", "-Infinity"]
 # Possessive, and without a need for the last quote: else an unterminated string is tried from
 # each of its quotes, which takes hours.
-_STRING_OR_WORD: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?+|NaN|-?Infinity')
+_STRING_OR_NON_FINITE: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?+|NaN|-?Infinity')
 
 
 class InputTensor(msgspec.Struct, gc=False):
@@ -112,33 +112,33 @@ class Reader:
         self._route = route
         signature = route.signature
         self._outputs = frozenset(spec.name for spec in signature.outputs) if signature is not None else frozenset()
-        self._flat: msgspec.json.Decoder[FlatRequest[Any]] | None = None
+        self._flat_decoder: msgspec.json.Decoder[FlatRequest[Any]] | None = None
         specs = signature.inputs if signature is not None else ()
-        self._as_sent = set[tuple[str, str, tuple[int | None, ...]]]()  # inputs whose bytes go on as they are
+        self._passthrough = set[tuple[str, str, tuple[int | None, ...]]]()  # inputs whose bytes go on as they are
         if all(spec.type in ITEM_CODES and spec.batch_axis == 0 and row_size(spec) for spec in specs):
-            self._as_sent = {(spec.name, datatype(spec.type), spec.row_shape) for spec in specs}
-        if len(specs) == 1 and specs[0].type in CODES and specs[0].batch_axis == 0 and row_size(specs[0]):
+            self._passthrough = {(spec.name, datatype(spec.type), spec.row_shape) for spec in specs}
+        if len(specs) == 1 and specs[0].type in STRUCT_CODES and specs[0].batch_axis == 0 and row_size(specs[0]):
             (spec,) = specs
             number = float if spec.type.startswith("float") else int
-            self._flat = msgspec.json.Decoder(FlatRequest[number])  # type: ignore[valid-type]
+            self._flat_decoder = msgspec.json.Decoder(FlatRequest[number])  # type: ignore[valid-type]
             self._name, self._datatype, self._row = spec.name, datatype(spec.type), list(spec.shape[1:])
-            self._width, self._code = row_size(spec) or 0, CODES[spec.type]
-            self._one = struct.Struct(f"<{self._width}{self._code}")
+            self._width, self._code = row_size(spec) or 0, STRUCT_CODES[spec.type]
+            self._row_struct = struct.Struct(f"<{self._width}{self._code}")
 
     def is_quick(self, body: bytes, json_size: int | None) -> bool:
         """Whether a body of more than QUICK_BYTES is read in no time. Raises DecodeError."""
-        if json_size is None or json_size > QUICK_BYTES or not self._as_sent:
+        if json_size is None or json_size > QUICK_BYTES or not self._passthrough:
             return False
         if not json_size:
             return True
-        return self._as_sent == {
+        return self._passthrough == {
             (one.name, one.datatype, tuple(one.shape[1:])) for one in read(body, json_size)[0].inputs
         }
 
     def read(self, body: bytes, json_size: int | None) -> tuple[ParsedRequest, PackedRows | Body]:
         """The request, and what the model gets. Raises DecodeError, InvalidArgument, TooLarge."""
-        if json_size is None and self._flat is not None:
-            found = self._read_flat(self._flat, body)
+        if json_size is None and self._flat_decoder is not None:
+            found = self._read_flat(self._flat_decoder, body)
             if found is not None:
                 return found
         request, tensors = raw_request(body, self._route) if json_size == 0 else read(body, json_size)
@@ -171,7 +171,7 @@ class Reader:
                     if wanted.name not in self._outputs:
                         return None
             if rows == 1:
-                packed = self._one.pack(*tensor.data)
+                packed = self._row_struct.pack(*tensor.data)
             elif 1 < rows <= ROWS_MAX:
                 packed = struct.pack(f"<{rows * self._width}{self._code}", *tensor.data)
             else:
@@ -195,14 +195,14 @@ def read(body: bytes, json_size: int | None) -> tuple[InferRequest, memoryview]:
     json_part = body[:json_size]
     rest = memoryview(body)[len(json_part) :]
     if b"NaN" in json_part or b"Infinity" in json_part:
-        json_part = _STRING_OR_WORD.sub(_quoted, json_part)
+        json_part = _STRING_OR_NON_FINITE.sub(_quote_non_finite, json_part)
     try:
         return _decode(json_part), rest
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise DecodeError(f"this is not an inference request: {error}") from error
 
 
-def _quoted(found: re.Match[bytes]) -> bytes:
+def _quote_non_finite(found: re.Match[bytes]) -> bytes:
     """NaN and Infinity as strings: Python's clients write them, though JSON has no such words."""
     return found[0] if found[0].startswith(b'"') else b'"%b"' % found[0]
 
@@ -224,27 +224,27 @@ def raw_request(body: bytes, route: ModelRoute) -> tuple[InferRequest, memoryvie
 def content(request: InferRequest, tensors: memoryview, route: ModelRoute) -> PackedRows | Body:
     """What the model gets. Raises InvalidArgument."""
     files = route.signature is not None and route.signature.inputs[0].type == BYTES
-    found = [_values(tensor, part, files) for tensor, part in _with_parts(request.inputs, tensors)]
+    found = [_read_values(tensor, part, files) for tensor, part in _with_data(request.inputs, tensors)]
     if route.signature is not None and not declares_tensors(route.signature.kind):
         try:
-            _in_order(found, route.signature.inputs)
+            _match_inputs(found, route.signature.inputs)
         except InvalidArgument:
-            return Body(json.dumps(_rows(found, route.signature)).encode(), "json")
+            return Body(json.dumps(_undeclared_rows(found, route.signature)).encode(), "json")
     if route.signature is None:
         specs = tuple(TensorSpec(one.name, one.type, (None, *one.shape[1:]), 0) for one in found)
     else:
         specs = route.signature.inputs
-        found = _in_order(found, specs)
-    rows = _count(found, specs)
+        found = _match_inputs(found, specs)
+    rows = _count_rows(found, specs)
     if route.signature is not None and all(spec.type in ITEM_CODES and spec.batch_axis is not None for spec in specs):
         packed = [_rows_first(one, spec) for one, spec in zip(found, specs, strict=True)]
         if all(row_size(spec) for spec in specs):
             return PackedRows(tuple(packed), rows, route.digest)
-    return Body("\n".join(map(json.dumps, _objects(found, specs, rows))).encode(), "jsonl")
+    return Body("\n".join(map(json.dumps, _row_objects(found, specs, rows))).encode(), "jsonl")
 
 
-def _rows(found: Sequence[Values], signature: Signature) -> list[Any]:
-    """The rows of any tensors: those of an only one as they are, those of several by name."""
+def _undeclared_rows(found: Sequence[Values], signature: Signature) -> list[Any]:
+    """The rows of undeclared tensors: a single tensor's as they are, several tensors' by name."""
     if not found or not all(one.shape for one in found):
         raise InvalidArgument("the request needs inputs with a batch axis")
     spec = signature.inputs[0]
@@ -253,13 +253,13 @@ def _rows(found: Sequence[Values], signature: Signature) -> list[Any]:
         if one.shape[1:] == [1] and (named or (one.type == TEXT and takes_raw(signature))):
             one.shape = one.shape[:1]
         if one.type == TEXT and spec.type == JSON and not named:
-            one.items = list(map(_value_in, one.items))
+            one.items = list(map(_try_parse_json, one.items))
     specs = [TensorSpec(one.name, one.type, (None, *one.shape[1:]), 0) for one in found]
-    rows = list(_objects(found, specs, _count(found, specs)))
+    rows = list(_row_objects(found, specs, _count_rows(found, specs)))
     return rows if named else [row[found[0].name] for row in rows]
 
 
-def _value_in(text: str) -> Any:
+def _try_parse_json(text: str) -> Any:
     """Parse `text` as JSON; return it unchanged if that fails."""
     try:
         return msgspec.json.decode(text)
@@ -267,7 +267,7 @@ def _value_in(text: str) -> Any:
         return text
 
 
-def _with_parts(inputs: Iterable[InputTensor], tensors: memoryview) -> Iterable[tuple[InputTensor, memoryview | None]]:
+def _with_data(inputs: Iterable[InputTensor], tensors: memoryview) -> Iterable[tuple[InputTensor, memoryview | None]]:
     """Each input with its part of the tensors after the JSON, or None."""
     at = 0
     for tensor in inputs:
@@ -283,7 +283,7 @@ def _with_parts(inputs: Iterable[InputTensor], tensors: memoryview) -> Iterable[
         raise InvalidArgument(f"{len(tensors) - at} bytes follow the last tensor")
 
 
-def _values(tensor: InputTensor, part: memoryview | None, files: bool) -> Values:
+def _read_values(tensor: InputTensor, part: memoryview | None, files: bool) -> Values:
     name, type_ = tensor.name, TYPES.get(tensor.datatype)
     if type_ is None:
         raise InvalidArgument(f"{name}: unknown datatype {tensor.datatype[:20]!r}; supported: {', '.join(TYPES)}")
@@ -300,7 +300,7 @@ def _values(tensor: InputTensor, part: memoryview | None, files: bool) -> Values
             raise InvalidArgument(f"{name}: shape {tensor.shape} has {size} values, data has {len(items)}")
         return Values(name, type_, tensor.shape, None, items)
     if type_ == TEXT:
-        items = _from_lengths(name, bytes(part), files)
+        items = _read_strings(name, bytes(part), files)
         if len(items) != size:
             raise InvalidArgument(f"{name}: shape {tensor.shape} has {size} values, the tensor has {len(items)}")
         return Values(name, type_, tensor.shape, None, items)
@@ -315,7 +315,7 @@ def _values(tensor: InputTensor, part: memoryview | None, files: bool) -> Values
 def _decoder(type_: str, depth: int) -> msgspec.json.Decoder[list[Any]]:
     value: Any = str if type_ == TEXT else bool if type_ == "bool" else int
     if type_.startswith("float"):
-        value = float | None | _WORDS  # null: a missing value
+        value = float | None | _NON_FINITE  # null: a missing value
     for _ in range(depth):
         value = list[value]
     return msgspec.json.Decoder(value)
@@ -340,7 +340,7 @@ def _from_json(tensor: InputTensor, type_: str) -> list[Any]:
     raise InvalidArgument(f"{tensor.name}: data is not {tensor.datatype} of shape {tensor.shape}: {problem}")
 
 
-def _from_lengths(name: str, part: bytes, files: bool) -> list[Any]:
+def _read_strings(name: str, part: bytes, files: bool) -> list[Any]:
     """Length-prefixed strings or `files`."""
     found: list[Any] = []
     at = 0
@@ -359,8 +359,8 @@ def _from_lengths(name: str, part: bytes, files: bool) -> list[Any]:
     return found
 
 
-def _in_order(found: list[Values], specs: Sequence[TensorSpec]) -> list[Values]:
-    """The inputs as the model has them."""
+def _match_inputs(found: list[Values], specs: Sequence[TensorSpec]) -> list[Values]:
+    """The inputs in the model's order, checked against its specs."""
     by_name = {one.name: one for one in found}
     names = [spec.name for spec in specs]
     if len(by_name) != len(found) or by_name.keys() != set(names):
@@ -381,7 +381,7 @@ def _in_order(found: list[Values], specs: Sequence[TensorSpec]) -> list[Values]:
     return [by_name[name] for name in names]
 
 
-def _count(found: Sequence[Values], specs: Sequence[TensorSpec]) -> int:
+def _count_rows(found: Sequence[Values], specs: Sequence[TensorSpec]) -> int:
     counts = {one.shape[spec.batch_axis] for one, spec in zip(found, specs, strict=True) if spec.batch_axis is not None}
     rows = counts.pop() if len(counts) == 1 else 0 if counts else 1
     if rows > ROWS_MAX:
@@ -411,7 +411,7 @@ def swapped(data: Any, first: int, second: int, size: int) -> Iterable[Any]:
     return (data[at : at + size] for b in range(second) for at in range(b * size, first * second * size, second * size))
 
 
-def _objects(found: Sequence[Values], specs: Sequence[TensorSpec], rows: int) -> Iterable[dict[str, Any]]:
+def _row_objects(found: Sequence[Values], specs: Sequence[TensorSpec], rows: int) -> Iterable[dict[str, Any]]:
     """Each row as a JSON object, by the inputs' names."""
     columns = []
     for one, spec in zip(found, specs, strict=True):
@@ -422,19 +422,19 @@ def _objects(found: Sequence[Values], specs: Sequence[TensorSpec], rows: int) ->
         if not items and len(shape) > 1:  # lists would lose its other axes
             raise InvalidArgument(f"{one.name}: shape {shape} has an axis of length 0, which is not supported")
         if axis is None:
-            columns.append([_nested(items, shape)] * rows)
+            columns.append([_nest(items, shape)] * rows)
             continue
         inner = math.prod(shape[axis + 1 :])
         items = list(chain.from_iterable(swapped(items, math.prod(shape[:axis]), rows, inner)))
         size = len(items) // rows
         shape = shape[:axis] + shape[axis + 1 :]
-        columns.append([_nested(items[at * size : (at + 1) * size], shape) for at in range(rows)])
+        columns.append([_nest(items[at * size : (at + 1) * size], shape) for at in range(rows)])
     names = [spec.name for spec in specs]
     for row in zip(*columns, strict=True):
         yield dict(zip(names, row, strict=True))
 
 
-def _nested(items: list[Any], shape: Sequence[int]) -> Any:
+def _nest(items: list[Any], shape: Sequence[int]) -> Any:
     if not shape:
         return items[0]
     for n in reversed(shape[1:]):
