@@ -1,21 +1,20 @@
-# The worker of a node. It asks the scheduler for work, holds models and
-# runs tasks.
+# The worker of a node. It polls the scheduler for work, hosts models and runs tasks.
 #
 # Rule 1: the scheduler is the node that leads the coordinator. A report is repeated until the
 #         scheduler accepts it or declares it void (`drop`), so reports are idempotent. A response
 #         with a lower term than the highest one seen is ignored.
-# Rule 2: a poll names every task that this worker holds, so a new scheduler learns of them. A task
-#         that it does not name counts as never leased. That is how a worker gives a task back
+# Rule 2: a poll lists every task that this worker holds, so a new scheduler learns of them. A task
+#         that it does not list counts as never leased. That is how a worker gives a task back
 #         without a result: no attempt is counted.
 # Rule 3: at most `slots` tasks compute. Others may wait with their inputs fetched, or be storing
 #         their outputs (core/task_stock.py).
-# Rule 4: a worker takes no tasks for UNWELL_S after its own disk or cache has failed. Otherwise it
+# Rule 4: a worker takes no tasks for BACKOFF_S after its own disk or cache has failed. Otherwise it
 #         would fail all tasks faster than healthy workers can do them.
 # Rule 5: polls offer all models that serve, loaded or not, because their tasks load them
 #         (hosting/host.py). They also report which are loaded, so that the scheduler can prefer
 #         them.
-# Rule 6: an open poll that offers nothing is cut short when there is something to offer. Leases
-#         that are lost with its response come back by rule 2.
+# Rule 6: an open poll that offers no slots is cancelled when one becomes free. Leases that are lost
+#         with its response are returned by rule 2.
 from __future__ import annotations
 
 import asyncio
@@ -54,44 +53,43 @@ from idunno.wire.attempts import PAUSE_MIN_S, Attempts, pause_s
 from idunno.wire.calls import Method
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.model_memory import ModelMemory
-from idunno.worker.core.task_stock import HELD_PER_SLOT, TaskStock
+from idunno.worker.core.task_stock import HELD_PER_SLOT, TaskPrefetch
 from idunno.worker.core.task_times import TASKS_KEPT, TaskTimes
 from idunno.worker.demand_sender import DemandSender
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.keeper import Keeper
-from idunno.worker.hosting.loads import ROOM_S, ModelLoads
+from idunno.worker.hosting.loads import ROOM_S, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.process import RunnerFactory
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import BYTES_MAX, Cache
 from idunno.worker.tasks.slots import Slots
-from idunno.worker.tasks.task import Files, Work, Workplace
+from idunno.worker.tasks.task import Files, RunningTask, TaskContext
 
 log = logging.getLogger("idunno.worker")
 
 POLL_S: Final = 10.0
-"""A long poll: rare enough to cost nothing, short enough that the scheduler soon notices a worker
-that hangs."""
+"""Duration of a long poll: cheap, but short enough for the scheduler to notice a hung worker."""
 BUSY_POLL_S: Final = 2.0
-"""The same while there are tasks: the scheduler looks for those that take too long."""
+"""POLL_S while the worker has tasks, so that the scheduler can detect stragglers."""
 POLL_MARGIN_S: Final = 5.0
 """Extra time for the response to a poll to arrive."""
 REPORT_S: Final = 10.0
 DEMAND_S: Final = 2.0
-"""Older demand statistics are useless."""
-GOODBYE_S: Final = 1.0
+"""Timeout for sending demand statistics: older ones are useless."""
+LAST_POLL_S: Final = 1.0
 """Timeout of the last poll: the whole node has 10 s to stop. Without that poll the scheduler finds
 out a little later."""
 STOP_S: Final = 0.5
-"""Time for tasks that are given back to stop between two chunks."""
-UNWELL_S: Final = 10.0
-"""Long enough that other workers get a task's remaining attempts, short enough for a user who has
-just freed space."""
+"""At shutdown, the time that a cancelled task has to stop between two chunks."""
+BACKOFF_S: Final = 10.0
+"""How long a worker takes no tasks after a local failure: long enough for other workers to get a
+task's remaining attempts, short enough for a user who has just freed space."""
 RETRY_MAX_S: Final = 2.0
-BEGINS_S: Final = 1.0
+NEW_LEADER_S: Final = 1.0
 """A new leader refuses calls until its first entry is applied. For this long, retry pauses stay
 short, however many attempts failed during the election."""
-FILE_LISTS_AT_ONCE: Final = 4
+FILE_LISTS_MAX: Final = 4
 """Concurrent requests for a model's file list: a response may be 1 MiB, and the scheduler has many
 workers."""
 TEMPORARY: Final = "tmp"
@@ -113,10 +111,10 @@ class WorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
     slots: int = 1
     """Tasks that compute at once."""
     threads: int = 1
-    """Of each process; 0: as measured (core/cores.py)."""
+    """Threads per process; 0: as measured (core/cores.py)."""
     cache_bytes: int = BYTES_MAX
     memory_bytes: int = UNLIMITED
-    """For the processes of all models."""
+    """The limit for all model processes together."""
     memory_is_strict: bool = False
     """Whether a model that needs more is refused. Otherwise it is loaded alone."""
     task_limit_s: float = 300.0
@@ -145,10 +143,10 @@ class Agent:
         self._config = config or WorkerConfig()
         self._files, self._code = files, code or ModelCode()
         self._cache = Cache(disk, files, bytes_max=self._config.cache_bytes)
-        self._warm = WarmRunners(spawn, keep_one=self._config.warm_runner)
+        self._warm_runners = WarmRunners(spawn, keep_one=self._config.warm_runner)
         memory = ModelMemory(self._config.memory_bytes, strict=self._config.memory_is_strict)
-        self._loads = ModelLoads(memory, available_memory)
-        self._place = Workplace(
+        self._loader = ModelLoader(memory, available_memory)
+        self._context = TaskContext(
             me=me,
             boot=boot,
             cache=self._cache,
@@ -156,29 +154,29 @@ class Agent:
             disk=disk,
             slots=Slots(self._config.slots),
             slot_count=self._config.slots,
-            others=lambda: self._works.values(),
+            all_tasks=lambda: self._running.values(),
             stores=asyncio.Semaphore(HELD_PER_SLOT * self._config.slots),
             task_limit_s=self._config.task_limit_s,
             temporary=TEMPORARY,
             host=lambda key: self._hosts.get(key),
             call_with_retries=self.call_with_retries,
-            freed=self._slot_freed,
+            on_computed=self._on_slot_freed,
             back_off=self._back_off,
         )
         self._hosts: dict[tuple[str, int], ModelHost] = {}
-        self._keeper = Keeper(self._hosts, self._loads)
+        self._keeper = Keeper(self._hosts, self._loader)
         self._demand = DemandSender(lambda demands: self._call(DEMAND, Demands(me, demands), timeout_s=DEMAND_S))
-        self._file_lists = asyncio.Semaphore(FILE_LISTS_AT_ONCE)
-        self._works: dict[tuple[str, int], Work] = {}
-        self._ended: deque[TaskTimes] = deque(maxlen=TASKS_KEPT)
-        self._stock = TaskStock(self._config.slots)
+        self._file_lists = asyncio.Semaphore(FILE_LISTS_MAX)
+        self._running: dict[tuple[str, int], RunningTask] = {}
+        self._history: deque[TaskTimes] = deque(maxlen=TASKS_KEPT)
+        self._prefetch = TaskPrefetch(self._config.slots)
         self._reports: dict[tuple[str, int], asyncio.Task[None]] = {}
         self._closing: set[asyncio.Task[None]] = set()
-        self._term, self._mark = Term(0), 0
-        self._leader_news, self._leader_since_s = asyncio.Event(), -math.inf
-        self._poll_news = asyncio.Event()
-        self._offered = 0  # `free` of the poll in flight
-        self._polling: asyncio.Task[None] | None = None
+        self._term, self._assignments_mark = Term(0), 0
+        self._leader_changed, self._leader_since_s = asyncio.Event(), -math.inf
+        self._poll_again = asyncio.Event()
+        self._offered_slots = 0  # `free` of the poll in flight
+        self._poll_task: asyncio.Task[None] | None = None
         self._resume_timer: asyncio.TimerHandle | None = None  # set while rule 4 holds
         self._stopping = False
 
@@ -191,52 +189,51 @@ class Agent:
         for entry in await self._disk.list(TEMPORARY):
             if entry.name.startswith("out-"):
                 await self._disk.remove(f"{TEMPORARY}/{entry.name}")
-        self._warm.warm()
+        self._warm_runners.warm()
         self._keeper.start()
-        self._polling = asyncio.create_task(self._poll_for_ever(), name="worker poll")
-        self._polling.add_done_callback(_log_failure)
+        self._poll_task = asyncio.create_task(self._poll_for_ever(), name="worker poll")
+        self._poll_task.add_done_callback(_log_failure)
 
     async def stop(self, grace_s: float) -> None:
-        """Take no more tasks, and give those that run `grace_s` seconds to end.
-
-        Then give the rest back and end all processes.
-        """
+        """Stop taking tasks, wait `grace_s` for running ones, return the rest, and end all
+        processes."""
         self._stopping = True
         if self._resume_timer is not None:
             self._resume_timer.cancel()
         await self._keeper.close()
         await self._demand.close()
-        await _cancel([self._polling] if self._polling is not None else [])
-        works = [work.task for work in self._works.values() if work.task is not None]
+        await _cancel([self._poll_task] if self._poll_task is not None else [])
+        works = [work.task for work in self._running.values() if work.task is not None]
         if works:
             await asyncio.wait(works, timeout=grace_s)
         left = [task for task in works if not task.done()]
         await _cancel(left, timeout_s=STOP_S)
         await _cancel([task for task in left if not task.done()])  # again: this kills their processes
         if left:
-            await self._give_back()
+            await self._return_tasks()
         await _cancel([*self._reports.values()])
         if self._closing:
             await asyncio.wait(self._closing)
         for host in list(self._hosts.values()):
             await host.close()
-        await self._loads.close()
-        await self._warm.close()
+        await self._loader.close()
+        await self._warm_runners.close()
         await self._cache.close()
 
-    async def _give_back(self) -> None:
-        """Send a last poll that names no tasks. By rule 2 no attempt is counted for the unfinished
-        ones."""
+    async def _return_tasks(self) -> None:
+        """Send a last poll that lists no tasks, so that no attempt is counted for them (rule 2)."""
         try:
-            await self._call(POLL, Poll(self._me, self._boot, 0, [], [], self._mark, 0.0), timeout_s=GOODBYE_S)
+            await self._call(
+                POLL, Poll(self._me, self._boot, 0, [], [], self._assignments_mark, 0.0), timeout_s=LAST_POLL_S
+            )
         except IdunnoError as error:
             log.info("tasks not given back", extra={"error": str(error)})
 
     def leader_changed(self) -> None:
-        """There is a new leader, so calls that wait for their next try are repeated now."""
-        self._leader_news.set()
-        self._leader_news, self._leader_since_s = asyncio.Event(), asyncio.get_running_loop().time()
-        self._poll_news.set()
+        """There is a new leader, so calls in backoff are retried at once."""
+        self._leader_changed.set()
+        self._leader_changed, self._leader_since_s = asyncio.Event(), asyncio.get_running_loop().time()
+        self._poll_again.set()
 
     async def wake(self, model: str, version: int, timeout_s: float = ROOM_S) -> None:
         """Load the model if it is asleep, for online requests. Raises NotReady."""
@@ -264,12 +261,12 @@ class Agent:
     @property
     def running(self) -> list[Held]:
         """The tasks that this worker holds, for the node's status."""
-        return [work.held for work in self._works.values()]
+        return [work.held for work in self._running.values()]
 
     def task_times(self, since_s: float = -math.inf) -> list[TaskTimes]:
         """The times of recent tasks that ended after `since_s`, oldest first, then running ones."""
-        ended = list(takewhile(lambda times: times.ended_s > since_s, reversed(self._ended)))
-        return [*reversed(ended), *(work.times for work in self._works.values())]
+        ended = list(takewhile(lambda times: times.ended_s > since_s, reversed(self._history)))
+        return [*reversed(ended), *(work.times for work in self._running.values())]
 
     @property
     def models(self) -> list[tuple[str, int, str]]:
@@ -284,7 +281,7 @@ class Agent:
             try:
                 response = await self._poll()
                 if response is not None:
-                    self._take(response)
+                    self._apply(response)
             except IdunnoError as error:
                 log.debug("poll failed", extra={"error": str(error)})
                 await self._pause(pause_s(tries, rng=self._rng, longest_s=RETRY_MAX_S))
@@ -293,20 +290,20 @@ class Agent:
             tries = 0
 
     @property
-    def _is_willing(self) -> bool:
+    def _accepts_tasks(self) -> bool:
         return not self._stopping and self._resume_timer is None
 
-    def _free(self) -> int:
-        if not self._is_willing:
+    def _free_slots(self) -> int:
+        if not self._accepts_tasks:
             return 0
         if not self._config.threads:  # else each model can use all slots
-            hosts = (self._hosts.get(key) for key in {work.model for work in self._works.values()})
-            self._stock.slots = max(1, min(self._config.slots, sum(host.processes_max for host in hosts if host)))
-        return self._stock.free(self._unfinished_us(), len(self._works))
+            hosts = (self._hosts.get(key) for key in {work.model for work in self._running.values()})
+            self._prefetch.slots = max(1, min(self._config.slots, sum(host.processes_max for host in hosts if host)))
+        return self._prefetch.free(self._unfinished_us(), len(self._running))
 
     def _unfinished_us(self) -> list[int]:
-        """The costs of the tasks that still need a slot; 0: not known."""
-        return [work.cost_us for work in self._works.values() if not work.computed]
+        """The estimated durations of the tasks that still need a slot; 0: unknown."""
+        return [work.cost_us for work in self._running.values() if not work.computed]
 
     def _cost_us(self, lease: Lease) -> int:
         host = self._hosts.get((lease.model, lease.model_version))
@@ -314,67 +311,67 @@ class Agent:
 
     async def _poll(self) -> PollResponse | None:
         """The scheduler's response, or None if the poll was cut short to report a change."""
-        self._poll_news.clear()
-        self._offered = self._free()
-        ready = [host.key for host in self._hosts.values() if host.serves]
-        held = [work.now_held for work in self._works.values()]
+        self._poll_again.clear()
+        self._offered_slots = self._free_slots()
+        ready = [host.key for host in self._hosts.values() if host.is_serving]
+        held = [work.held_with_times for work in self._running.values()]
         loaded = [
             LoadedModel(*key, one.need, one.load_ms, host.cost.query_us, not one.is_loaded, one.processes)
-            for key, one in self._loads.memory.tell()
+            for key, one in self._loader.memory.take_report()
             if (host := self._hosts.get(key)) is not None
         ]
         request = Poll(
             self._me,
             self._boot,
-            self._offered,
+            self._offered_slots,
             ready,
             held,
-            self._mark,
-            BUSY_POLL_S if self._works else POLL_S,
+            self._assignments_mark,
+            BUSY_POLL_S if self._running else POLL_S,
             loaded,
             self._config.memory_bytes,
-            self._loads.room(),
+            self._loader.room(),
             unconfined=self._code.unconfined,
             kept=self._keeper.kept,
-            has_spare=self._is_willing and self._stock.has_spare(self._unfinished_us()),
+            has_spare=self._accepts_tasks and self._prefetch.has_spare(self._unfinished_us()),
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))
-        news = asyncio.create_task(self._poll_news.wait())
+        news = asyncio.create_task(self._poll_again.wait())
         try:
             await asyncio.wait([call, news], return_when=asyncio.FIRST_COMPLETED)
             return await call if call.done() else None
         finally:
             call.cancel()
             news.cancel()
-            # An error that lasts shows in the next poll.
+            # A persistent error shows in the next poll.
             await asyncio.gather(call, news, return_exceptions=True)
 
-    def _slot_freed(self) -> None:
-        if self._offered == 0 and self._free() > 0:
-            self._poll_news.set()
+    def _on_slot_freed(self) -> None:
+        if self._offered_slots == 0 and self._free_slots() > 0:
+            self._poll_again.set()
 
     def _back_off(self) -> None:
         if self._resume_timer is not None:
             self._resume_timer.cancel()
-        self._resume_timer = asyncio.get_running_loop().call_later(UNWELL_S, self._resume)
-        self._poll_news.set()
+        self._resume_timer = asyncio.get_running_loop().call_later(BACKOFF_S, self._resume)
+        self._poll_again.set()
 
     def _resume(self) -> None:
         self._resume_timer = None
-        self._slot_freed()
+        self._on_slot_freed()
 
-    def _take(self, response: PollResponse) -> None:
+    def _apply(self, response: PollResponse) -> None:
         """Raises StaleTerm for the response of a deposed scheduler."""
         if response.term < self._term:
             raise StaleTerm(f"the response has term {response.term}, but term {self._term} was seen")
         if response.term > self._term:
-            self._term, self._mark = Term(response.term), 0
+            self._term, self._assignments_mark = Term(response.term), 0
         if response.assignments is not None:
-            self._mark = response.assignments_mark
+            self._assignments_mark = response.assignments_mark
             self._assign(response.assignments)
         self._keeper.keep(response.keep)
         for held in response.drop:
-            work = self._works.get((held.job, held.task))
+            work = self._running.get((held.job, held.task))
             if work is not None and work.held.attempt == held.attempt:
                 self._drop(work, "the scheduler dropped it")
         for lease in response.leases:
@@ -384,39 +381,39 @@ class Agent:
 
     def _begin(self, lease: Lease) -> None:
         key = (lease.job, lease.task)
-        known = self._works.get(key)
+        known = self._running.get(key)
         if known is not None:
             if known.held.attempt >= lease.attempt:
                 return  # the same lease came twice
             self._drop(known, f"attempt {lease.attempt} replaces it")
-        cost_us, others = self._cost_us(lease), [work.lease for work in self._works.values()]
+        cost_us, others = self._cost_us(lease), [work.lease for work in self._running.values()]
         is_here = any(other.input_blocks == lease.input_blocks for other in others)
-        fetches = 0 if is_here else lease.input_size
-        if not self._stock.take(cost_us, self._unfinished_us(), len(others), fetches=fetches):
-            log.info("lease declined", extra={"job": lease.job, "task": lease.task, "held": len(self._works)})
+        fetch_bytes = 0 if is_here else lease.input_size
+        if not self._prefetch.take(cost_us, self._unfinished_us(), len(others), fetch_bytes=fetch_bytes):
+            log.info("lease declined", extra={"job": lease.job, "task": lease.task, "held": len(self._running)})
             return
-        work = Work(lease, self._place, cost_us)
-        self._works[key] = work
+        work = RunningTask(lease, self._context, cost_us)
+        self._running[key] = work
         work.task = asyncio.create_task(work.run(), name=f"task {lease.job}/{lease.task}")
-        work.task.add_done_callback(lambda task: self._over(work, task))
+        work.task.add_done_callback(lambda task: self._on_task_done(work, task))
 
-    def _over(self, work: Work, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, work: RunningTask, task: asyncio.Task[None]) -> None:
         key = (work.held.job, work.held.task)
-        if self._works.get(key) is work:
-            del self._works[key]
+        if self._running.get(key) is work:
+            del self._running[key]
         work.times.running = False
         if task.cancelled() and (not work.times.stages or work.times.stages[-1][0] != "reporting"):
             work.times.error = work.times.error or "dropped"
         if work.times.stages:
-            self._ended.append(work.times)
+            self._history.append(work.times)
         _log_failure(task)
         if work.given_back:
-            self._poll_news.set()  # only the next poll tells the scheduler
-        self._slot_freed()
+            self._poll_again.set()  # only the next poll tells the scheduler
+        self._on_slot_freed()
 
-    def _drop(self, work: Work, why: str) -> None:
+    def _drop(self, work: RunningTask, why: str) -> None:
         log.info("task dropped", extra={"job": work.held.job, "task": work.held.task, "why": why})
-        del self._works[work.held.job, work.held.task]
+        del self._running[work.held.job, work.held.task]
         if work.task is not None:
             self._closing.add(work.task)
             work.task.add_done_callback(self._closing.discard)
@@ -429,27 +426,27 @@ class Agent:
         for key, host in list(self._hosts.items()):
             if key not in wanted:
                 del self._hosts[key]
-                self._close(host)
+                self._close_host(host)
         for key, assignment in wanted.items():
-            host_known = self._hosts.get(key)
-            if host_known is None:
-                self._set_up(assignment)
+            existing = self._hosts.get(key)
+            if existing is None:
+                self._add_host(assignment)
             else:
                 if assignment.load:
-                    host_known.may_load(is_untried=assignment.is_untried)
+                    existing.allow_load(must_test_load=assignment.is_untried)
                 # The scheduler may have missed the report, or assigned the model again.
-                self._report(host_known)
+                self._report(existing)
 
-    def _set_up(self, assignment: Assignment) -> None:
+    def _add_host(self, assignment: Assignment) -> None:
         host = ModelHost(
             assignment,
             self._cache,
-            self._warm,
-            self._loads,
+            self._warm_runners,
+            self._loader,
             cores=Cores(self._config.slots, self._config.threads),
             local_path=self._disk.local_path,
             files_of=self._files_of,
-            changed=self._host_changed,
+            on_change=self._on_host_change,
             store=self._files,
             code=self._code,
         )
@@ -464,18 +461,16 @@ class Agent:
             request = AskFiles(self._me, assignment.model, assignment.version)
             return (await self.call_with_retries(MODEL_FILES, request)).files
 
-    def _host_changed(self, host: ModelHost) -> None:
+    def _on_host_change(self, host: ModelHost) -> None:
         if self._hosts.get(host.key) is host:
-            self._poll_news.set()
+            self._poll_again.set()
             self._report(host)
 
-    def _close(self, host: ModelHost) -> None:
+    def _close_host(self, host: ModelHost) -> None:
         """Close the host after the tasks that run on it have ended."""
 
         async def close() -> None:
-            works = [
-                w.task for w in self._works.values() if w.task is not None and w.model == host.key and not w.computed
-            ]
+            works = [w.task for w in self._running.values() if w.task and w.model == host.key and not w.computed]
             if works:
                 await asyncio.wait(works)
             await host.close()
@@ -486,21 +481,21 @@ class Agent:
         task.add_done_callback(_log_failure)
 
     def _report(self, host: ModelHost) -> None:
-        if not (host.serves or host.state == "failed") or self._stopping:
+        if not (host.is_serving or host.state == "failed") or self._stopping:
             return
         error = one_line(host.error or "no reason given", characters_max=1000) if host.state == "failed" else ""
         old = self._reports.pop(host.key, None)
         if old is not None:
             old.cancel()
-        task = asyncio.create_task(self._send(host, error), name=f"report of model {host.assignment.model}")
+        task = asyncio.create_task(self._send_report(host, error), name=f"report of model {host.assignment.model}")
         self._reports[host.key] = task
-        task.add_done_callback(lambda task: self._reported(host.key, task))
+        task.add_done_callback(lambda task: self._on_report_done(host.key, task))
 
-    async def _send(self, host: ModelHost, error: str) -> None:
+    async def _send_report(self, host: ModelHost, error: str) -> None:
         model, version = host.key
         try:
             await self.call_with_retries(
-                WORKER_REPORT, WorkerReport(self._me, model, version, error, host.displaced_ms, host.is_final)
+                WORKER_REPORT, WorkerReport(self._me, model, version, error, host.displaced_ms, host.error_is_final)
             )
         except IdunnoError as refusal:
             log.info("model report rejected", extra={"model": model, "error": str(refusal)})
@@ -509,11 +504,11 @@ class Agent:
             # The scheduler may assign the model here again at once, if no other worker is left. So
             # ask again which models to hold.
             del self._hosts[host.key]
-            self._close(host)
-            self._mark = 0
-            self._poll_news.set()
+            self._close_host(host)
+            self._assignments_mark = 0
+            self._poll_again.set()
 
-    def _reported(self, key: tuple[str, int], task: asyncio.Task[None]) -> None:
+    def _on_report_done(self, key: tuple[str, int], task: asyncio.Task[None]) -> None:
         if self._reports.get(key) is task:
             del self._reports[key]
         _log_failure(task)
@@ -527,12 +522,7 @@ class Agent:
         """
         # The request is idempotent, so a refusal holds for all attempts: hence `changes=False`.
         attempts = Attempts(
-            method.name,
-            lambda: math.inf,
-            changes=False,
-            rng=self._rng,
-            pause=self._pause,
-            pause_max_s=RETRY_MAX_S,
+            method.name, lambda: math.inf, changes=False, rng=self._rng, pause=self._pause, pause_max_s=RETRY_MAX_S
         )
         async for _ in attempts:
             try:
@@ -543,18 +533,17 @@ class Agent:
                 passes = error.retryable or error.may_have_happened or isinstance(error, (NotReady, Exhausted))
                 attempts.failed(error, passes=passes)
                 if isinstance(error, InternalError):
-                    log.warning(
-                        "scheduler failed to handle a report", extra={"method": method.name, "error": str(error)}
-                    )
+                    fields = {"method": method.name, "error": str(error)}
+                    log.warning("scheduler failed to handle a report", extra=fields)
         raise attempts.late()
 
     async def _pause(self, seconds: float) -> None:
         """Wait `seconds`, or until there is a new leader."""
-        if asyncio.get_running_loop().time() < self._leader_since_s + BEGINS_S:
+        if asyncio.get_running_loop().time() < self._leader_since_s + NEW_LEADER_S:
             seconds = min(seconds, 2 * PAUSE_MIN_S)
         try:
             async with asyncio.timeout(seconds):
-                await self._leader_news.wait()
+                await self._leader_changed.wait()
         except TimeoutError:
             return
 

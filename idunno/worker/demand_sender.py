@@ -15,7 +15,7 @@ from idunno.scheduler.core.common.messages import Demand
 log = logging.getLogger("idunno.worker")
 
 DEMANDS_MAX: Final = 200
-"""Per call: each takes up to 4 KB."""
+"""The most demands in one call: each takes up to 4 KB."""
 IN_FLIGHT_MAX: Final = 3
 
 

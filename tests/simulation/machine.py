@@ -220,8 +220,8 @@ class Machine:
 
     def kill_model(self) -> None:
         """The process that had the last request."""
-        if used := [one for one in self._runners if one.alive and one.asked_s]:
-            max(used, key=lambda one: one.asked_s).die()
+        if used := [one for one in self._runners if one.alive and one.last_request_s]:
+            max(used, key=lambda one: one.last_request_s).die()
 
     def unload_models(self) -> None:
         """As the agent does when it needs the memory."""

@@ -1,17 +1,17 @@
-# How a model uses the cores of its worker: by threads or by processes.
+# Decides how a model uses its worker's cores: with threads or with processes.
 #
-# Rule 1: The first process may use all cores, and it is measured how many it keeps busy. Until that
-#         is known it stays the only one.
-# Rule 2: There are as many processes as fill the cores, and each further one gets threads for its
-#         part of them. So a small model gets a process for each core, and one for which threads
-#         pay keeps its only one.
-# Rule 3: Where node.toml sets `slots` or `threads`, nothing is measured.
+# Rule 1: The first process may use all cores, and the worker measures how many it keeps busy. Until
+#         that is known, it stays the only process.
+# Rule 2: A model gets as many processes as fill the cores, and each extra one gets threads for its
+#         share. So a small model gets a process per core, and one that scales with threads keeps
+#         one.
+# Rule 3: If node.toml sets `slots` or `threads`, nothing is measured.
 from __future__ import annotations
 
 import math
 from typing import Final, NamedTuple
 
-SPARE: Final = 0.2
+IDLE_FRACTION: Final = 0.2
 """The fraction of a process's cores that may stay idle, because another process costs memory."""
 
 
@@ -25,7 +25,7 @@ class Cores(NamedTuple):
         """The maximum number of processes for the model."""
         if self.threads:
             return self.slots
-        return max(1, math.ceil(self.slots / max(1.0, used) - SPARE)) if used else 1
+        return max(1, math.ceil(self.slots / max(1.0, used) - IDLE_FRACTION)) if used else 1
 
     def threads_of_next(self, used: float, *, is_first: bool) -> int:
         return self.threads or (self.slots if is_first else round(self.slots / self.processes(used)))

@@ -1,20 +1,18 @@
-# Which models of a worker are loaded, and which are unloaded
-# when another one needs their memory.
+# Tracks which models a worker has loaded, and chooses which to evict when memory is short.
 #
-# Rule 1: A model needs the memory of its processes. Until that was measured it is guessed from the
-#         size of its files. The need of a loaded model never falls, so that one measurement more
-#         changes no decision.
-# Rule 2: Models without tasks here are unloaded first, the longest unused one before all others. A
-#         model that has tasks stays for ten times the time that it took to load. Then its
-#         next tasks have to wait, and it is unloaded when the present ones are done.
-# Rule 3: A model is always tried when nothing else is left to unload, unless it is known to need
-#         more than the limit that the user set.
-# Rule 4: The memory of a model is reserved from before it is loaded until it is unloaded. A process
-#         that takes the place of a dead one needs no new reservation, so it never waits.
-# Rule 5: A model that the scheduler wants kept goes last, one process after another. It comes back
-#         only into memory that nobody else uses, so it and a task never push each other out.
-# Rule 6: Once an online request has waited PATIENCE_MS for its model, the models that block it stay
-# only as long as they took to load.
+# Rule 1: A model needs the memory of its processes. Until that is measured, it is estimated from
+#         the size of its files. A loaded model's need never falls, so that decisions are stable.
+# Rule 2: Models without tasks here are evicted first, least recently used first. A model with tasks
+#         stays for ten times its load time. Then it drains: new tasks wait, and it is unloaded when
+#         the running ones are done.
+# Rule 3: If nothing else is left to evict, a load is always attempted, unless the model is known to
+#         need more than the limit that the user set.
+# Rule 4: A model's memory is reserved from before its load until it is unloaded. The replacement of
+#         a dead process needs no new reservation, so it never waits.
+# Rule 5: A model that the scheduler wants kept is evicted last, one process at a time. It is
+#         reloaded only into unused memory, so it and a task's model never evict each other in turn.
+# Rule 6: Once an online request has waited REQUEST_WAIT_MS for its model, the models that block it
+#         stay only as long as they took to load.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -25,12 +23,12 @@ import msgspec
 from idunno.base.errors import ModelFailed
 from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, guessed_memory, in_words, stay_ms
 
-STEP: Final = 1.1
+NEED_STEP: Final = 1.1
 """Needs are rounded up to the next power of this, so that small changes do not count."""
 ONLINE_MS: Final = 1_000
 """A model that served an online request this recently counts as having tasks."""
-PATIENCE_MS: Final = 1_000
-TURN_MS: Final = 200
+REQUEST_WAIT_MS: Final = 1_000
+RESIDENCY_MIN_MS: Final = 200
 """The minimum residency under rule 6: enough for the requests that waited for that model."""
 
 Key: TypeAlias = tuple[str, int]  # model, version
@@ -38,29 +36,29 @@ Key: TypeAlias = tuple[str, int]  # model, version
 
 class Model(msgspec.Struct):
     need: int  # bytes of one process
-    measured: bool = False
+    is_measured: bool = False
     processes: int = 0  # for which memory is reserved
     loading: bool = False
-    is_news: bool = False  # it was loaded since the last report
-    leaving: bool = False  # it is unloaded as soon as its present tasks are done
-    tasks: int = 0  # that need it now
-    waiting: int = 0  # tasks and requests that wait for its load, and begin as soon as that has ended
+    load_unreported: bool = False  # it was loaded since the last report
+    draining: bool = False  # it is unloaded as soon as its running tasks are done
+    tasks: int = 0  # tasks that use it now
+    waiting: int = 0  # tasks and requests that wait for it to load
     task_ms: int = -ONLINE_MS  # when a task last needed it
     kept: int = 0  # processes that the scheduler wants
-    is_dismissed: bool = False  # it was kept, and is not any more
+    was_kept: bool = False  # the scheduler has stopped keeping it
     load_ms: int = 0  # how long the last load took
     loaded_ms: int = 0  # when it was loaded
     used_ms: int = 0  # when it was needed last
     online_ms: int = -ONLINE_MS  # when it last served an online request
-    awaited_ms: int | None = None  # since when an online request has waited for it to load
+    requested_ms: int | None = None  # since when an online request has waited for it to load
 
     @property
     def is_loaded(self) -> bool:
         return self.processes > 0 and not self.loading
 
     @property
-    def is_coming(self) -> bool:
-        """Whether it has its memory, but those that it is loaded for have not begun yet."""
+    def is_starting(self) -> bool:
+        """Whether its memory is reserved, but the tasks that wait for it have not begun yet."""
         return self.loading or (self.processes > 0 and self.waiting > 0)
 
     @property
@@ -71,10 +69,10 @@ class Model(msgspec.Struct):
 class Step(NamedTuple):
     """What to do next for a model that is to be loaded."""
 
-    loads: bool = False  # its memory is reserved now
+    can_load: bool = False  # its memory is reserved now
     unload: tuple[Key, ...] = ()  # unload these, then call again
     spare: tuple[Key, ...] = ()  # end a process of each of these, then call again
-    again_ms: int | None = None  # otherwise call again then, or when a task has ended
+    again_ms: int | None = None  # otherwise call again at this time, or when a task has ended
 
 
 class ModelMemory:
@@ -84,91 +82,85 @@ class ModelMemory:
     def __init__(self, limit: int, *, strict: bool) -> None:
         self.limit, self._strict = limit, strict
         self.models: dict[Key, Model] = {}
-        self._needs: dict[Key, int] = {}  # measured, also of models that are not held any more
+        self._measured_needs: dict[Key, int] = {}  # also of models that are no longer assigned
 
     # -- what is held here -------------------------------------------------------------------------
 
     def hold(self, key: Key, file_bytes: int) -> None:
         """This worker may load the model from now on."""
-        known = self._needs.get(key)
-        self.models[key] = Model(known or guessed_memory(file_bytes), measured=known is not None)
+        known = self._measured_needs.get(key)
+        self.models[key] = Model(known or guessed_memory(file_bytes), is_measured=known is not None)
 
     def drop(self, key: Key) -> None:
         """The model is not held any more, and has no process."""
         self.models.pop(key, None)
 
     def begin(self, key: Key, now_ms: int) -> bool:
-        """A task needs the model. Returns False if it has to be loaded first: call this again after
-        that."""
+        """A task needs the model. Returns False if it must be loaded first; then call this
+        again."""
         model = self.models[key]
         model.used_ms = model.task_ms = now_ms
-        if not model.is_loaded or model.leaving:
+        if not model.is_loaded or model.draining:
             return False
         model.tasks += 1
         return True
 
     def end(self, key: Key, now_ms: int) -> None:
-        """A task that had begun does not need the model any more."""
+        """A task has finished using the model."""
         model = self.models[key]
         model.tasks -= 1
         model.used_ms = model.task_ms = now_ms
 
-    def online(self, key: Key, at_ms: int) -> None:
-        """Record when the model last served an online request."""
+    def on_request_served(self, key: Key, at_ms: int) -> None:
         model = self.models.get(key)
         if model is not None:
             model.online_ms, model.used_ms = at_ms, max(model.used_ms, at_ms)
 
-    def awaited(self, key: Key, now_ms: int) -> None:
-        """An online request needs the model."""
+    def on_request_waiting(self, key: Key, now_ms: int) -> None:
         model = self.models[key]
-        if not model.is_loaded and model.awaited_ms is None:
-            model.awaited_ms = now_ms
+        if not model.is_loaded and model.requested_ms is None:
+            model.requested_ms = now_ms
 
     def keep(self, key: Key, processes: int) -> None:
         model = self.models[key]
-        model.is_dismissed = not processes and model.is_loaded and (model.is_dismissed or model.kept > 0)
+        model.was_kept = not processes and model.is_loaded and (model.was_kept or model.kept > 0)
         model.kept = processes
 
     # -- loading -----------------------------------------------------------------------------------
 
     def make_room(self, key: Key, now_ms: int, available: int) -> Step:
-        """What must happen so that the model can be loaded. `available`: free memory of the
-        machine.
-
-        Raises ModelFailed if it can never be loaded here.
-        """
-        self.check(key)
+        """The next step towards loading the model. `available`: the machine's free memory. Raises
+        ModelFailed if the model can never be loaded here."""
+        self.check_limit(key)
         model = self.models[key]
-        step = self._unload(key, self._free(available) - model.need, now_ms)
+        step = self._plan_eviction(key, self._free_bytes(available) - model.need, now_ms)
         # Without a step there is room, or nothing else can be unloaded.
         return step or self._reserve(model)
 
-    def in_the_way(self, key: Key, now_ms: int, available: int) -> tuple[Key, ...]:
-        """The unused models that have to go so that a kept one has a process more. There are none
-        if it fits, or if that would not be enough."""
-        left, goes = self._free(available) - self.models[key].need, list[Key]()
-        for other, _ in self._to_unload(key, now_ms):
+    def idle_victims(self, key: Key, now_ms: int, available: int) -> tuple[Key, ...]:
+        """The unused models to evict so that a kept one can have another process. Empty if it fits
+        already, or if evicting them would not be enough."""
+        left, victims = self._free_bytes(available) - self.models[key].need, list[Key]()
+        for other, _ in self._eviction_order(key, now_ms):
             one = self.models[other]
             has_tasks = one.tasks > 0 or now_ms - one.task_ms < ONLINE_MS
-            if left < 0 and not has_tasks and (one.is_dismissed or not self._is_busy(other, now_ms)):
-                goes.append(other)
+            if left < 0 and not has_tasks and (one.was_kept or not self._is_busy(other, now_ms)):
+                victims.append(other)
                 left += one.reserved
-        return tuple(goes) if left >= 0 else ()
+        return tuple(victims) if left >= 0 else ()
 
     @property
-    def is_over(self) -> bool:
-        """Whether the loaded models need more than the limit, and some can go."""
+    def is_over_limit(self) -> bool:
+        """Whether several models are loaded, and together exceed the limit."""
         loaded = [one.reserved for one in self.models.values() if one.processes]
         return len(loaded) > 1 and sum(loaded) > self.limit
 
     def shrink(self, key: Key, now_ms: int) -> Step | None:
-        """What must happen because the models need more than was thought when `key` was loaded.
-        None: nothing."""
-        return self._unload(key, self.limit - sum(one.reserved for one in self.models.values()), now_ms)
+        """The next step after `key` turned out to need more memory than estimated; None: done."""
+        return self._plan_eviction(key, self.limit - sum(one.reserved for one in self.models.values()), now_ms)
 
-    def _unload(self, key: Key, left: int, now_ms: int) -> Step | None:
-        """Find `left` bytes, if that is less than 0, without unloading `key`."""
+    def _plan_eviction(self, key: Key, left: int, now_ms: int) -> Step | None:
+        """If `left` is negative, plan to free that many bytes without unloading `key`."""
         if left >= 0:
             return None
         spare: list[Key] = []
@@ -178,81 +170,78 @@ class ModelMemory:
                 left += one.need
         if spare:
             return Step(spare=tuple(spare))
-        goes: list[Key] = []
-        for other, since_ms in self._to_unload(key, now_ms):
+        victims: list[Key] = []
+        for other, since_ms in self._eviction_order(key, now_ms):
             if left >= 0:
                 break
             if self.models[other].processes > max(1, self.models[other].tasks):
-                if goes:
+                if victims:
                     break
                 return Step(spare=(other,))
             if since_ms > now_ms:
                 return Step(again_ms=since_ms)
-            goes.append(other)
+            victims.append(other)
             left += self.models[other].reserved
-        busy = [self.models[other] for other in goes if self.models[other].tasks]
+        busy = [self.models[other] for other in victims if self.models[other].tasks]
         for one in busy:
-            one.leaving = True
-        if goes:
-            return Step() if busy else Step(unload=tuple(goes))
-        return Step() if any(one.is_coming for other, one in self.models.items() if other != key) else None
+            one.draining = True
+        if victims:
+            return Step() if busy else Step(unload=tuple(victims))
+        return Step() if any(one.is_starting for other, one in self.models.items() if other != key) else None
 
-    def relent(self) -> None:
-        """Nobody waits any longer for the memory of others."""
+    def cancel_draining(self) -> None:
         for model in self.models.values():
-            model.leaving = False
+            model.draining = False
 
     def fits(self, key: Key, available: int) -> bool:
         """Whether the model can be loaded, or have one process more, without unloading another."""
-        return self._free(available) >= self.models[key].need
+        return self._free_bytes(available) >= self.models[key].need
 
     def displaces(self, key: Key, available: int) -> bool:
-        """Whether another version of the model cannot be loaded beside this one, whatever else is
-        unloaded."""
-        most = self._free(available) + sum(one.reserved for other, one in self.models.items() if other != key)
+        """Whether another version of the model cannot fit beside this one, whatever is evicted."""
+        most = self._free_bytes(available) + sum(one.reserved for other, one in self.models.items() if other != key)
         versions = (one for other, one in self.models.items() if other[0] == key[0] and other != key)
         return any(not one.processes and one.need > most for one in versions)
 
     def reserve(self, key: Key) -> None:
-        """The model is loaded now, or has one process more."""
+        """Reserve memory for one more process of the model."""
         self._reserve(self.models[key])
 
-    def loaded(self, key: Key, now_ms: int, load_ms: int) -> None:
+    def on_loaded(self, key: Key, now_ms: int, load_ms: int) -> None:
         model = self.models[key]
-        model.loading, model.is_news, model.is_dismissed = False, True, False
+        model.loading, model.load_unreported, model.was_kept = False, True, False
         model.load_ms, model.loaded_ms, model.used_ms = max(1, load_ms), now_ms, now_ms
-        if model.awaited_ms is not None:  # or the next model would push it out before it has responded
-            model.online_ms, model.awaited_ms = now_ms, None
+        if model.requested_ms is not None:  # or the next load would evict it before it has responded
+            model.online_ms, model.requested_ms = now_ms, None
 
-    def measured(self, key: Key, size: int) -> None:
+    def record_memory(self, key: Key, size: int) -> None:
         """A process of the model uses `size` bytes of private memory."""
         model, need = self.models.get(key), MEMORY_BASE // 10
         while need < size:
-            need = int(need * STEP)
-        if model is None or (model.measured and need <= model.need):
+            need = int(need * NEED_STEP)
+        if model is None or (model.is_measured and need <= model.need):
             return
-        model.need, model.measured = need, True
-        self._needs[key] = need
+        model.need, model.is_measured = need, True
+        self._measured_needs[key] = need
 
-    def reload(self, key: Key) -> None:
-        """The only process of the model has ended or has not come up, and another takes its
-        place."""
+    def on_restart(self, key: Key) -> None:
+        """The model's only process has exited or failed to start, and is being replaced."""
         model = self.models[key]
-        model.loading, model.awaited_ms = model.processes > 0, None
+        model.loading, model.requested_ms = model.processes > 0, None
 
-    def give_up(self, key: Key, processes: int) -> None:
-        """This many processes of the model have ended, and nothing takes their place."""
+    def release_processes(self, key: Key, processes: int) -> None:
+        """This many processes of the model have exited, and are not replaced."""
         model = self.models.get(key)
         if model is None:
             return
         model.processes = max(0, model.processes - processes)
         if not model.processes:
-            model.loading = model.leaving = False
+            model.loading = model.draining = False
 
-    def check(self, key: Key) -> None:
+    def check_limit(self, key: Key) -> None:
         """Raises ModelFailed if the model is known to need more than the user allows."""
         model = self.models[key]
-        if self._strict and model.measured and model.need > self.limit:
+        if self._strict and model.is_measured and model.need > self.limit:
             raise ModelFailed(
                 f"model {key[0]} needs {in_words(model.need)} of memory, and model_memory in node.toml "
                 f"allows {in_words(self.limit)}"
@@ -260,19 +249,19 @@ class ModelMemory:
 
     # -- reports -----------------------------------------------------------------------------------
 
-    def tell(self) -> list[tuple[Key, Model]]:
-        """The models that are loaded, and those that were for a moment since the last call."""
-        told = [(key, one) for key, one in self.models.items() if one.is_loaded or one.is_news]
-        for _, one in told:
-            one.is_news = False
-        return told
+    def take_report(self) -> list[tuple[Key, Model]]:
+        """The loaded models, and those that were loaded briefly since the last call."""
+        report = [(key, one) for key, one in self.models.items() if one.is_loaded or one.load_unreported]
+        for _, one in report:
+            one.load_unreported = False
+        return report
 
     def room(self, available: int) -> int:
         """The bytes that another model can have without unloading any."""
-        return max(0, self._free(available))
+        return max(0, self._free_bytes(available))
 
-    def in_use(self) -> str:
-        """The loaded models, for the reason of a wait."""
+    def describe_usage(self) -> str:
+        """The loaded models with their sizes, for error messages."""
         loaded = [f"{model} ({in_words(one.reserved)})" for (model, _), one in self.models.items() if one.processes]
         return ", ".join(loaded[:8]) + (f" and {len(loaded) - 8} more" if len(loaded) > 8 else "")
 
@@ -281,23 +270,23 @@ class ModelMemory:
     def _reserve(self, model: Model) -> Step:
         model.loading |= not model.processes
         model.processes += 1
-        return Step(loads=True)
+        return Step(can_load=True)
 
-    def _free(self, available: int) -> int:
+    def _free_bytes(self, available: int) -> int:
         used = sum(one.reserved for one in self.models.values())
-        coming = sum(one.need for one in self.models.values() if one.loading)
-        return min(self.limit - used, available - coming)
+        loading_bytes = sum(one.need for one in self.models.values() if one.loading)
+        return min(self.limit - used, available - loading_bytes)
 
     def _is_busy(self, key: Key, now_ms: int) -> bool:
         one = self.models[key]
         return one.tasks > 0 or one.kept > 0 or now_ms - one.online_ms < ONLINE_MS
 
-    def _to_unload(self, key: Key, now_ms: int) -> Iterator[tuple[Key, int]]:
-        """The loaded models, the first to go first, each with the time from which it may."""
+    def _eviction_order(self, key: Key, now_ms: int) -> Iterator[tuple[Key, int]]:
+        """The loaded models in eviction order, each with the earliest time at which it may go."""
         found = []
-        awaited = [one.awaited_ms for one in self.models.values() if one.awaited_ms is not None]
+        request_times = [one.requested_ms for one in self.models.values() if one.requested_ms is not None]
         for other, one in self.models.items():
-            if other == key or not one.processes or one.is_coming:
+            if other == key or not one.processes or one.is_starting:
                 continue
             if not self._is_busy(other, now_ms):
                 found.append((0, one.used_ms, now_ms, other))
@@ -305,8 +294,9 @@ class ModelMemory:
                 until_ms = one.loaded_ms + stay_ms(one.load_ms)
                 if not one.tasks and not one.kept:  # the end of its requests is not reported
                     until_ms = min(until_ms, one.online_ms + ONLINE_MS)
-                if awaited:
-                    until_ms = min(until_ms, max(min(awaited) + PATIENCE_MS, one.loaded_ms + max(TURN_MS, one.load_ms)))
+                if request_times:
+                    earliest_ms = one.loaded_ms + max(RESIDENCY_MIN_MS, one.load_ms)
+                    until_ms = min(until_ms, max(min(request_times) + REQUEST_WAIT_MS, earliest_ms))
                 found.append((2 if one.kept else 1, until_ms, until_ms, other))
         for _, _, since_ms, other in sorted(found):
             yield other, since_ms

@@ -1,5 +1,4 @@
-# When the last tasks of a worker were in which stage, for traces
-# and the dashboard. Times are those of the worker's event loop.
+# Stage timings of a worker's recent tasks, by its event loop's clock, for traces and the dashboard.
 from __future__ import annotations
 
 from typing import Final
@@ -7,7 +6,7 @@ from typing import Final
 import msgspec
 
 TASKS_KEPT: Final = 10_000
-"""They take about 6 MB."""
+"""The length of the history, which takes about 6 MB."""
 
 
 class TaskTimes(msgspec.Struct, gc=False):
@@ -22,10 +21,10 @@ class TaskTimes(msgspec.Struct, gc=False):
     stages: list[tuple[str, float]] = []
     """Each stage that is over (fetching, queued, computing, storing, reporting), with its end."""
     error: str = ""
-    """The code of the error that ended it. Its text may quote the job's data."""
+    """Only the error's code, because its message may quote the job's data."""
     running: bool = True
 
     @property
     def ended_s(self) -> float:
-        """The end of its last stage that is over."""
+        """When the last finished stage ended."""
         return self.stages[-1][1] if self.stages else self.began_s

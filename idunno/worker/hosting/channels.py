@@ -41,7 +41,8 @@ class ProcessChannel:
         return self._process.fileno(), self._page
 
     def inherited(self) -> None:
-        """The process has them. Its end stays open here as well, for `report_death`."""
+        """The process has inherited the descriptors. Its end stays open here too, for
+        `report_death`."""
         os.close(self._page)
 
     def unread_since(self, now_s: float, *, is_idle: bool) -> float | None:

@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-ENOUGH_S: Final = 0.2
+MEASURE_MIN_S: Final = 0.2
 """Minimum compute time to measure. The kernel counts CPU time in hundredths of a second."""
 
 
@@ -20,7 +20,7 @@ class CpuUse:
     def cores(self, requests_s: float) -> float:
         """`requests_s`: time spent on online requests. Returns 0 if it has not worked enough."""
         worked_s = self.tasks_s + requests_s
-        return max(0.01, (self._cpu_s() - self._before_s) / worked_s) if worked_s >= ENOUGH_S else 0.0
+        return max(0.01, (self._cpu_s() - self._before_s) / worked_s) if worked_s >= MEASURE_MIN_S else 0.0
 
     def _cpu_s(self) -> float:
         try:

@@ -1,18 +1,16 @@
-# Holds one model on this worker: loads it when it is needed, and keeps
-# its processes running.
+# Hosts one model version on this worker: loads it on demand, and supervises its processes.
 #
-# Rule 1: the first worker that loads a version stores its signature. After that the model is ready
-#         on the others, too, although they have not loaded it: it is *asleep*. All processes use
-#         that signature.
-# Rule 2: a task wakes the model. It gets more processes (core/cores.py) when tasks need them or the
-#         scheduler wants them kept (keeper.py), and there is memory. When other models need the
-#         memory, it falls asleep again (loads.py). The scheduler learns that only from polls.
-# Rule 3: a process that dies, at work or idle, is replaced with back-off. While there is none the
-#         model is not ready, and tasks for it are given back: they wait at the scheduler, where
-#         every worker can take them. A model that finds no memory is not ready for a while, either.
-# Rule 4: a failure of the first set-up is reported at once. A failure to restart is reported after
-#         RESTARTS_MAX tries in a row.
-# Rule 5: the model's files are kept in the cache only while it is loaded.
+# Rule 1: The first worker that loads a version stores its signature, which all processes use. Other
+#         workers then accept its tasks without loading it: the model is *asleep* there.
+# Rule 2: A task wakes (loads) the model. It gets more processes (core/cores.py) if memory allows
+#         and tasks or the scheduler (keeper.py) need them. It is evicted, and so asleep again, when
+#         other models need the memory (loads.py). The scheduler learns that only from polls.
+# Rule 3: A process that dies, busy or idle, is replaced with backoff. While the model has no
+#         process, its tasks are returned to the scheduler, where any worker can take them. The same
+#         applies during the backoff after a load found no memory.
+# Rule 4: A failure of the first set-up is reported at once. A failure to restart is reported after
+#         RESTARTS_MAX consecutive attempts.
+# Rule 5: The model's files are pinned in the cache only while it is loaded.
 from __future__ import annotations
 
 import asyncio
@@ -29,7 +27,7 @@ from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.kinds import check_kind
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
-from idunno.worker.hosting.loads import ModelLoads
+from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.process import ModelDied, Runner
 from idunno.worker.hosting.query_cost import QueryCost
@@ -48,71 +46,71 @@ BACKOFF_FIRST_S: Final = 0.5
 BACKOFF_MAX_S: Final = 30.0
 RESTARTS_MAX: Final = 3
 MEASURE_MS: Final = 1_000
-"""How often the memory of a process is measured after its tasks."""
+"""Minimum interval between measurements of a process's memory or cores."""
 
-MODEL: Final[dict[str, dict[str, str]]] = {
-    "fetching": {"known": "asleep", "fetched": "loading", "failed": "failed", "closed": "closed"},
+TRANSITIONS: Final[dict[str, dict[str, str]]] = {
+    "fetching": {"signature read": "asleep", "fetched": "loading", "failed": "failed", "closed": "closed"},
     "loading": {"loaded": "ready", "failed": "failed", "closed": "closed"},
-    "ready": {"slept": "asleep", "died": "restarting", "closed": "closed"},
+    "ready": {"evicted": "asleep", "died": "restarting", "closed": "closed"},
     "asleep": {"needed": "waking", "closed": "closed"},
-    "waking": {"loaded": "ready", "no room": "crowded out", "died": "restarting", "closed": "closed"},
-    "crowded out": {"rested": "asleep", "closed": "closed"},
+    "waking": {"loaded": "ready", "no memory": "waiting for memory", "died": "restarting", "closed": "closed"},
+    "waiting for memory": {"retry": "asleep", "closed": "closed"},
     "restarting": {"loaded": "ready", "failed": "failed", "closed": "closed"},
     "failed": {"closed": "closed"},
     "closed": {"closed": "closed"},
 }
-SERVES: Final = ("ready", "asleep", "waking")
-"""The states in which tasks are taken."""
+SERVING_STATES: Final = ("ready", "asleep", "waking")
+"""The states in which the worker accepts tasks: an unloaded model is loaded on demand."""
 
 
 class ModelHost:
-    """One version of a model on this worker. `changed` is called after every change of `state`
-    between those that serve and others."""
+    """`on_change` is called after each change of `state`, unless both are SERVING_STATES."""
 
     def __init__(
         self,
         assignment: Assignment,
         cache: Cache,
         runners: WarmRunners,
-        loads: ModelLoads,
+        loads: ModelLoader,
         *,
         cores: Cores,
         local_path: Callable[[str], str],
         files_of: Callable[[Assignment], Awaitable[Sequence[ModelFile]]],
-        changed: Callable[[ModelHost], None],
+        on_change: Callable[[ModelHost], None],
         store: Store,
         code: ModelCode,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
         self.cost = QueryCost()
-        self.displaced_ms, self.is_final = 0, False  # as in WorkerReport
+        self.displaced_ms = 0  # how long the set-up left no memory for another version of the model
+        self.error_is_final = False  # the set-up would fail on every other worker too
         self._cache, self._runners, self._cores = cache, runners, cores
-        self._first: Runner | None = None  # the process that may use all cores
-        self._cores_used = 0.0  # by that one
-        self._local_path, self._files_of, self._changed = local_path, files_of, changed
-        self._store, self._loads = store, loads
-        self._code, self._environment, self._held = code, "", AsyncExitStack()
+        self._main_runner: Runner | None = None  # the process that may use all cores
+        self._cores_used = 0.0  # by the main runner
+        self._local_path, self._files_of, self._on_change = local_path, files_of, on_change
+        self._store, self._loader = store, loads
+        self._code, self._environment, self._exit_stack = code, "", AsyncExitStack()
         self._files: Sequence[ModelFile] = ()
-        self._stored: StoredSignature | None = None
-        self.signature: Signature | None = None  # None: its runtime produces none
+        self._signature_file: StoredSignature | None = None
+        self.signature: Signature | None = None  # None: the model's runtime has no signatures
         self._signatures: dict[Runner, Signature] = {}  # the signature that each process uses
         self._pin: Pin | None = None
-        self._idle: list[Runner] = []
-        self._count = 0  # processes, busy and starting ones included
-        self._crashes = 0  # in a row, without a task done in between
-        self._measured_ms = self._cores_ms = 0  # when the memory and the cores of a process were measured
+        self._idle_runners: list[Runner] = []
+        self._processes = 0  # processes, busy and starting ones included
+        self._crashes = 0  # consecutive ones, with no completed task in between
+        self._memory_at_ms = self._cores_at_ms = 0  # when each was last measured
         self._load_ms = 0  # how long the last load took
         self._load_began_ms = 0
-        self._rests = 0  # how often in a row there was no memory for the model
-        self._may_load, self._is_untried = asyncio.Event(), assignment.is_untried
+        self._memory_failures = 0  # consecutive loads that found no memory
+        self._load_allowed, self._must_test_load = asyncio.Event(), assignment.is_untried
         if assignment.load:
-            self._may_load.set()
-        self._waking: asyncio.Task[None] | None = None
-        self._growing: asyncio.Task[None] | None = None
-        self._preparing: asyncio.Task[None] | None = None
-        self._none_left = asyncio.Event()
+            self._load_allowed.set()
+        self._wake_task: asyncio.Task[None] | None = None
+        self._grow_task: asyncio.Task[None] | None = None
+        self._preload_task: asyncio.Task[None] | None = None
+        self._recovery_needed = asyncio.Event()
         self._reapers: set[asyncio.Task[None]] = set()
-        self._life: asyncio.Task[None] | None = None
+        self._supervisor: asyncio.Task[None] | None = None
 
     @property
     def key(self) -> tuple[str, int]:
@@ -120,68 +118,74 @@ class ModelHost:
 
     def start(self) -> None:
         """Set the model up in the background, and keep it running."""
-        self._life = asyncio.create_task(self._live(), name=f"model {self.assignment.model}")
-        self._life.add_done_callback(self._task_ended)
+        self._supervisor = asyncio.create_task(self._supervise(), name=f"model {self.assignment.model}")
+        self._supervisor.add_done_callback(self._on_task_done)
 
     @property
-    def serves(self) -> bool:
-        """Whether tasks are taken."""
-        return self.state in SERVES
+    def is_serving(self) -> bool:
+        return self.state in SERVING_STATES
 
     @property
     def processes_max(self) -> int:
-        """As many as fill the cores."""
-        if not self._cores.threads and self._first is not None and self._count == 1 and self._first.alive:
-            now_ms = self._loads.now_ms()
-            if not self._cores_used or now_ms >= self._cores_ms + MEASURE_MS:
-                self._cores_used, self._cores_ms = self._first.cores_used or self._cores_used, now_ms
+        """The number of processes that fill the worker's cores."""
+        if (
+            not self._cores.threads
+            and self._main_runner is not None
+            and self._processes == 1
+            and self._main_runner.alive
+        ):
+            now_ms = self._loader.now_ms()
+            if not self._cores_used or now_ms >= self._cores_at_ms + MEASURE_MS:
+                self._cores_used, self._cores_at_ms = self._main_runner.cores_used or self._cores_used, now_ms
         return self._cores.processes(self._cores_used)
 
     @property
     def progress(self) -> str:
         """Progress for a client that waits for the deploy; "": nothing to report."""
-        is_slow = self.state == "loading" and self._count and self._loads.now_ms() >= self._load_began_ms + SLOW_LOAD_MS
-        if is_slow:
+        is_slow = self._loader.now_ms() >= self._load_began_ms + SLOW_LOAD_MS
+        if is_slow and self.state == "loading" and self._processes:
             return f"still loading the model: that may take {LOAD_S:g} s, or the load_timeout in its model.toml"
         return self._code.progress(*self.key)
 
-    def may_load(self, *, is_untried: bool) -> None:
-        """It is this worker's turn to load the version, or another worker has done that."""
-        self._is_untried = is_untried
-        self._may_load.set()
+    def allow_load(self, *, must_test_load: bool) -> None:
+        """Let the set-up proceed: it is this worker's turn, or another worker has loaded the
+        version. `must_test_load`: load it before reporting it ready, even if its signature is
+        stored."""
+        self._must_test_load = must_test_load
+        self._load_allowed.set()
 
     @asynccontextmanager
     async def awake(self) -> AsyncIterator[None]:
         """Load the model if it is asleep, and keep it loaded for a task. Raises NotReady."""
-        while not self._loads.begin(self.key):
-            if not self.serves:
+        while not self._loader.begin(self.key):
+            if not self.is_serving:
                 raise NotReady(f"model {self.assignment.model} is {self.state} here")
-            if self.state == "ready":  # others wait for its memory
-                await self._loads.change()
+            if self.state == "ready":  # it is draining, to free its memory
+                await self._loader.wait_for_change()
                 continue
-            with self._loads.waiting_for(self.key):
-                await self._begin_to_wake()
+            with self._loader.waiting_for(self.key):
+                await self._ensure_loaded()
         try:
             yield
         finally:
-            self._loads.end(self.key)
+            self._loader.end(self.key)
 
     async def wake(self, timeout_s: float) -> None:
         """Load the model for an online request if it is asleep. Raises NotReady with what the model
         is waiting for; the load then continues."""
-        if not self.serves:
-            raise NotReady(self._waits_for())
-        self._loads.memory.awaited(self.key, self._loads.now_ms())
-        self._loads.changed()
+        if not self.is_serving:
+            raise NotReady(self._wait_reason())
+        self._loader.memory.on_request_waiting(self.key, self._loader.now_ms())
+        self._loader.notify()
         try:
             async with asyncio.timeout(timeout_s), self.awake():
                 return
         except TimeoutError:
-            raise NotReady(self._waits_for()) from None
+            raise NotReady(self._wait_reason()) from None
 
-    def _waits_for(self) -> str:
-        if self.state in ("waking", "crowded out") and not self._loads.memory.models[self.key].processes:
-            return f"it is waiting for memory, which is in use: {self._loads.memory.in_use() or 'by other programs'}"
+    def _wait_reason(self) -> str:
+        if self.state in ("waking", "waiting for memory") and not self._loader.memory.models[self.key].processes:
+            return f"it is waiting for memory, which is in use: {self._loader.memory.describe_usage() or 'by other programs'}"
         if self.state == "fetching" or (self.state == "waking" and self._pin is None):
             return "its files are being fetched"
         if self.state == "restarting":
@@ -199,8 +203,8 @@ class ModelHost:
         while True:
             if self.state != "ready":
                 raise NotReady(f"model {self.assignment.model} is {self.state} here")
-            while self._idle:
-                runner = self._idle.pop()
+            while self._idle_runners:
+                runner = self._idle_runners.pop()
                 if runner.alive:
                     try:
                         await self._send_signature(runner)
@@ -211,47 +215,45 @@ class ModelHost:
                 await self._reap(runner, crashed=True)
                 if self.state != "ready":
                     raise NotReady(f"model {self.assignment.model} died here and is restarting")
-            if self._count < self.processes_max and self._loads.add(self.key):
-                return await self._load_more()
-            await self._loads.change()  # another task ends
+            if self._processes < self.processes_max and self._loader.try_reserve(self.key):
+                return await self._load_extra()
+            await self._loader.wait_for_change()  # another task ends
 
-    async def settled(self, signature: Signature, runner: Runner) -> bool:
-        """Store the signature in which a task has decided on batching.
-
-        Returns whether the task's outputs are valid. They are not if another worker decided
-        differently first: `runner` then uses that signature, and the task must run again.
-        """
-        if self._stored is None:
+    async def store_batching(self, signature: Signature, runner: Runner) -> bool:
+        """Store the signature with a task's batching decision, and return whether its outputs are
+        valid. If another worker decided differently first, `runner` switches to that signature, and
+        the task must run again."""
+        if self._signature_file is None:
             raise AssertionError(f"{self.assignment.model} settles a signature before it is ready")
-        if self.signature is None or self.signature.batched is None:  # else a task beside this one was faster
-            self.signature = await self._stored.write(signature)
+        if self.signature is None or self.signature.batched is None:  # else a concurrent task was faster
+            self.signature = await self._signature_file.write(signature)
         agreed = self.signature.batched == signature.batched and self.signature.outputs == signature.outputs
-        self._signatures[runner] = self._stored.signed(signature)
+        self._signatures[runner] = self._signature_file.with_digest(signature)
         await self._send_signature(runner)
         return agreed
 
     async def renew(self, dead: Runner) -> Runner:
-        """Another process for the same task, in place of one that died. Raises NotReady,
-        ModelFailed; then there is none to release."""
+        """Replace a task's dead process. If this raises NotReady or ModelFailed, there is no
+        process to release."""
         self._signatures.pop(dead, None)
         await dead.close()
-        self._count -= 1
+        self._processes -= 1
         try:
             if self.state != "ready":
                 raise NotReady(f"model {self.assignment.model} is {self.state} here")
             return await self._load()
         except BaseException:
-            self._one_less()
+            self._on_process_lost()
             raise
 
     async def release(self, runner: Runner, *, done: bool) -> None:
         """`done`: the task completed. Otherwise a process that is gone counts as a crash."""
         if done:
             self._crashes = 0
-            if runner.alive and self._loads.now_ms() >= self._measured_ms + MEASURE_MS:
+            if runner.alive and self._loader.now_ms() >= self._memory_at_ms + MEASURE_MS:
                 self._measure(runner)
         if runner.alive and self.state == "ready":
-            self._idle.append(runner)
+            self._idle_runners.append(runner)
         else:
             await self._reap(runner, crashed=not runner.alive and not done)
 
@@ -260,205 +262,204 @@ class ModelHost:
         if self.state != "ready":
             return False
         log.info("model unloaded", extra={"model": self.assignment.model, "version": self.assignment.version})
-        self._step("slept")
-        # Whoever needs the memory may be cancelled. It must be given back all the same.
-        await asyncio.shield(self._ending(self._end_all()))
+        self._step("evicted")
+        # The caller may be cancelled, but the memory must be released in any case.
+        await asyncio.shield(self._start_reaper(self._release_all()))
         return True
 
     def last_request_ms(self) -> int:
         """When the model last received an online request; 0: never."""
-        return int(max((runner.asked_s for runner in self._signatures), default=0.0) * 1000)
+        return int(max((runner.last_request_s for runner in self._signatures), default=0.0) * 1000)
 
     def grow(self, count: int) -> None:
         """Start `count` more processes in the background, as far as there is unused memory."""
-        if self._growing is None or self._growing.done():
-            self._growing = asyncio.create_task(self._grow(count), name=f"processes of model {self.assignment.model}")
-            self._growing.add_done_callback(self._task_ended)
+        if self._grow_task is None or self._grow_task.done():
+            self._grow_task = asyncio.create_task(self._grow(count), name=f"grow model {self.assignment.model}")
+            self._grow_task.add_done_callback(self._on_task_done)
 
-    async def end_spare(self) -> bool:
-        """End a process that has nothing to do, if there is another."""
-        if self._count < 2 or not self._idle:
+    async def end_idle_process(self) -> bool:
+        """End an idle process, unless it is the only one. Returns whether one was ended."""
+        if self._processes < 2 or not self._idle_runners:
             return False
-        runner = min(self._idle, key=lambda one: one is self._first)
-        self._idle.remove(runner)
-        await asyncio.shield(self._ending(self._reap(runner, crashed=False)))
+        runner = min(self._idle_runners, key=lambda one: one is self._main_runner)
+        self._idle_runners.remove(runner)
+        await asyncio.shield(self._start_reaper(self._reap(runner, crashed=False)))
         return True
 
     async def close(self) -> None:
         """End the model's processes and release its files. Tasks that run on it must have ended."""
         self._step("closed")
-        tasks = [task for task in (self._life, self._preparing, self._growing, self._waking) if task is not None]
+        tasks = [task for task in (self._supervisor, self._preload_task, self._grow_task, self._wake_task) if task]
         for task in tasks:
             task.cancel()
         if tasks:
             await asyncio.wait(tasks)
         if self._reapers:
             await asyncio.wait(self._reapers)
-        await self._end_all()
-        await self._held.aclose()
-        self._loads.drop(self.key, self)
+        await self._release_all()
+        await self._exit_stack.aclose()
+        self._loader.unregister(self.key, self)
 
     # -- inside ------------------------------------------------------------------------------------
 
     def _step(self, event: str) -> None:
-        new = MODEL[self.state].get(event)
+        new = TRANSITIONS[self.state].get(event)
         if new is None:
             raise AssertionError(f"model {self.assignment.model}: no {event!r} in {self.state!r}")
         old, self.state = self.state, new
-        self._loads.changed()
-        if not (old in SERVES and new in SERVES):
-            self._changed(self)
+        self._loader.notify()
+        if not (old in SERVING_STATES and new in SERVING_STATES):
+            self._on_change(self)
 
-    def _task_ended(self, life: asyncio.Task[None]) -> None:
-        error = life.exception() if not life.cancelled() else None
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        error = task.exception() if not task.cancelled() else None
         if error is not None and not isinstance(error, NotReady):
             log.critical("model host failed", extra={"model": self.assignment.model}, exc_info=error)
-            if life is self._life and "failed" in MODEL[self.state]:  # else its deployer waits for ever
+            if task is self._supervisor and "failed" in TRANSITIONS[self.state]:  # else the deploy would wait forever
                 self.error = f"idunno itself failed: {type(error).__name__}: {error}"
                 self._step("failed")
 
-    async def _live(self) -> None:
+    async def _supervise(self) -> None:
         model = self.assignment.model
         try:
             check_kind(self.assignment.runtime)
             self._files = await self._files_of(self.assignment)
-            self._environment = await self._held.enter_async_context(
-                self._code.environment(self.assignment, self._files, self._may_load)
+            self._environment = await self._exit_stack.enter_async_context(
+                self._code.environment(self.assignment, self._files, self._load_allowed)
             )
-            if self._environment:  # which has them already
+            if self._environment:  # the wheels are installed in it already
                 self._files = [file for file in self._files if not is_wheel(file.path)]
-            await self._loads.hold(self.key, sum(file.size for file in self._files), self)
-            self._stored = StoredSignature(self._store, *self.key, self._files)
-            self.signature = await self._stored.read()
-            if self.signature is None or self._is_untried:
+            await self._loader.register(self.key, sum(file.size for file in self._files), self)
+            self._signature_file = StoredSignature(self._store, *self.key, self._files)
+            self.signature = await self._signature_file.read()
+            if self.signature is None or self._must_test_load:
                 await self._set_up()
             else:
-                self._step("known")
+                self._step("signature read")
             log.info("model ready", extra={"model": model, "version": self.assignment.version})
             if self.state == "asleep":
-                self._preparing = asyncio.create_task(self._prepare(), name=f"prepare model {model}")
-                self._preparing.add_done_callback(self._task_ended)
+                self._preload_task = asyncio.create_task(self._preload(), name=f"prepare model {model}")
+                self._preload_task.add_done_callback(self._on_task_done)
             while True:
-                await self._none_left.wait()
-                self._none_left.clear()
-                if self.state == "crowded out":
-                    await asyncio.sleep(min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(self._rests, 16)))
-                    self._step("rested")
+                await self._recovery_needed.wait()
+                self._recovery_needed.clear()
+                if self.state == "waiting for memory":
+                    await asyncio.sleep(min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(self._memory_failures, 16)))
+                    self._step("retry")
                 else:
                     await self._restart()
         except IdunnoError as error:
-            self.error, self.is_final = str(error), isinstance(error, Unresolvable)
+            self.error, self.error_is_final = str(error), isinstance(error, Unresolvable)
             log.warning("model not set up", extra={"model": model, "error": self.error})
             self._step("failed")
-            await self._end_all()
+            await self._release_all()
 
     async def _set_up(self) -> None:
         """Load a version that no worker has loaded yet, and store its signature if it has none."""
-        assert self._stored is not None
-        if not self._may_load.is_set():  # another worker goes first
-            await self._cache.prefetch(self._parts())
-            await self._may_load.wait()
-            self.signature = await self._stored.read()
-            if self.signature is not None and not self._is_untried:
-                self._step("known")
+        assert self._signature_file is not None
+        if not self._load_allowed.is_set():  # another worker goes first
+            await self._cache.prefetch(self._cache_parts())
+            await self._load_allowed.wait()
+            self.signature = await self._signature_file.read()
+            if self.signature is not None and not self._must_test_load:
+                self._step("signature read")
                 return
-        self._pin = await self._cache.pin(self._parts())
+        self._pin = await self._cache.pin(self._cache_parts())
         self._step("fetched")
-        await self._loads.reserve(self.key)
-        displaces, began_ms = self._loads.displaces(self.key), self._loads.now_ms()
+        await self._loader.reserve(self.key)
+        displaces, began_ms = self._loader.displaces(self.key), self._loader.now_ms()
         try:
             runner = await self._load_first()
-            if self.signature is None and (made := self._signatures.get(runner)) is not None:
-                self.signature = await self._stored.write(made)
+            if self.signature is None and (derived := self._signatures.get(runner)) is not None:
+                self.signature = await self._signature_file.write(derived)
         finally:
-            self.displaced_ms = max(1, self._loads.now_ms() - began_ms) if displaces else 0
-        if self._is_untried:  # it serves in a moment, so the old version must not push it out
-            self._loads.memory.online(self.key, self._loads.now_ms())
-        self._loaded()
+            self.displaced_ms = max(1, self._loader.now_ms() - began_ms) if displaces else 0
+        if self._must_test_load:  # it is about to serve, so the old version must not evict it
+            self._loader.memory.on_request_served(self.key, self._loader.now_ms())
+        self._on_loaded()
 
-    async def _prepare(self) -> None:
+    async def _preload(self) -> None:
         """Fetch the files before they are needed, and load the model if the worker is idle."""
 
         async def load() -> None:
             if self.state == "asleep":
-                await self._begin_to_wake()
+                await self._ensure_loaded()
 
         try:
-            await self._cache.prefetch(self._parts())
-            await self._loads.in_spare_time(self.key, load)
-        except IdunnoError as error:  # a task that needs the model will see whether this lasts
+            await self._cache.prefetch(self._cache_parts())
+            await self._loader.run_when_idle(self.key, load)
+        except IdunnoError as error:  # the first task will retry
             log.info("model not prepared", extra={"model": self.assignment.model, "error": str(error)})
 
     async def _grow(self, count: int) -> None:
         async def add() -> None:
-            if await self._loads.clear_for(self.key) and self._count < self.processes_max and self._loads.add(self.key):
-                await self.release(await self._load_more(), done=False)
+            has_room = await self._loader.evict_idle_for(self.key)
+            if has_room and self._processes < self.processes_max and self._loader.try_reserve(self.key):
+                await self.release(await self._load_extra(), done=False)
 
         is_loaded = self.state != "asleep"
-        if is_loaded or await self._loads.clear_for(self.key):
+        if is_loaded or await self._loader.evict_idle_for(self.key):
             async with self.awake():
                 added = await asyncio.gather(*(add() for _ in range(count - (not is_loaded))), return_exceptions=True)
             for error in filter(None, added):
                 if not isinstance(error, IdunnoError):
                     raise error
-                log.warning(
-                    "extra model process not started", extra={"model": self.assignment.model, "error": str(error)}
-                )
+                log.warning("extra model process not started", extra={"model": self.key[0], "error": str(error)})
             if any(added):
                 await asyncio.sleep(BACKOFF_MAX_S)
 
-    async def _begin_to_wake(self) -> None:
+    async def _ensure_loaded(self) -> None:
         """Load the model again, or wait until that is done. Raises NotReady."""
-        if self._waking is None or self._waking.done():
-            self._waking = asyncio.create_task(self._wake(), name=f"load model {self.assignment.model}")
-            self._waking.add_done_callback(self._task_ended)
-        # A task that is dropped must not end the load for the others.
-        waking = self._waking
+        if self._wake_task is None or self._wake_task.done():
+            self._wake_task = asyncio.create_task(self._wake(), name=f"load model {self.assignment.model}")
+            self._wake_task.add_done_callback(self._on_task_done)
+        # Cancelling one waiter must not cancel the load for the others.
+        waking = self._wake_task
         await asyncio.wait([waking])
         if waking.cancelled():
             raise NotReady(f"model {self.assignment.model} version {self.assignment.version} is not held here any more")
         waking.result()
 
     async def _wake(self) -> None:
-        """Load the model again. Raises NotReady: what went wrong is dealt with here."""
+        """Load the model again. On failure, schedule the recovery and raise NotReady."""
         self._step("needed")
         try:
-            if self._reapers:  # they would give back the memory that is reserved now
+            if self._reapers:  # or they would release the new reservation
                 await asyncio.wait(self._reapers)
-            await self._loads.reserve(self.key)
+            await self._loader.reserve(self.key)
             if self._pin is None:
-                self._pin = await self._cache.pin(self._parts())
+                self._pin = await self._cache.pin(self._cache_parts())
             await self._load_first()
         except (NotReady, Exhausted) as error:
-            self._rests += 1
-            await self._end_all()
-            self._lost("no room")
+            self._memory_failures += 1
+            await self._release_all()
+            self._begin_backoff("no memory")
             raise NotReady(str(error)) from error
         except IdunnoError as error:
             self._crashes += 1
-            self._lost("died")
+            self._begin_backoff("died")
             raise NotReady(f"model {self.assignment.model} could not be loaded: {error}") from error
-        self._rests = 0
-        self._loaded()
+        self._memory_failures = 0
+        self._on_loaded()
 
-    def _lost(self, event: str) -> None:
+    def _begin_backoff(self, event: str) -> None:
         if self.state != "closed":
-            self._loads.memory.reload(self.key)
+            self._loader.memory.on_restart(self.key)
             self._step(event)
-            self._none_left.set()
+            self._recovery_needed.set()
 
     async def _restart(self) -> None:
-        """Try until a process runs again. Raises the error of the last of RESTARTS_MAX tries."""
+        """Start a process, in up to RESTARTS_MAX attempts. Raises the error of the last one."""
         for failed in range(1, RESTARTS_MAX + 1):
             if self._crashes:  # a process that we killed ourselves is replaced at once
                 await asyncio.sleep(min(BACKOFF_MAX_S, BACKOFF_FIRST_S * 2.0 ** min(self._crashes - 1, 16)))
             try:
-                if not self._loads.memory.models[self.key].processes:  # it did not get so far
-                    await self._loads.reserve(self.key)
+                if not self._loader.memory.models[self.key].processes:  # the failed load reserved no memory
+                    await self._loader.reserve(self.key)
                 if self._pin is None:
-                    self._pin = await self._cache.pin(self._parts())
+                    self._pin = await self._cache.pin(self._cache_parts())
                 await self._load_first()
-                self._loaded()
+                self._on_loaded()
                 return
             except IdunnoError as error:
                 log.warning("model not restarted", extra={"model": self.assignment.model, "error": str(error)})
@@ -468,36 +469,36 @@ class ModelHost:
 
     async def _load_first(self) -> Runner:
         """Load the only process of the model, for which memory is reserved."""
-        self._load_began_ms = self._loads.now_ms()
+        self._load_began_ms = self._loader.now_ms()
         runner = await self._load()
-        self._load_ms = self._loads.now_ms() - self._load_began_ms
-        self._idle.append(runner)
+        self._load_ms = self._loader.now_ms() - self._load_began_ms
+        self._idle_runners.append(runner)
         self._measure(runner)
-        self._loads.memory.check(self.key)
+        self._loader.memory.check_limit(self.key)
         return runner
 
     def _measure(self, runner: Runner) -> None:
-        self._measured_ms = self._loads.now_ms()
-        self._loads.measured(self.key, runner.memory_bytes)
+        self._memory_at_ms = self._loader.now_ms()
+        self._loader.record_memory(self.key, runner.memory_bytes)
 
-    def _loaded(self) -> None:
-        self._loads.memory.loaded(self.key, self._loads.now_ms(), self._load_ms)
+    def _on_loaded(self) -> None:
+        self._loader.memory.on_loaded(self.key, self._loader.now_ms(), self._load_ms)
         self._step("loaded")
 
-    async def _load_more(self) -> Runner:
+    async def _load_extra(self) -> Runner:
         """Load one more process, for which memory is reserved."""
         try:
             return await self._load()
         except BaseException:
-            self._one_less()
+            self._on_process_lost()
             raise
 
-    async def _end_all(self) -> None:
+    async def _release_all(self) -> None:
         """End the idle processes, and give back memory and files."""
-        idle, self._idle = self._idle, []
+        idle, self._idle_runners = self._idle_runners, []
         for runner in idle:
             await self._reap(runner, crashed=False)
-        self._loads.release(self.key, self)
+        self._loader.release(self.key, self)
         self._release_files()
 
     def _release_files(self) -> None:
@@ -505,94 +506,93 @@ class ModelHost:
             self._pin.release()
             self._pin = None
 
-    def _parts(self) -> list[Part]:
+    def _cache_parts(self) -> list[Part]:
         return [_part(file) for file in self._files]
 
     async def _load(self) -> Runner:
         if self._pin is None:
             raise AssertionError(f"{self.assignment.model} is loaded before it is fetched")
-        self._count += 1
+        self._processes += 1
         runner: Runner | None = None
         try:
             runner = await self._runners.take(self._environment)
             try:
-                await self._load_into(runner, prove=True)
+                await self._load_into(runner, check_batching=True)
             except ModelDied:
                 if self.signature is not None:
                     raise
                 # Synthetic rows may have killed the process; real ones might not.
                 await runner.close()
                 runner = await self._runners.take(self._environment)
-                await self._load_into(runner, prove=False)
+                await self._load_into(runner, check_batching=False)
             return runner
         except BaseException:
-            self._count -= 1
+            self._processes -= 1
             if runner is not None:
                 await runner.close()
             raise
 
-    async def _load_into(self, runner: Runner, *, prove: bool) -> None:
+    async def _load_into(self, runner: Runner, *, check_batching: bool) -> None:
         assert self._pin is not None
-        if self._count == 1:
-            self._first = runner
+        if self._processes == 1:
+            self._main_runner = runner
         loaded = await runner.load(
             self.assignment.model,
             self._local_path(self._pin.folder),
             self.assignment.runtime,
-            threads=self._cores.threads_of_next(self._cores_used, is_first=runner is self._first),
+            threads=self._cores.threads_of_next(self._cores_used, is_first=runner is self._main_runner),
             timeout_s=LOAD_S,
             signature=self.signature,
-            prove=prove,
+            check_batching=check_batching,
             version=self.assignment.version,
-            ended=lambda was_useful: self._process_ended(runner, was_useful),
+            on_exit=lambda had_requests: self._on_process_exit(runner, had_requests),
         )
-        if loaded.signature is not None and self._stored is not None:
-            self._signatures[runner] = self._stored.signed(loaded.signature)
+        if loaded.signature is not None and self._signature_file is not None:
+            self._signatures[runner] = self._signature_file.with_digest(loaded.signature)
 
     async def _refresh_signature(self) -> None:
         """Check whether another worker has decided on batching meanwhile. Raises NotReady."""
-        if self._stored is None or self.signature is None or self.signature.batched is not None:
+        if self._signature_file is None or self.signature is None or self.signature.batched is not None:
             return
         try:
-            self.signature = await self._stored.read(REFRESH_S) or self.signature
+            self.signature = await self._signature_file.read(REFRESH_S) or self.signature
         except IdunnoError as error:  # this task's rows can decide it too
             log.info("signature not read", extra={"model": self.assignment.model, "error": str(error)})
         if self.state != "ready":
             raise NotReady(f"model {self.assignment.model} is {self.state} here")
 
     async def _send_signature(self, runner: Runner) -> None:
-        """Send the current signature to the process."""
         if self.signature is not None and self._signatures.get(runner) != self.signature:
             await runner.settle(self.signature, timeout_s=LOAD_S)
             self._signatures[runner] = self.signature
 
-    def _process_ended(self, runner: Runner, was_useful: bool) -> None:
+    def _on_process_exit(self, runner: Runner, had_requests: bool) -> None:
         """A process may die of an online request, which no task would notice."""
-        if was_useful:
+        if had_requests:
             self._crashes = 0
-        if runner in self._idle:
-            self._idle.remove(runner)
-            self._ending(self._reap(runner, crashed=True))
+        if runner in self._idle_runners:
+            self._idle_runners.remove(runner)
+            self._start_reaper(self._reap(runner, crashed=True))
 
-    def _ending(self, end: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        """End processes in a task of its own, for which `close` waits."""
+    def _start_reaper(self, end: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        """Run `end` in a background task, which `close` waits for."""
         reaper = asyncio.create_task(end, name=f"end of {self.assignment.model}")
         self._reapers.add(reaper)
         reaper.add_done_callback(self._reapers.discard)
-        reaper.add_done_callback(self._task_ended)
+        reaper.add_done_callback(self._on_task_done)
         return reaper
 
-    def _one_less(self) -> None:
-        """A process has ended, or did not come up."""
-        if self._count == 0 and self.state == "ready":
-            self._lost("died")  # its memory is kept for the process that takes its place
+    def _on_process_lost(self) -> None:
+        """A process has exited, or failed to start."""
+        if self._processes == 0 and self.state == "ready":
+            self._begin_backoff("died")  # its memory stays reserved for the replacement
         elif self.state == "ready":
-            self._loads.give_up(self.key)
+            self._loader.release_process(self.key)
 
     async def _reap(self, runner: Runner, *, crashed: bool) -> None:
-        self._count -= 1
+        self._processes -= 1
         self._crashes += crashed
-        self._one_less()
+        self._on_process_lost()
         self._signatures.pop(runner, None)
         await runner.close()
 

@@ -1,8 +1,7 @@
-# Gives each model of a worker as many processes as the scheduler wants
-# kept, and ends those that nobody needs.
+# Gives each model as many processes as the scheduler wants kept, and ends unneeded ones.
 #
-# Rule 1: A kept model is loaded only into memory that is free or unused (core/model_memory.py). It
-#         is tried again each second until it has its processes.
+# Rule 1: A kept model is loaded only into memory that is free or unused (core/model_memory.py).
+#         This is retried every second until the model has its processes.
 # Rule 2: A process beyond the kept ones ends when no task has needed the model for SPARE_MS. The
 #         last one stays until another model needs its memory.
 from __future__ import annotations
@@ -16,7 +15,7 @@ from idunno.base.tasks import Tasks
 from idunno.scheduler.core.common.messages import Kept
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.loads import ModelLoads
+from idunno.worker.hosting.loads import ModelLoader
 
 CHECK_S: Final = 1.0
 IDLE_CHECK_S: Final = 10.0
@@ -27,8 +26,8 @@ SPARE_MS: Final = 30_000
 class Keeper:
     """`hosts`: the agent's live mapping."""
 
-    def __init__(self, hosts: Mapping[Key, ModelHost], loads: ModelLoads) -> None:
-        self._hosts, self._loads = hosts, loads
+    def __init__(self, hosts: Mapping[Key, ModelHost], loads: ModelLoader) -> None:
+        self._hosts, self._loader = hosts, loads
         self.kept: list[Kept] = []
         self._tasks = Tasks()
         self._changed = asyncio.Event()
@@ -54,15 +53,15 @@ class Keeper:
 
     async def _check(self) -> None:
         wanted = {(one.model, one.version): one.processes for one in self.kept}
-        memory = self._loads.memory
+        memory = self._loader.memory
         for key in memory.models:
             memory.keep(key, wanted.get(key, 0))
         for key, host in list(self._hosts.items()):
             model = memory.models.get(key)
-            if model is None or not host.serves:
+            if model is None or not host.is_serving:
                 continue
             if (more := min(model.kept, host.processes_max) - model.processes) > 0:
                 host.grow(more)
-            while model.processes > max(1, model.kept) and self._loads.now_ms() >= model.task_ms + SPARE_MS:
-                if not await host.end_spare():
+            while model.processes > max(1, model.kept) and self._loader.now_ms() >= model.task_ms + SPARE_MS:
+                if not await host.end_idle_process():
                     break

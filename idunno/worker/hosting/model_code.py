@@ -1,5 +1,4 @@
-# What the agent must know to run a model that brings code and
-# packages. environments/ provides it on a real node.
+# The agent's interface to models with their own code and packages. environments/ implements it.
 from __future__ import annotations
 
 import asyncio

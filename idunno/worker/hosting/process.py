@@ -38,32 +38,29 @@ from idunno.worker.hosting.shared_files import SharedFiles
 log = logging.getLogger("idunno.worker")
 
 START_S: Final = 30.0
-"""To import the runtime: 0.1 s from a warm page cache, ten and more from a cold SD card."""
-END_S: Final = 2.0
+"""Start timeout. Imports take 0.1 s from a warm page cache, 10 s or more from a cold SD card."""
+EXIT_S: Final = 2.0
 """An idle child ends within milliseconds after its stdin is closed. A slower one is killed."""
 LAST_LINES_S: Final = 0.1
-"""To read what a process has printed before its end."""
+"""Timeout for reading the last output of a process that has exited."""
 STOP_S: Final = 5.0
-"""For a task that is not wanted any more. Chunks take a quarter of a second; only one that is much
-slower costs the process, and with it seconds without responses."""
+"""Timeout for stopping a cancelled task. A chunk takes 0.25 s; only a much slower one gets the
+process killed, which costs seconds without responses."""
 CHECK_S: Final = 5.0
 """How often the process is checked for a hung request."""
-GIVEN_BACK_S: Final = 0.01
-"""A task delayed by online requests gets their time added, if it is at least this much."""
-GIVEN_BACK_MAX: Final = 10
-"""The cap, as a multiple of the task's timeout: a task is owed a tenth of the time, and the time
-spent on requests is self-reported by the process."""
+EXTENSION_MIN_S: Final = 0.01
+"""A task's timeout is extended by the time spent on online requests, if it is at least this."""
+EXTENSION_MAX: Final = 10
+"""The longest extended timeout, as a multiple of the original: a task is owed a tenth of the time,
+and the time spent on requests is self-reported by the process."""
 
 LOAD: Final = "load"
 
-REFUSALS: Final = (InvalidArgument.code, ModelFailed.code, DiskFailed.code)
-"""The errors with which a child may refuse a request.
+ALLOWED_ERRORS: Final = (InvalidArgument.code, ModelFailed.code, DiskFailed.code)
+"""The error codes that a child may return. With others, above all "not ready", it could make a task
+retry forever, because no attempt would be counted."""
 
-With others, above all "not ready", it could make a task run for ever, because no attempt would be
-counted.
-"""
-
-RUNNER: Final[dict[str, dict[str, str]]] = {
+TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "starting": {"ready": "idle", "died": "dead"},
     "idle": {"called": "busy", "died": "dead"},
     "busy": {"responded": "idle", "died": "dead"},
@@ -74,20 +71,17 @@ A = TypeVar("A", Loaded, Counted, Ran)
 
 
 class ModelDied(ModelFailed):
-    """The model's process died. `killed`: by signal 9, which is not the model's doing."""
+    """The model's process died. `killed`: by SIGKILL, which is not the model's fault."""
 
-    def __init__(self, text: str, how: str, *, killed: bool) -> None:
+    def __init__(self, text: str, exit_reason: str, *, killed: bool) -> None:
         super().__init__(text)
-        self.how, self.killed = how, killed
+        self.exit_reason, self.killed = exit_reason, killed
 
 
 class Runner(Protocol):
-    """A process that holds at most one model.
-
-    Every method but `close` raises ModelDied when the process died, and ModelFailed when it was too
-    slow and was killed. It also raises the error with which the child refused: InvalidArgument for
-    an unreadable input, ModelFailed with the model's own message.
-    """
+    """A process that holds at most one model. Every method but `close` raises ModelDied if the
+    process died, ModelFailed if it timed out and was killed, and any error that the child returned:
+    InvalidArgument for an unreadable input, ModelFailed with the model's own message."""
 
     @property
     def alive(self) -> bool: ...
@@ -103,7 +97,7 @@ class Runner(Protocol):
         ...
 
     @property
-    def asked_s(self) -> float:
+    def last_request_s(self) -> float:
         """When the process last received an online request, by the loop's clock; 0: never."""
         ...
 
@@ -116,14 +110,14 @@ class Runner(Protocol):
         threads: int,
         timeout_s: float,
         signature: Signature | None = None,
-        prove: bool = True,
+        check_batching: bool = True,
         version: int = 0,
-        ended: Callable[[bool], None] = lambda was_useful: None,
+        on_exit: Callable[[bool], None] = lambda had_requests: None,
     ) -> Loaded:
-        """Load the model from the absolute `folder`. Without a signature the process derives one,
-        and checks batch invariance on synthetic rows if `prove`. model.toml may override
-        `timeout_s`. `ended` is called when the process ends, for any reason, with whether it had
-        served online requests."""
+        """Load the model from the absolute `folder`. Without a signature the process derives one;
+        `check_batching` adds the batch-invariance check on synthetic rows. model.toml may override
+        `timeout_s`. `on_exit` is called on any exit, with whether the process had online
+        requests."""
         ...
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
@@ -210,15 +204,15 @@ class ChildRunner:
         if pipes.stdin is None or pipes.stdout is None or pipes.stderr is None:
             raise AssertionError("a model's process has three pipes")
         self._stdin, self._stdout, self._stderr = pipes.stdin, pipes.stdout, pipes.stderr
-        self._in_request = False  # whether the process died while it served an online request
+        self._died_in_request = False  # in an online request, that is
         self._state = "starting"
         self._model = ""
-        self._ended: Callable[[bool], None] = lambda was_useful: None
+        self._on_exit: Callable[[bool], None] = lambda had_requests: None
         self._call_s = CALL_S
-        self._hung: asyncio.TimerHandle | None = None
+        self._hang_timer: asyncio.TimerHandle | None = None
         self._header = b""  # of a response whose body has not been read yet
         self._lines = LastLines()
-        self._use: CpuUse | None = None
+        self._cpu_use: CpuUse | None = None
         self._tasks = [asyncio.create_task(self._lines.read(self._stderr)), asyncio.create_task(self._end_group())]
 
     @property
@@ -227,8 +221,7 @@ class ChildRunner:
 
     @property
     def memory_bytes(self) -> int:
-        """What the process has allocated. Files that it has mapped do not count, because the system
-        can drop them."""
+        """Mapped files do not count, because the system can drop them."""
         try:
             status = Path(f"/proc/{self.pid}/status").read_text(encoding="utf-8")
         except OSError:  # it has just ended, or the system has no such file
@@ -236,14 +229,13 @@ class ChildRunner:
         return next((int(line.split()[1]) * 1024 for line in status.splitlines() if line.startswith("RssAnon:")), 0)
 
     @property
-    def asked_s(self) -> float:
+    def last_request_s(self) -> float:
         return 0.0 if self._channel is None else self._channel.activity.last_s
 
     @property
     def cores_used(self) -> float:
-        return (
-            self._use.cores(0.0 if self._channel is None else self._channel.activity.requests_s) if self._use else 0.0
-        )
+        requests_s = 0.0 if self._channel is None else self._channel.activity.requests_s
+        return self._cpu_use.cores(requests_s) if self._cpu_use else 0.0
 
     @property
     def pid(self) -> int:
@@ -256,9 +248,9 @@ class ChildRunner:
 
     async def started(self) -> None:
         """Raises ModelFailed when the process does not come up within START_S."""
-        response = await self._response("start", START_S)
+        response = await self._await_response("start", START_S)
         if not isinstance(response, Ready):
-            await self._broken(f"its first message was {type(response).__name__}")
+            await self._fail_protocol(f"its first message was {type(response).__name__}")
         self._step("ready")
 
     async def load(
@@ -270,28 +262,28 @@ class ChildRunner:
         threads: int,
         timeout_s: float,
         signature: Signature | None = None,
-        prove: bool = True,
+        check_batching: bool = True,
         version: int = 0,
-        ended: Callable[[bool], None] = lambda was_useful: None,
+        on_exit: Callable[[bool], None] = lambda had_requests: None,
     ) -> Loaded:
-        self._model, self._ended = model, ended
+        self._model, self._on_exit = model, on_exit
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
-        folder = await self._files.model(folder) if self.alive else folder
-        loaded = await self._call(Load(folder, runtime, threads, signature, prove), Loaded, LOAD, timeout_s)
-        self._use, self._call_s = CpuUse(self.pid), call_timeout_s(loaded.signature)
+        folder = await self._files.share_model(folder) if self.alive else folder
+        loaded = await self._call(Load(folder, runtime, threads, signature, check_batching), Loaded, LOAD, timeout_s)
+        self._cpu_use, self._call_s = CpuUse(self.pid), call_timeout_s(loaded.signature)
         if self._channel is not None:
             self._channel.model, self._channel.version = model, version
-            self._hung = asyncio.get_running_loop().call_later(min(CHECK_S, self._call_s), self._check_hung)
-        self._opened(loaded.signature)
+            self._hang_timer = asyncio.get_running_loop().call_later(min(CHECK_S, self._call_s), self._check_hung)
+        self._publish(loaded.signature)
         return loaded
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         loaded = await self._call(Settle(signature), Loaded, "accept its signature", timeout_s)
-        self._opened(loaded.signature)
+        self._publish(loaded.signature)
         return loaded
 
     async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
-        path = await self._files.input(path) if self.alive else path
+        path = await self._files.share_input(path) if self.alive else path
         return await self._call(Count(path, kind, rules), Counted, "count the rows", timeout_s)
 
     async def run(
@@ -309,13 +301,13 @@ class ChildRunner:
         more: Sequence[tuple[int, int]] = (),
         only_timed: bool = False,
     ) -> Ran:
-        path = await self._files.input(path) if self.alive else path
+        path = await self._files.share_input(path) if self.alive else path
         request = Run(path, kind, first, last, self._files.output, rules, bad or {}, inline, list(more), only_timed)
         ran = await self._call(request, Ran, "finish a task", timeout_s)
         if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
-            await self._broken(f"it reported an output of {ran.size} bytes, but did not write it")
+            await self._fail_protocol(f"it reported an output of {ran.size} bytes, but did not write it")
         if ran.signature is not None:
-            self._opened(ran.signature)
+            self._publish(ran.signature)
         return ran
 
     async def close(self) -> None:
@@ -323,14 +315,14 @@ class ChildRunner:
             await self._channels.withdraw(self._channel)
         if self._state == "idle":
             self._stdin.close()
-            if not await self._ends(END_S):
+            if not await self._wait_exit(EXIT_S):
                 log.info("model process killed: it did not exit in time", extra={"model": self._model, "pid": self.pid})
         await self._reap()
 
     # -- inside ------------------------------------------------------------------------------------
 
     def _step(self, event: str) -> None:
-        new = RUNNER[self._state].get(event)
+        new = TRANSITIONS[self._state].get(event)
         if new is None:
             raise AssertionError(f"runner of {self._model!r}: no {event!r} in {self._state!r}")
         self._state = new
@@ -338,67 +330,67 @@ class ChildRunner:
     async def _call(self, request: Request, kind: type[A], what: str, timeout_s: float) -> A:
         if not self.alive:
             await self._reap()
-            raise self._died()
+            raise self._death_error()
         self._step("called")
         try:
             self._stdin.write(control.encode(request))
         except (BrokenPipeError, ConnectionResetError):
             await self._reap()
-            raise self._died() from None
+            raise self._death_error() from None
         began_s = asyncio.get_running_loop().time()
-        response = await self._response(what, timeout_s, stoppable=isinstance(request, Run))
-        if self._use is not None:
-            self._use.tasks_s += asyncio.get_running_loop().time() - began_s
+        response = await self._await_response(what, timeout_s, stoppable=isinstance(request, Run))
+        if self._cpu_use is not None:
+            self._cpu_use.tasks_s += asyncio.get_running_loop().time() - began_s
         self._step("responded")
         if isinstance(response, Refused):
-            code = response.code if response.code in REFUSALS else ModelFailed.code
+            code = response.code if response.code in ALLOWED_ERRORS else ModelFailed.code
             raise from_code(code, one_line(response.text, characters_max=1000))
         if not isinstance(response, kind):
-            await self._broken(f"it sent {type(response).__name__} in response to {type(request).__name__}")
+            await self._fail_protocol(f"it sent {type(response).__name__} in response to {type(request).__name__}")
         return response
 
-    async def _response(self, what: str, timeout_s: float, *, stoppable: bool = False) -> Response:
+    async def _await_response(self, what: str, timeout_s: float, *, stoppable: bool = False) -> Response:
         """Return the next response. If this raises, the process is gone, or has stopped its work
         and is idle."""
         try:
-            return await self._within(timeout_s)
+            return await self._read_within(timeout_s)
         except TimeoutError:
             slow = f"model {self._name} did not {what} within {timeout_s:g} s and was "
-            if stoppable and await self._stops():
+            if stoppable and await self._try_stop():
                 raise ModelFailed(f"{slow}stopped") from None
             await self._reap()
             hint = f"; {how_to_raise('load_timeout')}" if what == LOAD else ""
-            raise ModelFailed(f"{slow}killed{hint}{self._last()}") from None
+            raise ModelFailed(f"{slow}killed{hint}{self._last_output()}") from None
         except DecodeError as error:
-            await self._broken(str(error))
+            await self._fail_protocol(str(error))
         except (asyncio.IncompleteReadError, ConnectionError):
             await self._reap()
-            raise self._died() from None
+            raise self._death_error() from None
         except asyncio.CancelledError:
-            if not stoppable or not await self._stops():
-                self._give_up()
+            if not stoppable or not await self._try_stop():
+                self._abandon()
             raise
         except BaseException:
-            self._give_up()
+            self._abandon()
             raise
 
-    async def _within(self, timeout_s: float) -> Response:
+    async def _read_within(self, timeout_s: float) -> Response:
         """The next response. Time spent on online requests does not count. Raises TimeoutError."""
         now_s, activity = asyncio.get_running_loop().time, None if self._channel is None else self._channel.activity
-        ends_s, others_s = now_s() + timeout_s, 0.0 if activity is None else activity.requests_s
-        latest_s = now_s() + GIVEN_BACK_MAX * timeout_s
+        ends_s, requests_s = now_s() + timeout_s, 0.0 if activity is None else activity.requests_s
+        latest_s = now_s() + EXTENSION_MAX * timeout_s
         while True:
             try:
                 async with asyncio.timeout_at(min(latest_s, ends_s)):
-                    return await self._next()
+                    return await self._read_response()
             except TimeoutError:
-                if self._channel is None or activity is None or activity.requests_s - others_s < GIVEN_BACK_S:
+                if self._channel is None or activity is None or activity.requests_s - requests_s < EXTENSION_MIN_S:
                     raise
                 if now_s() >= latest_s:
                     raise
-                ends_s, others_s = now_s() + activity.requests_s - others_s, activity.requests_s
+                ends_s, requests_s = now_s() + activity.requests_s - requests_s, activity.requests_s
 
-    async def _next(self) -> Response:
+    async def _read_response(self) -> Response:
         """Read a response. After a cancellation, the next call resumes the same one."""
         if not self._header:
             self._header = await self._stdout.readexactly(control.LENGTH.size)
@@ -406,26 +398,26 @@ class ChildRunner:
         self._header = b""
         return control.decode_response(payload)
 
-    async def _stops(self) -> bool:
-        """Whether the process ended its task when it was told to, and is idle now."""
+    async def _try_stop(self) -> bool:
+        """Ask the process to stop its task. Returns whether it did, and is idle."""
         try:
             self._stdin.write(control.encode(Stop()))
             async with asyncio.timeout(STOP_S):
-                await self._next()
+                await self._read_response()
         except (TimeoutError, DecodeError, asyncio.IncompleteReadError, ConnectionError) as error:
             log.info("model not stopped", extra={"model": self._model, "error": str(error)})
             return False
         except BaseException:
-            self._give_up()
+            self._abandon()
             raise
         self._step("responded")
         return True
 
-    def _give_up(self) -> None:
+    def _abandon(self) -> None:
         self._kill()
         self._state = "dead"
 
-    async def _broken(self, how: str) -> NoReturn:
+    async def _fail_protocol(self, how: str) -> NoReturn:
         await self._reap()
         raise ModelFailed(f"the process of model {self._name} broke the protocol and was killed: {how}")
 
@@ -435,7 +427,7 @@ class ChildRunner:
         except ProcessLookupError:
             return  # the whole group is gone
 
-    async def _ends(self, within_s: float) -> bool:
+    async def _wait_exit(self, within_s: float) -> bool:
         try:
             async with asyncio.timeout(within_s):
                 await self._exited.wait()
@@ -447,25 +439,25 @@ class ChildRunner:
         """After the process has exited, kill what it forked, so that the pipes are released."""
         await self._exited.wait()
         self._kill()
-        if self._hung is not None:
-            self._hung.cancel()
-        channel, was_useful = self._channel, False
-        self._in_request = channel is not None and channel.activity.request_since() is not None
-        if self._sandbox.kill_reason or self._in_request:  # there may be no task to report it
+        if self._hang_timer is not None:
+            self._hang_timer.cancel()
+        channel, had_requests = self._channel, False
+        self._died_in_request = channel is not None and channel.activity.request_since() is not None
+        if self._sandbox.kill_reason or self._died_in_request:  # there may be no task to report it
             await asyncio.wait(self._tasks[:1], timeout=LAST_LINES_S)
             # The last lines may hold a user's data, which does not belong in the log.
-            log.warning("model's process ended", extra={"model": self._model, "error": self._how()})
+            log.warning("model's process ended", extra={"model": self._model, "error": self._exit_reason()})
         if channel is not None:
             # Otherwise a few poison requests in a row would block all others for half a minute.
-            was_useful = channel.activity.requests_s > 0 or self._in_request
-            if self._in_request:
-                channel.report_death(self._how() + self._last())
+            had_requests = channel.activity.requests_s > 0 or self._died_in_request
+            if self._died_in_request:
+                channel.report_death(self._exit_reason() + self._last_output())
             self._channels.ended(channel)
             channel.close()
             self._channel = None
-        self._ended(was_useful)
+        self._on_exit(had_requests)
 
-    def _opened(self, signature: Signature | None) -> None:
+    def _publish(self, signature: Signature | None) -> None:
         if self._channel is not None:
             self._channels.opened(self._channel, signature)
 
@@ -481,20 +473,20 @@ class ChildRunner:
             self._sandbox.kill_reason = f"{TIMED_OUT} {self._call_s:g} s; {how_to_raise('timeout')}"
             self._kill()
         else:
-            self._hung = loop.call_later(min(CHECK_S, left_s), self._check_hung)
+            self._hang_timer = loop.call_later(min(CHECK_S, left_s), self._check_hung)
 
     async def _reap(self) -> None:
         """Kill what is left of the group and wait until the process is reaped and its last lines
         are read."""
         if self._stdout.at_eof():
-            # It is ending by itself, and its own exit status says more than our signal.
-            await self._ends(END_S)
+            # It is exiting by itself, and its exit status is more informative than our signal.
+            await self._wait_exit(EXIT_S)
         if not self._exited.is_set():
             self._kill()
         await self._exited.wait()
         self._step("died")
         # A grandchild that left the group may hold the pipe open. The lines read so far are enough.
-        _, pending = await asyncio.wait(self._tasks, timeout=END_S)
+        _, pending = await asyncio.wait(self._tasks, timeout=EXIT_S)
         for task in pending:
             task.cancel()
         await self._sandbox.close()
@@ -503,18 +495,18 @@ class ChildRunner:
     def _name(self) -> str:
         return self._model or "(none loaded)"
 
-    def _last(self) -> str:
+    def _last_output(self) -> str:
         return LAST_LINES + lines if (lines := self._lines.last()) else ""
 
-    def _how(self) -> str:
+    def _exit_reason(self) -> str:
         return self._sandbox.kill_reason or ending(self.returncode)
 
-    def _died(self) -> ModelDied | NotReady:
-        how = self._how()
-        if self._in_request:
+    def _death_error(self) -> ModelDied | NotReady:
+        how = self._exit_reason()
+        if self._died_in_request:
             return NotReady(f"model {self._name} died of a request, not of this task: {how}")
         killed = self.returncode == -signal.SIGKILL and not self._sandbox.kill_reason
-        return ModelDied(f"model {self._name} died: {how}{self._last()}", how, killed=killed)
+        return ModelDied(f"model {self._name} died: {how}{self._last_output()}", how, killed=killed)
 
 
 async def _load_timeout_s(folder: str) -> float | None:

@@ -2,7 +2,7 @@
 #
 # Rule 1: before a job is split into tasks, its first rows are run in probes of growing size. A
 #         Python library may take 50 ms per call, however many rows it has. So probing continues
-#         for TIME_US, and until the rows take clearly longer than the call.
+#         for PROBING_US, and until the rows take clearly longer than the call.
 # Rule 2: the first run of a session may take a hundred times as long as the next ones, and a busy
 #         machine only ever adds time. So the fastest probe determines the cost of a call, and a
 #         probe that takes three times as long does not yet show that rows cost anything.
@@ -17,15 +17,14 @@ from idunno.base.errors import ModelFailed
 from idunno.base.latency import Timing
 from idunno.scheduler.core.dispatch.task_size import CALL_QUERIES, TASK_US, Cost
 
-TIME_US: Final = 10_000
-TIME_US_MAX: Final = 2_000_000
+PROBING_US: Final = 10_000
+PROBING_US_MAX: Final = 2_000_000
 """No probe starts after this: the job waits meanwhile."""
-SECOND_MAX: Final = 16
-SECOND_US: Final = 125_000
+SECOND_PROBE_ROWS_MAX: Final = 16
+SECOND_PROBE_US: Final = 125_000
 """The second probe has as many rows as fit in this time at the first one's cost, at least two."""
-MORE: Final = 8
-"""The factor by which each further probe grows."""
-KEPT: Final = 0.8
+PROBE_GROWTH: Final = 8
+DECAY: Final = 0.8
 """The decay of older tasks' weight at each measurement: the last five make up two thirds."""
 
 
@@ -41,7 +40,7 @@ class QueryCost:
         return max(1, round(self._us / self._rows)) if self._rows else 0
 
     @property
-    def now(self) -> Cost:
+    def estimate(self) -> Cost:
         if not self._rows:
             return Cost()
         return Cost.of_task(self._rows / self._tasks, self._us / self._tasks, self._call_us)
@@ -50,29 +49,29 @@ class QueryCost:
         """How long a task of this many rows is expected to take; 0: not known."""
         return max(self._call_us, self.query_us * rows) if rows else 0
 
-    def timed(self, timing: Timing) -> None:
+    def record(self, timing: Timing) -> None:
         """Record the duration of a task."""
         if timing.sum_us < 2 * self._call_us and timing.count * self._tasks < self._rows:
-            return  # a small task that was mostly a call says nothing about rows
-        self._tasks = self._tasks * KEPT + 1
-        self._rows = self._rows * KEPT + timing.count
-        self._us = self._us * KEPT + timing.sum_us
+            return  # a small task measures the call overhead, not the cost per row
+        self._tasks = self._tasks * DECAY + 1
+        self._rows = self._rows * DECAY + timing.count
+        self._us = self._us * DECAY + timing.sum_us
 
     async def measure(self, run: Callable[[int], Awaitable[Timing]], rows: int) -> None:
         """Probe an input of this many rows, unless an earlier input has shown as much. `run`
         computes the first rows."""
-        most = min(rows, CALL_QUERIES)
-        if most <= MORE * self._probe_rows:
+        rows_max = min(rows, CALL_QUERIES)
+        if rows_max <= PROBE_GROWTH * self._probe_rows:
             return
         probes: dict[int, int] = {}  # rows -> time
-        with suppress(ModelFailed):  # rows that fail say nothing about others
+        with suppress(ModelFailed):  # failing rows do not predict the cost of others
             count = 1
             while count:
                 probes[count] = (await run(count)).sum_us
-                count = _next_probe(probes, most)
-            if _call_us(probes) > TIME_US:  # or the first probe has only been slow because it was the first
+                count = _next_probe(probes, rows_max)
+            if _call_us(probes) > PROBING_US:  # the first probe may have been slow only from warm-up
                 probes[1] = min(probes[1], (await run(1)).sum_us)
-            self._probe_rows = most
+            self._probe_rows = rows_max
         if probes:
             self._call_us, largest = _call_us(probes), max(probes)
             self._tasks, self._rows, self._us = 1.0, largest, probes[largest]
@@ -86,16 +85,17 @@ def _call_us(probes: dict[int, int]) -> int:
     return max(0, (many * probes[few] - few * probes[many]) // (many - few))
 
 
-def _next_probe(probes: dict[int, int], most: int) -> int:
+def _next_probe(probes: dict[int, int], rows_max: int) -> int:
     """The number of rows of the next probe; 0: stop."""
     count, spent_us = max(probes), sum(probes.values())
-    if spent_us >= TIME_US_MAX:
+    if spent_us >= PROBING_US_MAX:
         return 0
     if count == 1:
-        more = min(SECOND_MAX, max(2, SECOND_US // max(1, spent_us)))
+        next_rows = min(SECOND_PROBE_ROWS_MAX, max(2, SECOND_PROBE_US // max(1, spent_us)))
     else:
         cost = Cost.of_task(count, probes[count], _call_us(probes))
-        may_take_us = max(TIME_US - (spent_us - probes[1]), 2 * cost.call_us, min(MORE * min(probes.values()), TASK_US))
-        more = min(MORE * count, may_take_us // cost.query_us)
-    more = min(most, more)
-    return more if more >= 2 * count else 0
+        floor_us = min(PROBE_GROWTH * min(probes.values()), TASK_US)
+        budget_us = max(PROBING_US - (spent_us - probes[1]), 2 * cost.call_us, floor_us)
+        next_rows = min(PROBE_GROWTH * count, budget_us // cost.query_us)
+    next_rows = min(rows_max, next_rows)
+    return next_rows if next_rows >= 2 * count else 0

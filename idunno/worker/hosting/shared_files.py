@@ -1,5 +1,4 @@
-# The files that pass between the agent and a model's process, which
-# can open nothing outside its own folder.
+# Passes files between the agent and a model's process, which can open only its own folder.
 from __future__ import annotations
 
 import itertools
@@ -23,23 +22,24 @@ class SharedFiles:
         self._folders = (f"{sandbox.given}/{number}" for number in itertools.count())
         self._inputs: dict[str, str] = {}  # least recently used first
 
-    async def model(self, folder: str) -> str:
+    async def share_model(self, folder: str) -> str:
         """The path at which the process finds the model's folder."""
-        there = next(self._folders)
-        await on_disk(lambda: folders.link(folder, there))
-        return there
+        sandbox_path = next(self._folders)
+        await on_disk(lambda: folders.link(folder, sandbox_path))
+        return sandbox_path
 
-    async def input(self, path: str) -> str:
-        """The same for an input. It keeps its path for as long as the process keeps it open."""
-        there = self._inputs.pop(path, "")
-        if not there:
+    async def share_input(self, path: str) -> str:
+        """The path at which the process finds an input. It is stable while the process has it
+        open."""
+        sandbox_path = self._inputs.pop(path, "")
+        if not sandbox_path:
             if len(self._inputs) >= SOURCES_MAX:
                 oldest = self._inputs.pop(next(iter(self._inputs)))
                 await on_disk(lambda: folders.remove(os.path.dirname(oldest)))
-            there = f"{next(self._folders)}/{os.path.basename(path)}"
-            await on_disk(lambda: folders.link(path, there))
-        self._inputs[path] = there
-        return there
+            sandbox_path = f"{next(self._folders)}/{os.path.basename(path)}"
+            await on_disk(lambda: folders.link(path, sandbox_path))
+        self._inputs[path] = sandbox_path
+        return sandbox_path
 
     async def take_output(self, path: str, size: int) -> bool:
         """Move the output to `path`. Returns False if the process has left none of that size."""

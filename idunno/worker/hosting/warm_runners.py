@@ -10,7 +10,7 @@ from idunno.worker.hosting.process import Runner, RunnerFactory
 
 log = logging.getLogger("idunno.worker")
 
-REPLACED_S: Final = 1.0
+REPLACE_DELAY_S: Final = 1.0
 """The delay before a taken process is replaced: starting one costs half a second of a core, which
 the model's first requests need."""
 
@@ -20,20 +20,20 @@ class WarmRunners:
 
     def __init__(self, spawn: RunnerFactory, *, keep_one: bool) -> None:
         self._spawn, self._keep_one = spawn, keep_one
-        self._next: asyncio.Task[Runner] | None = None
+        self._spare: asyncio.Task[Runner] | None = None
         self._needed = asyncio.Event()
 
     def warm(self, after_s: float = 0.0) -> None:
-        if self._keep_one and self._next is None:
+        if self._keep_one and self._spare is None:
             self._needed = asyncio.Event()
-            self._next = asyncio.create_task(self._start_soon(self._needed, after_s), name="warm runner")
+            self._spare = asyncio.create_task(self._start_soon(self._needed, after_s), name="warm runner")
 
     async def take(self, environment: str = "") -> Runner:
         """A process without a model; the caller closes it. Raises ModelFailed when none can be
         started."""
         if environment:  # the process that waits has imported the node's own numpy
             return await self._spawn(environment)
-        warm, self._next = self._next, None
+        warm, self._spare = self._spare, None
         self._needed.set()
         try:
             if warm is not None:
@@ -43,10 +43,10 @@ class WarmRunners:
                 await runner.close()
             return await self._start()
         finally:
-            self.warm(REPLACED_S)
+            self.warm(REPLACE_DELAY_S)
 
     async def close(self) -> None:
-        warm, self._next, self._keep_one = self._next, None, False
+        warm, self._spare, self._keep_one = self._spare, None, False
         if warm is not None:
             warm.cancel()
             await asyncio.wait([warm])

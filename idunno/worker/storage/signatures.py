@@ -68,14 +68,14 @@ class StoredSignature:
             self.signature = found if found.files == self._files else None
         return self.signature
 
-    def signed(self, signature: Signature) -> Signature:
+    def with_digest(self, signature: Signature) -> Signature:
         """The signature with the digest of this model's files."""
         return msgspec.structs.replace(signature, files=self._files)
 
     async def write(self, signature: Signature) -> Signature:
         """Store the signature, unless another worker was faster. Returns the one in effect. Raises
         IdunnoError."""
-        signature = self.signed(signature)
+        signature = self.with_digest(signature)
         content = signatures.encode(signature)
         for left in reversed(range(WRITES_MAX)):
             try:

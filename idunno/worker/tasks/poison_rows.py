@@ -18,8 +18,8 @@ from idunno.worker.hosting.process import ModelDied, Runner
 
 PARTS: Final = 16
 """The number of parts into which a part with poison rows is split."""
-FOUND_MAX: Final = 16
-"""In one attempt. Each costs up to four loads of the model."""
+POISON_ROWS_MAX: Final = 16
+"""The most poison rows that one attempt searches for. Each costs up to four loads of the model."""
 
 
 class PoisonRows(ModelFailed):
@@ -32,12 +32,12 @@ class PoisonRows(ModelFailed):
         self.queries = sorted(queries)
 
 
-class Holder(Protocol):
+class ProcessSource(Protocol):
     """The part of ModelHost (hosting/host.py) that provides processes."""
 
     async def renew(self, dead: Runner) -> Runner:
-        """Another process with the model, in place of a dead one that was acquired. Raises
-        NotReady, ModelFailed; then there is none to release."""
+        """Replace a dead process. If this raises NotReady or ModelFailed, there is none to
+        release."""
         ...
 
 
@@ -48,7 +48,9 @@ class Run(Protocol):
 class Processes:
     """The processes that work for one task, one after another."""
 
-    def __init__(self, host: Holder, runner: Runner, run: Run, clock: Callable[[], float], limit_s: float) -> None:
+    def __init__(
+        self, host: ProcessSource, runner: Runner, run: Run, clock: Callable[[], float], limit_s: float
+    ) -> None:
         self.runner: Runner | None = runner
         self._host, self._run, self._clock, self._ends_s, self._limit_s = host, run, clock, clock() + limit_s, limit_s
 
@@ -57,7 +59,7 @@ class Processes:
         return self.runner is not None and self.runner.alive
 
     @property
-    def late(self) -> bool:
+    def timed_out(self) -> bool:
         """Whether the task has taken too long, or the present process has."""
         return self._clock() >= self._ends_s or not self.alive
 
@@ -77,13 +79,13 @@ class Processes:
         return await self._run(self.runner, first, last, bad, left_s)
 
 
-async def run_task(processes: Processes, first: int, last: int, named: Collection[int]) -> Ran:
-    """Run the task [first, last). `named`: its rows that failed alone on another worker.
+async def run_task(processes: Processes, first: int, last: int, suspects: Collection[int]) -> Ran:
+    """Run the task [first, last). `suspects`: its rows that failed alone on another worker.
 
     Raises PoisonRows if there are others of that kind, and ModelFailed.
     """
     bad: dict[int, str] = {}
-    for row in named:
+    for row in suspects:
         if error := await _fails_alone(processes, row):
             bad[row] = error
     try:
@@ -112,15 +114,15 @@ async def _fails_alone(processes: Processes, row: int) -> str:
             if death.killed:
                 raise
             if new:
-                return f"the model's process died of this row: {death.how}"
+                return f"the model's process died of this row: {death.exit_reason}"
         except ModelFailed as error:
-            if processes.late:
+            if processes.timed_out:
                 raise
             return str(error)
 
 
 async def _search(processes: Processes, first: int, last: int, bad: dict[int, str]) -> dict[int, str]:
-    """The rows that kill the process, and how, as far as there is time."""
+    """The rows that kill the process, with their errors, as far as time allows."""
     found: dict[int, str] = {}
     poison = [(first, last)]
     while poison:
@@ -135,11 +137,11 @@ async def _search(processes: Processes, first: int, last: int, bad: dict[int, st
                     return found
                 if end - at == 1:
                     found[at] = str(death)
-                    if len(found) == FOUND_MAX:
+                    if len(found) == POISON_ROWS_MAX:
                         return found
                 else:
                     poison.append((at, end))
             except ModelFailed:
-                if processes.late:
+                if processes.timed_out:
                     return found
     return found

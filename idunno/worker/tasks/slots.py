@@ -1,9 +1,8 @@
-# Where the tasks of a worker wait until they may compute.
+# The slots in which a worker's tasks compute, and the queue for them.
 #
-# Rule 1: planning goes first, because a new job has no tasks before. One job is planned beside the
-#         tasks that compute.
-# Rule 2: models take turns. So a single task does not wait for all the short tasks of a large job
-# that the worker holds.
+# Rule 1: Planning goes first, because a new job has no tasks until it is planned. One job at a time
+#         is planned without taking a slot.
+# Rule 2: Models alternate, so a single task does not wait for all the short tasks of a large job.
 from __future__ import annotations
 
 import asyncio
@@ -19,7 +18,7 @@ MODELS_MAX: Final = 1_000
 """The number of models whose last turn is remembered."""
 
 
-class _Waiting(msgspec.Struct, eq=False):
+class _Waiter(msgspec.Struct, eq=False):
     model: Key
     is_plan: bool
     turn: asyncio.Future[None]
@@ -28,13 +27,13 @@ class _Waiting(msgspec.Struct, eq=False):
 class Slots:
     def __init__(self, count: int) -> None:
         self._free = count
-        self._waiting: list[_Waiting] = []  # in the order in which they came
-        self._is_planning = False  # beside the slots
-        self._begun: dict[Key, int] = {}  # by model: the number of its last task that began
-        self._number = 0
+        self._waiters: list[_Waiter] = []  # in order of arrival
+        self._is_planning = False  # without a slot
+        self._last_turn: dict[Key, int] = {}  # the value of `_turns` when a task of the model last began
+        self._turns = 0
 
     @asynccontextmanager
-    async def taken(self, model: Key, *, is_plan: bool) -> AsyncIterator[None]:
+    async def acquire(self, model: Key, *, is_plan: bool) -> AsyncIterator[None]:
         """Wait for a slot, and hold it."""
         if is_plan and not self._is_planning:
             self._is_planning = True
@@ -44,40 +43,40 @@ class Slots:
                 self._is_planning = False
             return
         if self._free:  # then nobody waits for it
-            self._begin(model)
+            self._occupy(model)
         else:
-            await self._wait(_Waiting(model, is_plan, asyncio.get_running_loop().create_future()))
+            await self._wait(_Waiter(model, is_plan, asyncio.get_running_loop().create_future()))
         try:
             yield
         finally:
             self._free += 1
-            self._next()
+            self._grant_next()
 
-    async def _wait(self, one: _Waiting) -> None:
-        self._waiting.append(one)
+    async def _wait(self, one: _Waiter) -> None:
+        self._waiters.append(one)
         try:
             await one.turn
         except asyncio.CancelledError:
             if one.turn.done() and not one.turn.cancelled():  # it had just got the slot
                 self._free += 1
-                self._next()
+                self._grant_next()
             else:
-                self._waiting.remove(one)
+                self._waiters.remove(one)
             raise
 
-    def _next(self) -> None:
+    def _grant_next(self) -> None:
         # A task that is cancelled leaves the list only when it runs again.
-        waiting = [one for one in self._waiting if not one.turn.cancelled()]
+        waiting = [one for one in self._waiters if not one.turn.cancelled()]
         if waiting and self._free:
-            one = min(waiting, key=lambda one: (not one.is_plan, self._begun.get(one.model, 0)))
-            self._waiting.remove(one)
-            self._begin(one.model)
+            one = min(waiting, key=lambda one: (not one.is_plan, self._last_turn.get(one.model, 0)))
+            self._waiters.remove(one)
+            self._occupy(one.model)
             one.turn.set_result(None)
 
-    def _begin(self, model: Key) -> None:
+    def _occupy(self, model: Key) -> None:
         self._free -= 1
-        self._number += 1
-        self._begun.pop(model, None)
-        self._begun[model] = self._number
-        if len(self._begun) > MODELS_MAX:
-            del self._begun[next(iter(self._begun))]
+        self._turns += 1
+        self._last_turn.pop(model, None)
+        self._last_turn[model] = self._turns
+        if len(self._last_turn) > MODELS_MAX:
+            del self._last_turn[next(iter(self._last_turn))]

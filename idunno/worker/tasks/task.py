@@ -1,7 +1,7 @@
-# One task from its lease to its report.
+# Runs one task, from its lease to its report.
 #
-# Rule 1: a task is fetched, waits for a slot, is computed, stored and reported (see TASK). It holds
-#         a slot and a process only while it is computed.
+# Rule 1: a task is fetched, waits for a slot, is computed, stored and reported. It holds a slot
+#         and a process only while it is computed.
 # Rule 2: a task ends in one of four ways: the scheduler accepts its result; the scheduler accepts
 #         the report of its failed attempt; it is dropped (cancelled from outside); or it is given
 #         back untouched, because this worker does not hold its model now.
@@ -57,14 +57,14 @@ log = logging.getLogger("idunno.worker")
 PLAN: Final = -1
 """The task number that stands for counting the rows of a job's input."""
 STORE_S: Final = 300.0
-"""To store an output: long enough to wait out elections and restarts of nodes."""
+"""Timeout for storing an output: long enough to wait out elections and node restarts."""
 ERROR_CHARACTERS_MAX: Final = 1_000
 """The length of an attempt's error that the ledger keeps."""
 INLINE_BYTES_MAX: Final = 96 * 1024
-"""An output up to this size comes by the pipe, which saves a millisecond; from 250 KB on a file is
-faster. Those of a whole group of tasks fit into one frame."""
+"""An output up to this size is returned through the pipe, which saves a millisecond; from 250 KB a
+file is faster. The outputs of a full group of tasks fit into one frame."""
 
-TASK: Final[dict[str, dict[str, str]]] = {
+TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "fetching": {"fetched": "queued", "failed": "reporting", "ended": "over"},
     "queued": {"slot": "computing", "failed": "reporting", "ended": "over"},
     "computing": {"computed": "storing", "failed": "reporting", "ended": "over"},
@@ -91,7 +91,7 @@ class CallWithRetries(Protocol):
     async def __call__(self, method: Method[Q, A], request: Q, body: Buffer = b"") -> A: ...
 
 
-class Workplace(msgspec.Struct, frozen=True, kw_only=True):
+class TaskContext(msgspec.Struct, frozen=True, kw_only=True):
     """What the tasks of one worker share."""
 
     me: NodeId
@@ -100,29 +100,28 @@ class Workplace(msgspec.Struct, frozen=True, kw_only=True):
     files: Files
     disk: Disk
     slots: Slots
-    stores: asyncio.Semaphore  # for outputs that are stored as blocks: each takes memory
+    stores: asyncio.Semaphore  # limits concurrent uploads of outputs, because each takes memory
     task_limit_s: float
     temporary: str  # the folder for outputs that are not stored yet
     host: Callable[[tuple[str, int]], ModelHost | None]
     call_with_retries: CallWithRetries
-    freed: Callable[[], None]  # called when a task was computed, and another may be asked for
-    others: Callable[[], Iterable[Work]]  # all tasks of this worker
+    on_computed: Callable[[], None]  # another task may be requested
+    all_tasks: Callable[[], Iterable[RunningTask]]
     slot_count: int
     back_off: Callable[[], None]  # called when this worker itself failed, not the model or the input
-    numbers: Iterator[int] = msgspec.field(
-        default_factory=itertools.count
-    )  # of output files: job ids cannot name files
+    # Job ids are not valid file names, so output files are numbered.
+    file_numbers: Iterator[int] = msgspec.field(default_factory=itertools.count)
 
 
-class Work:
+class RunningTask:
     """The work on one lease. Run `run` as an asyncio task, and cancel that to drop the work."""
 
-    def __init__(self, lease: Lease, place: Workplace, cost_us: int) -> None:
+    def __init__(self, lease: Lease, context: TaskContext, cost_us: int) -> None:
         """`cost_us`: how long such tasks take to compute; 0: not known."""
         self.cost_us = cost_us
         self.held = Held(lease.job, lease.task, lease.attempt)
         self._computing_from_s: float | None = None
-        self._has_file = True  # as far as is known, there is an output file to be removed
+        self._has_file = True  # an output file may exist, and must be removed
         self._group_result: Ran | None = None  # its result, if it ran in another task's group
         self.model = (lease.model, lease.model_version)
         self.state = "fetching"
@@ -130,12 +129,12 @@ class Work:
         self.times = TaskTimes(lease.job, lease.task, lease.attempt, lease.model, lease.last - lease.first, now_s)
         self.task: asyncio.Task[None] | None = None
         self.given_back = False
-        self.lease, self._place = lease, place
-        self._out = f"{place.temporary}/out-{next(place.numbers)}.jsonl"
+        self.lease, self._context = lease, context
+        self._out_path = f"{context.temporary}/out-{next(context.file_numbers)}.jsonl"
 
     @property
-    def now_held(self) -> Held:
-        """As `held`, with the time that the task has been computed for, or has waited for that."""
+    def held_with_times(self) -> Held:
+        """`held`, with how long the task has been computing or queued."""
         if self.state not in ("queued", "computing"):
             return self.held
         now_s = asyncio.get_running_loop().time()
@@ -153,10 +152,10 @@ class Work:
         try:
             await self._run()
         except NotReady as error:
-            log.info("task given back", extra=self._fields(error))
+            log.info("task given back", extra=self._log_fields(error))
             self.given_back, self.times.error = True, "given back"
         except IdunnoError as error:
-            log.warning("task report rejected", extra=self._fields(error))
+            log.warning("task report rejected", extra=self._log_fields(error))
         finally:
             self._step("ended")
             if self._has_file:
@@ -170,18 +169,18 @@ class Work:
         except IdunnoError as error:
             self._step("failed")
             self.times.error = error.code
-            of_machine = isinstance(error, (DiskFailed, Exhausted))
+            is_local = isinstance(error, (DiskFailed, Exhausted))
             # Every user may search the logs, and other errors may quote the job's data.
-            message = str(error) if of_machine else f"{error.code}: see the job's results"
-            log.warning("attempt failed", extra=self._fields(error) | {"error": message})
-            if of_machine:
-                self._place.back_off()
-            await self._fail(error)
+            message = str(error) if is_local else f"{error.code}: see the job's results"
+            log.warning("attempt failed", extra=self._log_fields(error) | {"error": message})
+            if is_local:
+                self._context.back_off()
+            await self._report_failure(error)
             return
         if isinstance(result, TaskDone):
-            await self._place.call_with_retries(TASK_DONE, result, body)
+            await self._context.call_with_retries(TASK_DONE, result, body)
         else:
-            await self._place.call_with_retries(PLAN_DONE, result)
+            await self._context.call_with_retries(PLAN_DONE, result)
 
     async def _attempt(self) -> tuple[TaskDone | PlanDone, bytes]:
         """Return the report and its body.
@@ -189,37 +188,37 @@ class Work:
         Raises NotReady when the task has to be given back, and any other IdunnoError for a failed
         attempt.
         """
-        lease, place = self.lease, self._place
+        lease, context = self.lease, self._context
         if self._host() is None:
             raise NotReady(f"model {lease.model} version {lease.model_version} is not held here")
         pin = await self._fetch()
         try:
             self._step("fetched")
-            path = place.disk.local_path(f"{pin.folder}/{_input_file(lease)}")
+            path = context.disk.local_path(f"{pin.folder}/{_input_file(lease)}")
             # First the model, then the slot: others may compute while the model is loaded.
-            async with self._awake(), place.slots.taken(self.model, is_plan=lease.task == PLAN):
+            async with self._awake(), context.slots.acquire(self.model, is_plan=lease.task == PLAN):
                 self._step("slot")
                 outcome = await self._compute(path)
         finally:
             pin.release()
         self._step("computed")
-        place.freed()
+        context.on_computed()
         if isinstance(outcome, Counted):
             self._step("stored")
             host = self._host()
-            cost = host.cost.now if host is not None else Cost()
-            return PlanDone(place.me, lease.job, outcome.queries, outcome.rules, outcome.note, *cost), b""
+            cost = host.cost.estimate if host is not None else Cost()
+            return PlanDone(context.me, lease.job, outcome.queries, outcome.rules, outcome.note, *cost), b""
         done = await self._store(outcome)
         self._step("stored")
         return done
 
     def _host(self) -> ModelHost | None:
-        host = self._place.host(self.model)
-        return host if host is not None and host.serves else None
+        host = self._context.host(self.model)
+        return host if host is not None and host.is_serving else None
 
     def _limit_s(self, host: ModelHost) -> float:
-        """A task has time for at least one call as long as the model allows."""
-        return self._place.task_limit_s + (0 if host.signature is None else host.signature.timeout_s)
+        """A task's timeout allows for at least one model call of the maximum duration."""
+        return self._context.task_limit_s + (0 if host.signature is None else host.signature.timeout_s)
 
     def _awake(self) -> AbstractAsyncContextManager[None]:
         host = self._host()
@@ -230,9 +229,8 @@ class Work:
     async def _fetch(self) -> Pin:
         lease = self.lease
         name = f"{lease.input_name} version {lease.input_version}"
-        return await self._place.cache.pin(
-            [Part(_input_file(lease), name, lease.input_size, tuple(lease.input_blocks))]
-        )
+        part = Part(_input_file(lease), name, lease.input_size, tuple(lease.input_blocks))
+        return await self._context.cache.pin([part])
 
     async def _compute(self, path: str) -> Ran | Counted:
         """Return the child's row count for PLAN, otherwise its result for the task."""
@@ -240,11 +238,11 @@ class Work:
         if host is None:
             raise NotReady(f"model {lease.model} version {lease.model_version} is not held here any more")
         if self._group_result is not None:
-            host.cost.timed(self._group_result.timing)
+            host.cost.record(self._group_result.timing)
             return self._group_result
         runner, limit_s = await host.acquire(), self._limit_s(host)
         self._computing_from_s = asyncio.get_running_loop().time()
-        processes = Processes(host, runner, self._runner_of(path), asyncio.get_running_loop().time, limit_s)
+        processes = Processes(host, runner, self._row_runner(path), asyncio.get_running_loop().time, limit_s)
         done = False
         try:
             if lease.task == PLAN:
@@ -269,9 +267,9 @@ class Work:
         lease = self.lease
         ran = await run_task(processes, lease.first, lease.last, lease.poison)
         new, runner = ran.signature, processes.runner
-        if new is not None and runner is not None and not await host.settled(new, runner):
+        if new is not None and runner is not None and not await host.store_batching(new, runner):
             ran = await run_task(processes, lease.first, lease.last, lease.poison)
-        host.cost.timed(ran.timing)
+        host.cost.record(ran.timing)
         if ran.done + ran.errors != lease.last - lease.first:
             raise ModelFailed(
                 f"the process of model {lease.model} returned {ran.done + ran.errors} rows for a task "
@@ -279,11 +277,11 @@ class Work:
             )
         return ran
 
-    def _alike(self) -> list[Work]:
+    def _groupable(self) -> list[RunningTask]:
         """The tasks of the same input that wait for a slot."""
         return [
             other
-            for other in self._place.others()
+            for other in self._context.all_tasks()
             if other.state == "queued"
             and other.model == self.model
             and other.lease.job == self.lease.job
@@ -298,27 +296,27 @@ class Work:
             self._group_result = ran
 
     async def _time_rows(self, host: ModelHost, runner: Runner, path: str, counted: Counted) -> None:
-        lease, out, limit_s = self.lease, self._place.disk.local_path(self._out), self._limit_s(host)
+        lease, out, limit_s = self.lease, self._context.disk.local_path(self._out_path), self._limit_s(host)
 
-        async def run(queries: int, *, is_again: bool = False) -> Timing:
+        async def run(queries: int, *, is_repeat: bool = False) -> Timing:
             ran = await runner.run(
                 path, lease.input_kind, 0, queries, out, timeout_s=limit_s, rules=counted.rules, only_timed=True
             )
             if ran.signature is not None:
-                await host.settled(ran.signature, runner)
-                if not is_again:  # each row was run alone, too, which tasks will not do
-                    return await run(queries, is_again=True)
+                await host.store_batching(ran.signature, runner)
+                if not is_repeat:  # the batch-invariance check has inflated the time
+                    return await run(queries, is_repeat=True)
             return ran.timing
 
         await host.cost.measure(run, counted.queries)
 
-    def _runner_of(self, path: str) -> Run:
+    def _row_runner(self, path: str) -> Run:
         """A function that runs rows of the input at `path` in a process."""
-        lease, out = self.lease, self._place.disk.local_path(self._out)
+        lease, out = self.lease, self._context.disk.local_path(self._out_path)
 
         async def run(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
-            is_whole = not bad and (first, last) == (lease.first, lease.last)
-            others = grouped_with(self, self._alike(), self._place.slot_count) if is_whole else []
+            is_full_task = not bad and (first, last) == (lease.first, lease.last)
+            others = grouped_with(self, self._groupable(), self._context.slot_count) if is_full_task else []
             ran = await runner.run(
                 path,
                 lease.input_kind,
@@ -338,21 +336,22 @@ class Work:
         return run
 
     async def _store(self, ran: Ran) -> tuple[TaskDone, bytes]:
-        lease, place = self.lease, self._place
+        lease, context = self.lease, self._context
         put, blocks, body = "", [], ran.content
         self._has_file = len(body) < ran.size
         if ran.size > SMALL_BYTES_MAX:
-            async with place.stores:
+            async with context.stores:
                 uploaded = await (
                     self._upload_file(ran.size) if self._has_file else self._upload(source_of(body), ran.size)
                 )
             put, blocks, body = uploaded.put, list(uploaded.blocks), b""
         elif self._has_file:
-            body = await place.disk.read_all(self._out, bytes_max=SMALL_BYTES_MAX)
-        return TaskDone(place.me, lease.job, lease.task, put, ran.size, blocks, ran.done, ran.errors, ran.timing), body
+            body = await context.disk.read_all(self._out_path, bytes_max=SMALL_BYTES_MAX)
+        done = TaskDone(context.me, lease.job, lease.task, put, ran.size, blocks, ran.done, ran.errors, ran.timing)
+        return done, body
 
     async def _upload_file(self, size: int) -> Uploaded:
-        file = await self._place.disk.open(self._out)
+        file = await self._context.disk.open(self._out_path)
         offset = 0
 
         async def source(length: int) -> Buffer:
@@ -367,20 +366,20 @@ class Work:
             await file.close()
 
     async def _upload(self, source: Source, size: int) -> Uploaded:
-        lease, place = self.lease, self._place
-        return await place.files.upload(
+        lease, context = self.lease, self._context
+        return await context.files.upload(
             source,
             output_name(lease.job, lease.task),
             size=size,
             timeout_s=STORE_S,
             system=True,
-            put=f"{lease.job[:64]}-{lease.task}-{lease.attempt}-{place.me}-{place.boot}",
+            put=f"{lease.job[:64]}-{lease.task}-{lease.attempt}-{context.me}-{context.boot}",
         )
 
-    async def _fail(self, error: IdunnoError) -> None:
+    async def _report_failure(self, error: IdunnoError) -> None:
         lease = self.lease
         failed = AttemptFailed(
-            self._place.me,
+            self._context.me,
             lease.job,
             lease.task,
             lease.attempt,
@@ -389,24 +388,24 @@ class Work:
             fatal=isinstance(error, InvalidArgument),
             poison=error.queries if isinstance(error, PoisonRows) else [],
         )
-        await self._place.call_with_retries(ATTEMPT_FAILED, failed)
+        await self._context.call_with_retries(ATTEMPT_FAILED, failed)
 
     async def _remove_output(self) -> None:
         try:
-            await self._place.disk.remove(self._out)
+            await self._context.disk.remove(self._out_path)
         except NotFound:
             return
         except IdunnoError as error:
-            log.warning("output of a task not removed", extra=self._fields(error))
+            log.warning("output of a task not removed", extra=self._log_fields(error))
 
     def _step(self, event: str) -> None:
-        new = TASK[self.state].get(event)
+        new = TRANSITIONS[self.state].get(event)
         if new is None:
             raise AssertionError(f"task {self.held}: no {event!r} in {self.state!r}")
         self.times.stages.append((self.state, asyncio.get_running_loop().time()))
         self.state = new
 
-    def _fields(self, error: IdunnoError) -> dict[str, object]:
+    def _log_fields(self, error: IdunnoError) -> dict[str, object]:
         return {"job": self.lease.job, "task": self.lease.task, "attempt": self.lease.attempt, "error": str(error)}
 
 

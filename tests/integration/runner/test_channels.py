@@ -219,7 +219,7 @@ async def test_only_tasks_settle_whether_rows_run_together(tmp_path: Path) -> No
     model, rows = add_one(tmp_path / "m"), np.array([[1, 2], [3, 4]], np.float32)
     channels = ProcessChannels()
     runner = await ChildFactory(Sandboxes(str(tmp_path)), channels=channels)()
-    await runner.load("m", str(model), "onnx", threads=1, timeout_s=LIMIT_S, prove=False)
+    await runner.load("m", str(model), "onnx", threads=1, timeout_s=LIMIT_S, check_batching=False)
     (channel,) = channels
     for _ in range(2):
         assert channel.signature is not None

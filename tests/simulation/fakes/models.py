@@ -62,7 +62,7 @@ class SimRunner:
 
     memory_bytes = 0
     cores_used = 0.0
-    asked_s = 0.0
+    last_request_s = 0.0
 
     async def load(self, model: str, folder: str, runtime: str, *, timeout_s: float, **more: object) -> Loaded:
         await self._take(self._cost.load_s, timeout_s)
@@ -157,11 +157,11 @@ class ServingRunner(SimRunner):
         self._ended: Callable[[bool], None] = lambda was_useful: None
 
     @property
-    def asked_s(self) -> float:  # type: ignore[override]
+    def last_request_s(self) -> float:  # type: ignore[override]
         return float(self._channel.last_request_s)
 
     async def load(self, model: str, folder: str, runtime: str, *, timeout_s: float, **more: Any) -> Loaded:
-        self._ended = more["ended"]
+        self._ended = more["on_exit"]
         loaded = await super().load(model, folder, runtime, timeout_s=timeout_s)
         if not self.alive:
             raise ModelDied("model died: signal 9 (killed)", "signal 9 (killed)", killed=True)

@@ -76,7 +76,7 @@ class Worker:
                 round(self.world.models[key[0]].query_ms * 1000),
                 is_gone=not one.is_loaded,
             )
-            for key, one in self.memory.tell()
+            for key, one in self.memory.take_report()
         )
         polled = Polled(
             self.node,
@@ -126,10 +126,10 @@ class Worker:
             key, is_loaded = self.loads[0]
             step = self.memory.shrink(key, now_ms) if is_loaded else self.memory.make_room(key, now_ms, PLENTY)
             for other in step.unload if step is not None else ():
-                self.memory.give_up(other, self.memory.models[other].processes)
-            if step is None or step.loads:
+                self.memory.release_processes(other, self.memory.models[other].processes)
+            if step is None or step.can_load:
                 self.loads.popleft()
-                self.memory.relent()
+                self.memory.cancel_draining()
                 if not is_loaded:
                     self._load(key)
             elif not step.unload:
@@ -147,8 +147,8 @@ class Worker:
         self.loading_ms += model.load_ms
 
         def loaded() -> None:
-            self.memory.measured(key, model.memory)
-            self.memory.loaded(key, int(self.world.now_ms), model.load_ms)
+            self.memory.record_memory(key, model.memory)
+            self.memory.on_loaded(key, int(self.world.now_ms), model.load_ms)
             self.loads.append((key, True))
             self.look()
 

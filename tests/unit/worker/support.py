@@ -122,7 +122,7 @@ class FakeRunner:
 
     def __init__(self, world: Processes) -> None:
         self.world, self.alive = world, True
-        self.asked_s, self.cores_used = 0.0, world.cores_used
+        self.last_request_s, self.cores_used = 0.0, world.cores_used
         self.ending: asyncio.Future[Ran] | None = None
 
     @property
@@ -133,8 +133,8 @@ class FakeRunner:
         self.world.loads.append(model)
         self.world.threads.append(more["threads"])
         self.world.idle = self
-        self.ended: Callable[[bool], None] = more["ended"]
-        if more["prove"] and self.world.made_up_kills:
+        self.ended: Callable[[bool], None] = more["on_exit"]
+        if more["check_batching"] and self.world.made_up_kills:
             self.alive = False
             raise ModelDied("model m died: signal 8 (floating point exception)", "signal 8", killed=False)
         if self.world.load_errors:

@@ -119,7 +119,7 @@ async def test_an_input_that_cannot_be_read_fails_for_good_and_a_dead_model_only
 async def test_a_worker_whose_disk_refuses_leaves_the_tasks_to_others_for_a_while(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(agent, "UNWELL_S", 0.2)
+    monkeypatch.setattr(agent, "BACKOFF_S", 0.2)
 
     processes = Processes()
     async with world(tmp_path, processes) as w:
@@ -253,7 +253,7 @@ async def test_a_new_leader_that_has_not_begun_is_asked_again_soon_after_a_long_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(agent, "pause_s", lambda *_, **__: 3600.0)
-    monkeypatch.setattr(agent, "BEGINS_S", 3600.0)
+    monkeypatch.setattr(agent, "NEW_LEADER_S", 3600.0)
     async with world(tmp_path) as w:
         w.scheduler.poll_refusals = [NotLeader("its first entry is not applied")] * 2
         w.agent.leader_changed()

@@ -20,13 +20,13 @@ def memory(limit: int, **needs: int) -> ModelMemory:
     made = ModelMemory(limit, strict=True)
     for name, need in needs.items():
         made.hold(key(name), 0)
-        made.models[key(name)].need, made.models[key(name)].measured = need, True
+        made.models[key(name)].need, made.models[key(name)].is_measured = need, True
     return made
 
 
 def load(made: ModelMemory, name: str, now_ms: int, load_ms: int = 100) -> None:
-    assert made.make_room(key(name), now_ms, PLENTY) == Step(loads=True)
-    made.loaded(key(name), now_ms, load_ms)
+    assert made.make_room(key(name), now_ms, PLENTY) == Step(can_load=True)
+    made.on_loaded(key(name), now_ms, load_ms)
 
 
 def test_the_longest_unused_model_goes_first_and_only_as_many_as_have_to() -> None:
@@ -36,8 +36,8 @@ def test_the_longest_unused_model_goes_first_and_only_as_many_as_have_to() -> No
     assert made.begin(key("a"), 10)
     made.end(key("a"), 20)
     assert made.make_room(key("e"), 30, PLENTY) == Step(unload=(key("b"),))
-    made.give_up(key("b"), 1)
-    assert made.make_room(key("e"), 30, PLENTY) == Step(loads=True)
+    made.release_processes(key("b"), 1)
+    assert made.make_room(key("e"), 30, PLENTY) == Step(can_load=True)
 
 
 def test_a_request_that_has_waited_a_second_cuts_the_stay_of_busy_models_short() -> None:
@@ -45,11 +45,11 @@ def test_a_request_that_has_waited_a_second_cuts_the_stay_of_busy_models_short()
     load(made, "a", 0, load_ms=500)
     assert made.begin(key("a"), 0)
     assert made.make_room(key("b"), 100, PLENTY) == Step(again_ms=5_000)
-    made.awaited(key("b"), 100)
-    made.awaited(key("c"), 100)
+    made.on_request_waiting(key("b"), 100)
+    made.on_request_waiting(key("c"), 100)
     assert made.make_room(key("b"), 100, PLENTY) == Step(again_ms=1_100)
     made.end(key("a"), 1_100)
-    made.give_up(key("a"), 1)
+    made.release_processes(key("a"), 1)
     load(made, "b", 1_600, load_ms=500)
     assert made.make_room(key("c"), 1_600, PLENTY) == Step(again_ms=2_100)  # b answers its requests first
 
@@ -80,7 +80,7 @@ def test_who_waits_no_longer_lets_the_others_go_on() -> None:
     load(made, "a", 0)
     assert made.begin(key("a"), 0)
     assert made.make_room(key("b"), 60_000, PLENTY) == Step()
-    made.relent()
+    made.cancel_draining()
     assert made.begin(key("a"), 60_001)
 
 
@@ -96,8 +96,8 @@ def test_spare_processes_go_before_any_model_does() -> None:
         made.reserve(key("a"))
     assert made.begin(key("a"), 1)
     assert made.make_room(key("b"), 2, PLENTY) == Step(spare=(key("a"),))
-    made.give_up(key("a"), 1)
-    assert made.make_room(key("b"), 3, PLENTY) == Step(loads=True)
+    made.release_processes(key("a"), 1)
+    assert made.make_room(key("b"), 3, PLENTY) == Step(can_load=True)
 
 
 def test_a_model_that_alone_passes_the_limit_is_refused_with_both_figures() -> None:
@@ -112,18 +112,18 @@ def test_without_a_limit_of_the_user_a_model_is_always_tried_alone() -> None:
     made.hold(key("large"), 6 * GB)
     load(made, "small", 0)
     assert made.make_room(key("large"), 1, PLENTY) == Step(unload=(key("small"),))
-    made.give_up(key("small"), 1)
-    assert made.make_room(key("large"), 1, PLENTY) == Step(loads=True)
-    made.measured(key("large"), 9 * GB)
-    made.check(key("large"))
+    made.release_processes(key("small"), 1)
+    assert made.make_room(key("large"), 1, PLENTY) == Step(can_load=True)
+    made.record_memory(key("large"), 9 * GB)
+    made.check_limit(key("large"))
 
 
 def test_a_guess_too_high_refuses_nothing_even_by_the_limit_of_the_user() -> None:
     made = ModelMemory(GB, strict=True)
     made.hold(key("a"), 2 * GB)
-    assert made.make_room(key("a"), 0, PLENTY) == Step(loads=True)
-    made.measured(key("a"), GB // 2)
-    made.check(key("a"))
+    assert made.make_room(key("a"), 0, PLENTY) == Step(can_load=True)
+    made.record_memory(key("a"), GB // 2)
+    made.check_limit(key("a"))
 
 
 def test_free_memory_of_the_machine_counts_too_since_other_nodes_may_use_it() -> None:
@@ -134,7 +134,7 @@ def test_free_memory_of_the_machine_counts_too_since_other_nodes_may_use_it() ->
 
 def test_a_model_that_is_being_loaded_is_waited_for_and_its_memory_is_not_counted_as_free() -> None:
     made = memory(100 * GB, a=2 * GB, b=2 * GB)
-    assert made.make_room(key("a"), 0, 3 * GB).loads
+    assert made.make_room(key("a"), 0, 3 * GB).can_load
     assert made.make_room(key("b"), 0, 3 * GB) == Step()
 
 
@@ -142,11 +142,11 @@ def test_needs_rise_in_steps_never_fall_and_are_known_when_the_model_comes_again
     made = ModelMemory(GB, strict=False)
     made.hold(key("a"), 0)
     assert made.models[key("a")].need == MEMORY_BASE
-    made.measured(key("a"), 30_000_000)
+    made.record_memory(key("a"), 30_000_000)
     first = made.models[key("a")].need
     assert 30_000_000 <= first <= 33_000_000
     for size in (20_000_000, 30_100_000):
-        made.measured(key("a"), size)
+        made.record_memory(key("a"), size)
         assert made.models[key("a")].need == first
     made.drop(key("a"))
     made.hold(key("a"), 10**9)
@@ -163,7 +163,7 @@ def test_room_is_what_is_free() -> None:
 def test_people_count_as_tasks() -> None:
     made = memory(GB, a=GB, b=GB)
     load(made, "a", 0)
-    made.online(key("a"), 500)
+    made.on_request_served(key("a"), 500)
     assert made.make_room(key("b"), 600, PLENTY) == Step(again_ms=1_000)
     assert made.make_room(key("b"), 1_000, PLENTY) == Step(unload=(key("a"),))
 
@@ -171,7 +171,7 @@ def test_people_count_as_tasks() -> None:
 def test_a_model_that_was_asked_once_does_not_keep_others_waiting_for_its_whole_stay() -> None:
     made = memory(GB, a=GB, b=GB)
     made.reserve(key("a"))
-    made.loaded(key("a"), 0, load_ms=1_000)
+    made.on_loaded(key("a"), 0, load_ms=1_000)
     for asked_ms, again_ms in ((100, 1_100), (1_000, 2_000), (9_500, 10_000)):
-        made.online(key("a"), asked_ms)
+        made.on_request_served(key("a"), asked_ms)
         assert made.make_room(key("b"), asked_ms + 100, PLENTY) == Step(again_ms=again_ms)

@@ -65,13 +65,13 @@ def test_a_kept_model_gives_way_to_a_task_by_one_process_and_does_not_push_it_ou
         memory.hold(key, 0)
     for _ in range(3):
         memory.reserve(kept)
-    memory.loaded(kept, 0, 100)
+    memory.on_loaded(kept, 0, 100)
     memory.keep(kept, 3)
     assert memory.make_room(other, 5_000, 1 << 40).spare == (kept,)
-    memory.give_up(kept, 1)
-    assert memory.make_room(other, 5_000, 1 << 40).loads
-    memory.loaded(other, 5_100, 100)
+    memory.release_processes(kept, 1)
+    assert memory.make_room(other, 5_000, 1 << 40).can_load
+    memory.on_loaded(other, 5_100, 100)
     assert memory.begin(other, 5_100)
-    assert memory.in_the_way(kept, 60_000, 1 << 40) == ()
+    assert memory.idle_victims(kept, 60_000, 1 << 40) == ()
     memory.end(other, 60_000)
-    assert memory.in_the_way(kept, 62_000, 1 << 40) == (other,)
+    assert memory.idle_victims(kept, 62_000, 1 << 40) == (other,)

@@ -98,7 +98,7 @@ async def test_a_model_that_finds_no_memory_gives_its_task_back_and_is_not_offer
         w.scheduler.lend(w.lease(0, model="a"))
         await until(lambda: len(processes.running) == 1)
         w.scheduler.lend(w.lease(1, model="b"))
-        await until(lambda: states(w)["b"] == "crowded out")
+        await until(lambda: states(w)["b"] == "waiting for memory")
         await until(lambda: w.scheduler.polls[-1].ready == [("a", 1)] and len(w.scheduler.polls[-1].held) == 1)
         await until(lambda: w.scheduler.polls[-1].ready == [("a", 1), ("b", 1)])
         processes.finish(processes.runners[-1], 10)
@@ -155,7 +155,7 @@ async def test_a_model_that_people_ask_directly_is_not_the_longest_unused_one(tm
             await until(lambda task=task: len(w.scheduler.done) == task + 1)
             if name == "a":
                 asked = processes.runners[-1]
-        asked.asked_s = asyncio.get_running_loop().time() + 0.001
+        asked.last_request_s = asyncio.get_running_loop().time() + 0.001
         w.scheduler.lend(w.lease(3, model="c"))
         await until(lambda: len(w.scheduler.done) == 4)
         assert sorted(name for name, state in states(w).items() if state == "ready") == ["a", "c"]
@@ -231,7 +231,7 @@ async def test_a_model_that_is_taken_away_while_it_unloads_another_leaves_that_o
         await asyncio.wait([request])
         may_end.set()
         assert isinstance(request.exception(), NotReady)  # so it is asked elsewhere
-        await until(lambda: not w.agent._loads.memory.in_use())
+        await until(lambda: not w.agent._loader.memory.describe_usage())
         await w.agent.wake("b", 1)
         assert states(w) == {"b": "ready"}
 

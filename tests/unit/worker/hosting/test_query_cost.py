@@ -27,7 +27,7 @@ class Model:
 
     async def size(self, queries=100_000):
         await self.cost.measure(self.run, queries)
-        return best_queries(self.cost.now)
+        return best_queries(self.cost.estimate)
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,7 @@ async def test_queries_that_cannot_be_answered_say_nothing(good, found):
 
     cost = QueryCost()
     await cost.measure(run, 500)
-    assert cost.now == found
+    assert cost.estimate == found
 
 
 @pytest.mark.parametrize(("call_us", "each_us"), [(30_000, 0), (30_000, 100), (300_000, 1_000), (800_000, 10_000)])
@@ -78,7 +78,7 @@ async def test_nor_before_or_after_jobs_of_one_query():
     for _ in range(2):
         await model.size(1)
         for _ in range(30):
-            model.cost.timed(model.timing(1))
+            model.cost.record(model.timing(1))
         assert await model.size() >= 4_096
 
 

@@ -8,7 +8,7 @@ from idunno.worker.tasks.slots import Slots
 
 
 async def compute(slots: Slots, what: str, done: list[str], *, ends: asyncio.Event) -> None:
-    async with slots.taken((what[0], 1), is_plan=what.endswith("plan")):
+    async with slots.acquire((what[0], 1), is_plan=what.endswith("plan")):
         done.append(what)
         await ends.wait()
 
@@ -41,7 +41,7 @@ async def test_one_job_is_planned_beside_the_tasks_and_further_ones_go_first() -
 async def test_a_task_that_is_dropped_gives_its_turn_away_whenever_that_happens() -> None:
     slots, done, ends = Slots(1), list[str](), asyncio.Event()
     ends.set()
-    async with slots.taken(("a", 1), is_plan=False):
+    async with slots.acquire(("a", 1), is_plan=False):
         second, third, fourth = (
             asyncio.create_task(compute(slots, what, done, ends=ends)) for what in ("a2", "a3", "a4")
         )
@@ -53,7 +53,7 @@ async def test_a_task_that_is_dropped_gives_its_turn_away_whenever_that_happens(
     ] * 2
     await fourth
     assert done == ["a4"]
-    async with asyncio.timeout(1.0), slots.taken(("a", 1), is_plan=False):
+    async with asyncio.timeout(1.0), slots.acquire(("a", 1), is_plan=False):
         pass
 
 
