@@ -276,7 +276,7 @@ class Node(Parts):
     def _vacated(self, node: NodeId) -> None:
         if self.early_failures.refused(node):
             log.info("process has ended", extra={"member": self.known.name(node), "node_id": node})
-            self.scheduler.look_at_members()
+            self.scheduler.recheck_members()
 
     async def _keep_connected(self) -> None:
         """Keep connections to the voters ready.

@@ -40,7 +40,7 @@ from idunno.wire.calls import Registrar
 log = logging.getLogger("idunno.scheduler")
 
 JOBS_CHECKED: Final = 200
-"""For `status`: about 1 ms."""
+"""The most jobs that `status` examines: about 1 ms."""
 
 
 class SchedulerService:
@@ -64,7 +64,7 @@ class SchedulerService:
         self._window = RateWindow()
         self._waiters = Waiters(self._config.waiters_max)
         self._leading: SchedulerLeader | None = None
-        self._ending = Tasks()
+        self._stop_tasks = Tasks()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._calls = (
             WorkerCalls(cluster, self.leading),
@@ -83,14 +83,14 @@ class SchedulerService:
         machine = self._cluster.machine
         self._window.observe(machine.now_ms, self._clock_ms())
         for record in machine.registry.models():
-            self._check_work(record.model)
+            self._update_backlog(record.model)
 
     async def stop(self) -> None:
         """End the long polls, and cancel the scheduler's work. The handlers may still be called,
         and raise NotLeader."""
         self.role_changed(False, Term(0))
         self._waiters.close()
-        await self._ending.ended()
+        await self._stop_tasks.ended()
 
     def follow(self, index: Index, effect: Effect) -> None:
         """For coordinator.applier.Applier.subscribe."""
@@ -112,8 +112,8 @@ class SchedulerService:
                     if leading is not None:
                         leading.job_changed(job, task)
                 case ModelChanged(model):
-                    self._check_work(model)
-                    self._waiters.tell(f"model {model}")
+                    self._update_backlog(model)
+                    self._waiters.notify(f"model {model}")
                     if leading is not None:
                         leading.model_changed(model)
                 case JobsReplaced():
@@ -132,7 +132,7 @@ class SchedulerService:
             if is_leader and old.term == term:
                 self._leading = old
                 return
-            self._ending.begin(old.stop(), "end of the scheduler")
+            self._stop_tasks.begin(old.stop(), "end of the scheduler")
             self._waiters.close()  # waiting calls that need the scheduler must look for the new one
         if is_leader:
             self._leading = SchedulerLeader(
@@ -140,10 +140,10 @@ class SchedulerService:
             )
             self._leading.start()
 
-    def look_at_members(self) -> None:
-        """`members` would return something else now."""
+    def recheck_members(self) -> None:
+        """The result of `members` has changed."""
         if self._leading is not None:
-            self._leading.look_at_members()
+            self._leading.recheck_members()
 
     def member_changed(self, changed: Changed) -> None:
         if self._leading is not None:
@@ -176,8 +176,7 @@ class SchedulerService:
         return leading.holders.unconfined.by_name(self._cluster.machine.roster) if leading is not None else {}
 
     def jobs_wait(self) -> dict[str, str]:
-        """Why jobs stand still, by model, as the oldest jobs show it; empty where this node does
-        not lead."""
+        """Why the oldest jobs are stalled, by model; empty where this node does not lead."""
         if self._leading is None:
             return {}
         machine, found = self._cluster.machine, dict[str, str]()
@@ -211,11 +210,11 @@ class SchedulerService:
     def _job_changed(self, job: str) -> None:
         record = self._cluster.machine.ledger.find(job)
         if record is not None and not record.digest:
-            self._check_work(record.model)
+            self._update_backlog(record.model)
         if record is None or record.state in FINISHED:
-            self._waiters.tell(f"end of {job}")
-        self._waiters.tell(f"job {job}")
+            self._waiters.notify(f"end of {job}")
+        self._waiters.notify(f"job {job}")
 
-    def _check_work(self, model: str) -> None:
+    def _update_backlog(self, model: str) -> None:
         machine = self._cluster.machine
         self._window.waiting(model, machine.ledger.pending_rows(model) > 0, machine.now_ms)

@@ -223,9 +223,8 @@ class Agent:
     async def _return_tasks(self) -> None:
         """Send a last poll that lists no tasks, so that no attempt is counted for them (rule 2)."""
         try:
-            await self._call(
-                POLL, Poll(self._me, self._boot, 0, [], [], self._assignments_mark, 0.0), timeout_s=LAST_POLL_S
-            )
+            poll = Poll(self._me, self._boot, 0, [], [], self._assignments_mark, 0.0)
+            await self._call(POLL, poll, timeout_s=LAST_POLL_S)
         except IdunnoError as error:
             log.info("tasks not given back", extra={"error": str(error)})
 

@@ -1,11 +1,10 @@
-# Calls about jobs.
+# Handlers for calls about jobs.
 #
-# Rule 1: A job belongs to its client. Other users do not see it; admins and readers may look at all
-#         jobs.
-# Rule 2: To look at a job, the beginning of its id is enough. A call that changes a job needs the
-#         whole id, so that a retry is about the same job.
-# Rule 3: Only the leader knows which tasks are at work and what a job waits for, so it is asked for
-#         that. Outputs are read on any node.
+# Rule 1: A job belongs to its client. Other users do not see it; admins and readers see all jobs.
+# Rule 2: An id prefix is enough to read a job. A call that changes a job needs the full id, so that
+#         a retry refers to the same job.
+# Rule 3: Only the leader knows which tasks are running and what a job waits for, so such calls are
+#         forwarded to it. Outputs are read on any node.
 from __future__ import annotations
 
 import asyncio
@@ -49,15 +48,15 @@ from idunno.scheduler.state.views import Work, job_info
 from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Call, Empty, Registrar, Role, left_s
 
 JOBS_SHOWN: Final = 1_000
-"""In one response. They take less than 0.5 MiB, and their reasons as much again."""
+"""The most jobs in one response. They take less than 0.5 MiB, and their reasons as much again."""
 REASON_BYTES_MAX: Final = 400
-"""In a list. A single job is shown with its whole reason, which includes what each worker of its
-model says."""
+"""The limit of a job's reason in a list. A single job has its full reason, with each worker's
+status."""
 JOBS_NAMED: Final = 10_000
 """How many jobs are searched for the beginning of an id: 2 ms. Older jobs are found only by their
 whole ids."""
 JOBS_SLICE: Final = 100
-"""Rows made in one turn of the loop: 1 to 2 ms."""
+"""Jobs listed in one turn of the loop: 1 to 2 ms."""
 OUTPUTS_BYTES_MAX: Final = HEADER_BYTES_MAX - 64 * 1024
 """The limit for the rows of one response: about 7,000 tasks. The caller asks for later ones with
 `first`."""
@@ -65,13 +64,13 @@ OUTPUT_ROW_BYTES: Final = 80
 """A row without its strings: seven keys and five numbers in MessagePack."""
 OUTPUT_ERROR_MAX: Final = 300
 INPUT_BLOCKS_MAX: Final = 2_000
-"""A lease names all blocks of the input. For 16 GiB that makes 200 KiB of lease."""
-GATHER_S: Final = 0.1
+"""The most blocks in a job's input: each lease lists them all, which takes 200 KiB for 16 GiB."""
+COALESCE_S: Final = 0.1
 """A long poll for a running job returns no sooner than this after the first change, so that a
 thousand completions a second do not cause a thousand responses."""
 
 
-def _in_short(row: JobInfo) -> JobInfo:
+def _truncated(row: JobInfo) -> JobInfo:
     reason = row.reason.encode()
     if len(reason) <= REASON_BYTES_MAX:
         return row
@@ -140,16 +139,16 @@ class JobCalls:
         end_s = loop.time() + min(request.wait_s, self._config.poll_max_s, timeout_s)
         machine = await self._cluster.read(timeout_s)
         while True:
-            leading = self._lead()
+            leading = self._require_leader()
             record = visible(machine, request.job, actor)
             info = job_info(machine, record, Work(machine, leading.dispatch), self._machine_ms())
-            if request.seen is None or _hard(info) != _hard(request.seen):
+            if request.seen is None or _stable(info) != _stable(request.seen):
                 return info
             if not await self._waiters.wait(f"job {record.job}", end_s - loop.time()):
                 return info
             now = machine.ledger.find(record.job)
             if now is not None and now.state not in FINISHED:
-                await self._waiters.wait(f"end of {record.job}", min(GATHER_S, end_s - loop.time()))
+                await self._waiters.wait(f"end of {record.job}", min(COALESCE_S, end_s - loop.time()))
 
     async def jobs(self, call: Call[ListJobs]) -> Jobs:
         request, actor = call.request, call.actor
@@ -164,11 +163,11 @@ class JobCalls:
                 if first:
                     await asyncio.sleep(0)
                 found = [machine.ledger.find(job) for job in shown[first : first + JOBS_SLICE]]
-                work, now_ms = Work(machine, self._lead().dispatch), self._machine_ms()
+                work, now_ms = Work(machine, self._require_leader().dispatch), self._machine_ms()
                 # Since the earlier rows were made, a job may have been forgotten, and its id may
                 # belong to another client.
                 theirs = [r for r in found if r is not None and (request.all or r.client == actor.name)]
-                rows += [_in_short(job_info(machine, record, work, now_ms)) for record in theirs]
+                rows += [_truncated(job_info(machine, record, work, now_ms)) for record in theirs]
             return Jobs(rows, more=len(newest) > JOBS_SHOWN)
 
         return await at_leader(self._cluster, self._leading() is not None, JOBS, call, here)
@@ -211,7 +210,7 @@ class JobCalls:
         work = Work(machine, leading.dispatch) if leading is not None else None
         return job_info(machine, record, work, self._machine_ms())
 
-    def _lead(self) -> SchedulerLeader:
+    def _require_leader(self) -> SchedulerLeader:
         leading = self._leading()
         if leading is None:
             raise NotLeader("this node is not the scheduler")
@@ -234,12 +233,11 @@ def visible(machine: ClusterStateMachine, job: str, actor: Actor) -> JobRecord:
 
 
 def job_ids(machine: ClusterStateMachine, actor: Actor) -> list[str]:
-    """The ids of the newest jobs that `actor` may look at, to find one by the beginning of its
-    id."""
+    """The ids of the newest jobs that `actor` may see, for matching an id prefix."""
     return machine.ledger.newest(JOBS_NAMED, actor.name if actor.role is Role.USER else None)
 
 
-def _hard(info: JobInfo) -> JobInfo:
+def _stable(info: JobInfo) -> JobInfo:
     """The job without the fields that change by themselves or that only the leader knows. A long
     poll waits until the rest changes."""
     tasks = TaskCounts(info.tasks.ready + info.tasks.waiting, 0, info.tasks.success, info.tasks.failed)

@@ -59,10 +59,10 @@ WEIGHT_MIN: Final = 0.001
 WEIGHT_MAX: Final = 1000.0
 WORKERS_MAX: Final = 10_000
 MODELS_MAX: Final = 5_000
-"""The limit for deployed models: a worker is told the names of all its models in one response,
+"""The limit for deployed models: a worker receives the names of all its models in one response,
 about 105 bytes each."""
 FILES_BYTES_MAX: Final = HEADER_BYTES_MAX - 64 * 1024
-"""The limit for a model's file names and block ids, because a worker is told them in one response.
+"""The limit for a model's file names and block ids, because a worker receives them in one response.
 About 12,000 blocks (90 GiB)."""
 
 
@@ -97,7 +97,7 @@ class ModelCalls:
         registrar.register(BATCH_SIZE, self.batch_size)
 
     async def deploy(self, call: Call[DeployModel]) -> ModelInfo:
-        _check(call.request)
+        _check_deploy(call.request)
         actor = call.actor
 
         async def here(timeout_s: float) -> ModelInfo:
@@ -113,7 +113,7 @@ class ModelCalls:
         if request.trial is not None and (version := machine.roster.machine_version) < SINCE[Promote]:
             raise Conflict(f"state machine version {version} has no canaries or shadows: run `idunno upgrade`")
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
-        _check_bounds(machine, request.model, files)
+        _check_limits(machine, request.model, files)
         command = Deploy(
             model=request.model,
             runtime=request.runtime,
@@ -137,13 +137,13 @@ class ModelCalls:
         machine = self._cluster.machine
         leading = self._leading()
         paused = leading.dispatch.paused if leading is not None else frozenset()
-        able = holders.eligible(machine.roster.nodes(), self._me, self._config.scheduler_works)
+        nodes = holders.eligible(machine.roster.nodes(), self._me, self._config.scheduler_works)
         if leading is not None:
-            able = leading.holders.unconfined.able(able, machine.roster, owner, kind)
-        able = [node for node in able if node not in paused]
-        wanted = holders.workers_wanted(workers, workers_min, workers_max, len(able))
+            nodes = leading.holders.unconfined.candidates(nodes, machine.roster, owner, kind)
+        nodes = [node for node in nodes if node not in paused]
+        wanted = holders.workers_wanted(workers, workers_min, workers_max, len(nodes))
         load = holders.model_load(record for record in machine.registry.all_versions() if record.model != model)
-        return holders.first_workers(wanted, able, load)
+        return holders.first_workers(wanted, nodes, load)
 
     async def rollback(self, call: Call[RollbackModel]) -> ModelInfo:
         request, actor = call.request, call.actor
@@ -157,9 +157,14 @@ class ModelCalls:
                 raise Conflict(
                     f"the cluster's state machine version {version} keeps no earlier models: run `idunno upgrade`"
                 )
-            goal = machine.registry.version(request.model, request.to or serving.before) or serving
+            target = machine.registry.version(request.model, request.to or serving.before) or serving
             workers = self._first_workers(
-                request.model, goal.workers_wanted, goal.workers_min, goal.workers_max, goal.owner, goal.runtime
+                request.model,
+                target.workers_wanted,
+                target.workers_min,
+                target.workers_max,
+                target.owner,
+                target.runtime,
             )
             command = Rollback(request.model, request.to, workers)
             done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
@@ -229,7 +234,7 @@ class ModelCalls:
         errors = actor.may(Role.ADMIN)
         excluded = leading.excluded(record.model, errors=errors) if leading is not None else {}
         if leading is not None:
-            on = {machine.roster.name(node) for node in leading.dispatch.turns.loaded_on(record.model)}
+            on = {machine.roster.name(node) for node in leading.dispatch.switching.loaded_on(record.model)}
             workers = [msgspec.structs.replace(one, loaded=True) if one.node in on else one for one in info.workers]
             info = msgspec.structs.replace(info, workers=workers)
         if not excluded:
@@ -260,7 +265,7 @@ class ModelCalls:
         return model_info(machine, machine.registry.get(request.model))
 
 
-def _check(request: DeployModel) -> None:
+def _check_deploy(request: DeployModel) -> None:
     """Check what can be checked without the state machine. Raises InvalidArgument."""
     check_label("model", request.model)
     check_batch_size(request.batch_size)
@@ -279,8 +284,8 @@ def _check(request: DeployModel) -> None:
         raise InvalidArgument("a deploy needs a request id, so that a retry does not deploy twice")
 
 
-def _check_bounds(machine: ClusterStateMachine, model: str, files: tuple[ModelFile, ...]) -> None:
-    """Check that workers can be told of the model. Raises InvalidArgument, Exhausted."""
+def _check_limits(machine: ClusterStateMachine, model: str, files: tuple[ModelFile, ...]) -> None:
+    """Check that the model fits into a poll response. Raises InvalidArgument, Exhausted."""
     if len(msgspec.msgpack.encode(files)) > FILES_BYTES_MAX:
         blocks, size = sum(len(file.blocks) for file in files), sum(file.size for file in files)
         raise InvalidArgument(

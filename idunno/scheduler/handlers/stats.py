@@ -36,7 +36,7 @@ from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.scheduler.handlers.jobs import job_ids, visible
 from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.state.loaded_models import loaded_on, waits_for_memory
-from idunno.scheduler.state.views import Work, coming_says, job_waits_for, model_info, model_waits_for, pause_says
+from idunno.scheduler.state.views import Work, describe_next, describe_pause, job_waits_for, model_info, model_waits_for
 from idunno.wire.calls import Actor, Call, Empty, Registrar, Role
 
 
@@ -59,7 +59,7 @@ class StatsCalls:
     async def rates(self, call: Call[Empty]) -> Rates:
         async def here(timeout_s: float) -> Rates:
             machine = await self._cluster.read(timeout_s)
-            leading, now_ms = self._lead(), self._clock_ms()
+            leading, now_ms = self._require_leader(), self._clock_ms()
             of_jobs, demand = self._window.rates(now_ms), leading.autoscaler.demand
             of_requests, queued = demand.rates(now_ms), demand.waiting(now_ms)
             rows = [
@@ -83,7 +83,7 @@ class StatsCalls:
     async def times(self, call: Call[ByModel]) -> Times:
         async def here(timeout_s: float) -> Times:
             model = (await self._cluster.read(timeout_s)).registry.get(call.request.model).model
-            timing = self._lead().counts.timing(model)
+            timing = self._require_leader().counts.timing(model)
             return Times(
                 model=model,
                 count=timing.count,
@@ -102,7 +102,7 @@ class StatsCalls:
 
         async def here(timeout_s: float) -> Assignments:
             machine = await self._cluster.read(timeout_s)
-            leading = self._lead()
+            leading = self._require_leader()
             nodes = sorted((r for r in machine.roster.nodes() if r.name > after), key=lambda record: record.name)
             return Assignments(*page(self._row(machine, leading, record) for record in nodes))
 
@@ -110,7 +110,7 @@ class StatsCalls:
 
     def _row(self, machine: ClusterStateMachine, leading: SchedulerLeader, record: NodeRecord) -> WorkerRow:
         worker = leading.dispatch.workers.get(record.node)
-        seen = leading.dispatch.turns.seen(record.node)
+        seen = leading.dispatch.switching.loaded_view(record.node)
         task = since = None
         if worker is not None and worker.leases:
             lease = min(worker.leases.values(), key=lambda lease: lease.since_ms)
@@ -135,10 +135,9 @@ class StatsCalls:
 
         async def here(timeout_s: float) -> Explanation:
             machine = await self._cluster.read(timeout_s)
-            leading = self._lead()
+            leading = self._require_leader()
             key, waits_for = subject(machine, leading.dispatch, what, actor, self._spread(machine))
-            # Whoever may see a job may see its errors. Those about a node or model may be of
-            # others.
+            # Errors about a node or model may hold other users' data; those of one's job do not.
             errors = actor.may(Role.ADMIN) or machine.ledger.find(key) is not None
             rows = [
                 Decision(
@@ -153,7 +152,7 @@ class StatsCalls:
 
         return await at_leader(self._cluster, self._leading() is not None, EXPLAIN, call, here)
 
-    def _lead(self) -> SchedulerLeader:
+    def _require_leader(self) -> SchedulerLeader:
         leading = self._leading()
         if leading is None:
             raise NotLeader("this node is not the scheduler")
@@ -181,7 +180,7 @@ def subject(
     if model is not None:
         why = model_waits_for(machine, model, dispatch) or waits_for_memory(dispatch, what, model.version, spread)
         busy = Work(machine, dispatch).all_busy(what) if machine.ledger.pending_rows(what) else ""
-        return what, why or coming_says(machine, model) or busy
+        return what, why or describe_next(machine, model) or busy
     try:
         node = machine.roster.resolve(what)
     except NotFound:
@@ -199,7 +198,7 @@ def node_waits_for(machine: ClusterStateMachine, dispatch: Dispatch, node: NodeR
     if node.presence != "present":
         return f"{node.presence} since {iso_time(node.since_ms)}: {node.reason}"
     worker = dispatch.workers.get(node.node)
-    if why := pause_says(machine, dispatch, node):
+    if why := describe_pause(machine, dispatch, node):
         left = len(worker.leases) if worker is not None else 0
         return f"{why}; tasks that it still has: {left}" if left else why
     states = {

@@ -44,7 +44,7 @@ from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.state.printed_lines import redact_for, without_lines
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 
-REFUSED: Final = (InvalidArgument, Conflict, PermissionDenied, NotFound)
+PERMANENT_ERRORS: Final = (InvalidArgument, Conflict, PermissionDenied, NotFound)
 
 
 class WorkerCalls:
@@ -86,7 +86,7 @@ class WorkerCalls:
         cost = Cost(request.query_us or -(-timing.sum_us // max(1, timing.count)), request.call_us)
         model = machine.registry.find(job.model)
         given = job.batch_size or (model.batch_size if model is not None else 0)
-        size = task_queries(given, request.queries, cost, leading.dispatch.at_hand(job.model))
+        size = task_queries(given, request.queries, cost, leading.dispatch.loaded_count(job.model))
         # A size that was chosen here grows as needed. A given size is kept, or refused with the
         # numbers.
         if not job.batch_size:
@@ -97,14 +97,14 @@ class WorkerCalls:
         leading.dispatch.reporting(request.job, PLAN, request.node)
         try:
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
-        except REFUSED as error:
+        except PERMANENT_ERRORS as error:
             await self._cluster.propose(
                 FailAttempt(request.job, PLAN, request.node, len(job.plan_attempts), str(error), fatal=True),
                 actor=call.actor,
                 timeout_s=left_s(call),
             )
         finally:
-            self._reported(leading, request.job, PLAN, request.node)
+            self._after_report(leading, request.job, PLAN, request.node)
         return Empty()
 
     async def task_done(self, call: Call[TaskDone]) -> Empty:
@@ -126,15 +126,15 @@ class WorkerCalls:
         leading.dispatch.reporting(request.job, request.task, request.node)
         try:
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
-        except REFUSED as error:
-            goes_on = leading.dispatch.leave(request.job, request.task, request.node)
-            if attempt is not None and not goes_on and self._leading() is leading:
+        except PERMANENT_ERRORS as error:
+            has_backup = leading.dispatch.leave(request.job, request.task, request.node)
+            if attempt is not None and not has_backup and self._leading() is leading:
                 why = f"its result was refused: {error}"
                 leading.end_attempt(EndAttempt(request.job, request.task, attempt, request.node, why))
             raise
         finally:
-            self._reported(leading, request.job, request.task, request.node)
-        leading.cuts.timed(request.job, request.task, request.timing)
+            self._after_report(leading, request.job, request.task, request.node)
+        leading.cuts.record_timing(request.job, request.task, request.timing)
         return Empty()
 
     async def attempt_failed(self, call: Call[AttemptFailed]) -> Empty:
@@ -151,11 +151,11 @@ class WorkerCalls:
         try:
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         finally:
-            self._reported(leading, request.job, request.task, request.node)
+            self._after_report(leading, request.job, request.task, request.node)
         return Empty()
 
     def _error_of(self, failed: AttemptFailed) -> str:
-        """As the job's client may see it."""
+        """The attempt's error, redacted for the job's client."""
         machine = self._cluster.machine
         job = machine.ledger.find(failed.job)
         model = None if job is None else machine.registry.find(job.model)
@@ -166,7 +166,7 @@ class WorkerCalls:
     async def worker_report(self, call: Call[WorkerReport]) -> Empty:
         request = call.request
         self._leader_for(call, request.node)
-        if self._is_known(request):
+        if self._is_recorded(request):
             return Empty()
         is_final = request.is_final and self._cluster.machine.roster.machine_version >= 5
         outage_ms = self._outage_ms(request)
@@ -188,7 +188,7 @@ class WorkerCalls:
         present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
         return report.displaced_ms if holders & present == {report.node} else 0
 
-    def _is_known(self, report: WorkerReport) -> bool:
+    def _is_recorded(self, report: WorkerReport) -> bool:
         """Whether the state machine has this state already. Workers report all their models
         whenever one of them changes. If every report were written, a thousand models would cost a
         million entries."""
@@ -209,7 +209,7 @@ class WorkerCalls:
             raise NotLeader("this node is not the scheduler: call the coordinator's leader")
         return leading
 
-    def _reported(self, leading: SchedulerLeader, job: str, task: int, node: NodeId) -> None:
+    def _after_report(self, leading: SchedulerLeader, job: str, task: int, node: NodeId) -> None:
         """The report was written, or its proposal failed. In both cases the ledger decides."""
         if self._leading() is leading:
             leading.reported(job, task, node)

@@ -10,11 +10,11 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
 from idunno.scheduler.core.placement.demand import Key, RecentDemand, Use
-from idunno.scheduler.core.placement.placement import Change, Keep, Lack, Move, State, Version, Worker, place
+from idunno.scheduler.core.placement.placement import Change, Keep, Move, Shortage, State, Version, Worker, place
 from idunno.scheduler.leader.model_holders import ModelHolders
 
-EVERY_MS: Final = 1_000
-"""The interval at which gateways report."""
+INTERVAL_MS: Final = 1_000
+"""The interval of decisions, and of the gateways' reports."""
 
 
 class Autoscaler:
@@ -39,18 +39,18 @@ class Autoscaler:
         if any(one.workers_min for one in registry.versions(model)):
             self._with_minimum.add(model)
         if before is not None and before != record.version:
-            self._dispatch.kept.hand_over((model, before), (model, record.version))
+            self._dispatch.kept.transfer((model, before), (model, record.version))
             self._changed_ms[model, record.version] = self._now_ms()
 
     def tick(self) -> bool:
-        """Returns whether a worker is to keep something else now."""
+        """Returns whether the kept models of any worker have changed."""
         now_ms = self._now_ms()
         if now_ms < self._due_ms:
             return False
-        self._due_ms = max(now_ms, self._due_ms + EVERY_MS)
+        self._due_ms = max(now_ms, self._due_ms + INTERVAL_MS)
         changes = place(self._state(now_ms), now_ms)
         for change in changes:
-            self._carry_out(change, now_ms)
+            self._apply(change, now_ms)
         return any(isinstance(change, Keep) for change in changes)
 
     # -- inside ------------------------------------------------------------------------------------
@@ -68,7 +68,7 @@ class Autoscaler:
         workers = {
             node: Worker(worker.name, worker.slots, seen.memory, seen.models)
             for node, worker in dispatch.workers.items()
-            if node not in dispatch.paused and (seen := dispatch.turns.seen(node)) is not None
+            if node not in dispatch.paused and (seen := dispatch.switching.loaded_view(node)) is not None
         }
         records = {key: registry.version(*key) for key in sorted(keys)}
         # While a model is on its way to a worker, that one still looks idle, and the old one
@@ -91,35 +91,35 @@ class Autoscaler:
         use: Mapping[NodeId, Use],
         kept: Mapping[NodeId, int],
     ) -> Version:
-        key, turns = (record.model, record.version), self._dispatch.turns
+        key, switching = (record.model, record.version), self._dispatch.switching
         serves = self._serving.get(record.model) == record.version
         queries = self._cluster.machine.ledger.pending_rows(record.model) if serves else 0
         tried = {worker.node for worker in record.workers}
         return Version(
             key=key,
             holders={worker.node for worker in record.workers if worker.state == "ready" and worker.node in workers},
-            need=turns.need(key),
-            load_ms=turns.load_ms(*key) or 0,
+            need=switching.need(key),
+            load_ms=switching.load_ms(*key) or 0,
             weight=record.weight / WEIGHT_ONE,
-            least=record.workers_min,
-            work_s=queries * turns.query_us(*key) / 1e6,
+            workers_min=record.workers_min,
+            work_s=queries * switching.query_us(*key) / 1e6,
             use=use,
             kept=kept,
             changed_ms=self._changed_ms.get(key),
-            gave_way_ms=self._gave_way_ms.get(key, {}),
-            others=set(self._holders.able(record, eligible)) - tried,
+            yielded_ms=self._gave_way_ms.get(key, {}),
+            move_targets=set(self._holders.candidates(record, eligible)) - tried,
         )
 
-    def _carry_out(self, change: Change, now_ms: int) -> None:
+    def _apply(self, change: Change, now_ms: int) -> None:
         dispatch, (model, version) = self._dispatch, change.key
-        if isinstance(change, Lack):
+        if isinstance(change, Shortage):
             dispatch.decisions.record(dispatch.wall_ms, f"{model} v{version}: {change.why}", model)
             return
         self._changed_ms[change.key] = now_ms
         if isinstance(change, Move):
             self._holders.move(change)
             return
-        if change.gives_way:
+        if change.yields:
             self._gave_way_ms.setdefault(change.key, {})[change.node] = now_ms
         dispatch.kept.keep(change.node, change.key, change.processes)
         name = self._cluster.machine.roster.name(change.node)

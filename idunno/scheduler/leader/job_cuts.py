@@ -21,12 +21,12 @@ from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.task_size import Cost, best_queries, is_far_off, least_queries, task_queries
 from idunno.scheduler.leader.proposals import Proposals
 
-RESULTS_FIRST: Final = 3
+RESULTS_MIN: Final = 3
 RESULTS_KEPT: Final = 9
 
 
 class _Results(msgspec.Struct):
-    """Those of a job's present cut."""
+    """The task timings since a job was last repartitioned."""
 
     cuts: int
     count: int = 0
@@ -38,8 +38,7 @@ class JobCuts:
         self._cluster, self._dispatch, self._proposals = cluster, dispatch, proposals
         self._results: dict[str, _Results] = {}
 
-    def timed(self, job: str, task: int, timing: Timing) -> None:
-        """A task has got its result, and took this long."""
+    def record_timing(self, job: str, task: int, timing: Timing) -> None:
         record = self._cluster.machine.ledger.find(job)
         if record is None or not timing.count or not self._may_be_cut(record):
             return
@@ -51,7 +50,7 @@ class JobCuts:
             results = self._results[job] = _Results(len(record.cuts))
         results.count += 1
         results.costs.append(Cost.of_task(timing.count, timing.sum_us, record.call_us))
-        if results.count >= RESULTS_FIRST << results.cuts:
+        if results.count >= RESULTS_MIN << results.cuts:
             cost = median_low(results.costs)
             if is_far_off(cut.task_queries, best_queries(cost)):
                 self._cut(record, cut.task_queries, cost)
@@ -70,7 +69,7 @@ class JobCuts:
         rest = self._cluster.machine.ledger.rest(record.job, dispatch.queues.last_taken(record.job) + 1)
         if not rest.queries:
             return
-        size = task_queries(0, rest.queries, cost, dispatch.at_hand(record.model))
+        size = task_queries(0, rest.queries, cost, dispatch.loaded_count(record.model))
         size = max(size, least_queries(rest.queries, rest.numbers))
         if rest.numbers and is_far_off(size_now, size):
             took_ms = (cost.call_us + size_now * cost.query_us) / 1000

@@ -1,5 +1,4 @@
-# The scheduler's work while this node leads, for one term. It is the
-# shell around the pure cores.
+# The scheduler's work for one term of leadership: the I/O shell around the pure cores.
 #
 # Rule 1: This file decides nothing; the cores do. It responds to polls, proposes commands, and
 #         tells the cores what was applied.
@@ -26,9 +25,9 @@ from idunno.scheduler.core.common.messages import Demands, Poll, PollResponse
 from idunno.scheduler.core.common.presence import Presence
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.health import was_lost
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Output, Polled
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Output, PollInput
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
-from idunno.scheduler.core.dispatch.recall import Recall
+from idunno.scheduler.core.dispatch.recall import HealthReplay
 from idunno.scheduler.core.placement.assignments import Assigned, Rank
 from idunno.scheduler.leader.autoscaler import Autoscaler
 from idunno.scheduler.leader.job_cuts import JobCuts
@@ -40,9 +39,9 @@ from idunno.scheduler.leader.request_counts import RequestCounts
 
 log = logging.getLogger("idunno.scheduler")
 
-JOBS_A_TURN = 200
+JOBS_PER_TURN = 200
 """Jobs opened in one turn of the loop: about 2 ms."""
-GONE = ("failed", "deleted", "stopped", "left")
+GONE_STATES = ("failed", "deleted", "stopped", "left")
 
 
 class SchedulerLeader:
@@ -55,7 +54,7 @@ class SchedulerLeader:
         config: SchedulerConfig,
         machine_ms: Callable[[], int],
     ) -> None:
-        """`machine_ms`: the present machine time, for messages to users."""
+        """`machine_ms`: the current state machine time, for messages to users."""
         self.term, self.me = term, me
         self._cluster, self._members, self._config, self._machine_ms = cluster, members, config, machine_ms
         self._loop = asyncio.get_running_loop()
@@ -63,22 +62,29 @@ class SchedulerLeader:
         self._ready = LedgerReady(cluster)
         self.dispatch = Dispatch(self._now(), self._may_hold_tasks(), self.decisions, self._ready)
         self._presence = Presence(me)
-        self._ends: dict[tuple[str, int, int], EndAttempt] = {}
+        self._pending_ends: dict[tuple[str, int, int], EndAttempt] = {}
         # Jobs of older terms that the dispatcher does not know yet, with their place in the order.
         # The oldest is last.
         self._unopened: dict[str, int] = {}
         self._order = 0
-        self._recall = Recall(self.dispatch.health)
+        self._replay = HealthReplay(self.dispatch.health)
         self._timer: asyncio.TimerHandle | None = None
-        self._soon: asyncio.Handle | None = None
-        self._again_ms = 0  # when `_check` is called for a worker that may load another model then
+        self._check_handle: asyncio.Handle | None = None
+        self._wake_ms = 0  # when `_check` is called for a worker that may load another model then
         # What the next turn of the loop must check. `_check` does it once for all changes of this
         # turn.
-        self._rejudge = self._retell = True
+        self._presence_due = self._changes_due = True
         self.assigned = Assigned(cluster.machine.registry.all_versions(), self._rank)
         self.proposals = Proposals(cluster, me, self.decisions, machine_ms, timeout_s=config.propose_s)
         self.holders = ModelHolders(
-            cluster, me, config, self.dispatch, self.assigned, self.proposals, now_ms=self._now, again=self._soon_again
+            cluster,
+            me,
+            config,
+            self.dispatch,
+            self.assigned,
+            self.proposals,
+            now_ms=self._now,
+            schedule=self._schedule_check,
         )
         self.autoscaler = Autoscaler(cluster, self.dispatch, self.holders, self._now)
         self.counts = RequestCounts(cluster, self.proposals)
@@ -87,7 +93,7 @@ class SchedulerLeader:
         self._present = {record.node: (record.presence, record.boot) for record in cluster.machine.roster.nodes()}
         self._stopped = False
 
-    # -- life --------------------------------------------------------------------------------------
+    # -- lifecycle ---------------------------------------------------------------------------------
 
     def start(self) -> None:
         machine = self._cluster.machine
@@ -107,7 +113,7 @@ class SchedulerLeader:
         if self._stopped:
             return
         self._stopped = True
-        for handle in (self._timer, self._soon):
+        for handle in (self._timer, self._check_handle):
             if handle is not None:
                 handle.cancel()
         self._polls.close()
@@ -123,46 +129,46 @@ class SchedulerLeader:
             self.dispatch.queues.set_weight(model, record.weight)
         else:
             self.dispatch.queues.drop_model(model)
-            self.dispatch.turns.model_gone(model)
-            self.counts.model_gone(model)
+            self.dispatch.switching.drop_model(model)
+            self.counts.drop_model(model)
         self.assigned.changed(model, self._cluster.machine.registry.versions(model))
         self.holders.model_changed(model)
         self.autoscaler.model_changed(model)
-        self._retell = True
-        self._soon_again()
+        self._changes_due = True
+        self._schedule_check()
 
     def roster_changed(self) -> None:
         now = {record.node: (record.presence, record.boot) for record in self._cluster.machine.roster.nodes()}
         for node in self._present.keys() - now.keys():
-            self._lost(node, f"worker {self._name(node)} left the cluster")
+            self._on_worker_lost(node, f"worker {self._name(node)} left the cluster")
             self.dispatch.health.left(node)
         for node, (presence, boot) in now.items():
             worker = self.dispatch.workers.get(node)
             if presence != "present" and self._present.get(node, ("", 0))[0] == "present":
-                self._lost(node, f"worker {self._name(node)} is {presence}")
+                self._on_worker_lost(node, f"worker {self._name(node)} is {presence}")
             elif worker is not None and worker.boot < boot:
-                self._lost(node, f"worker {worker.name} was restarted")
+                self._on_worker_lost(node, f"worker {worker.name} was restarted")
         self._present = now
         self._check_pauses()
         self.holders.check_all()
-        self._rejudge = True
-        self._soon_again()
+        self._presence_due = True
+        self._schedule_check()
 
     def member_changed(self, changed: Changed) -> None:
         """Record what membership reports. The leases of a lost worker come back before the roster
         shows the loss."""
-        if changed.member.state in GONE:
-            self._lost(changed.member.node, f"worker {changed.member.name} is {changed.member.state}: {changed.reason}")
-        self._rejudge = True
-        self._soon_again()
+        if (member := changed.member).state in GONE_STATES:
+            self._on_worker_lost(member.node, f"worker {member.name} is {member.state}: {changed.reason}")
+        self._presence_due = True
+        self._schedule_check()
 
-    def look_at_members(self) -> None:
-        self._rejudge = True
-        self._soon_again()
+    def recheck_members(self) -> None:
+        self._presence_due = True
+        self._schedule_check()
 
-    def report_demand(self, told: Demands) -> None:
-        self.autoscaler.demand.heard(told.node, told.demands, self._now())
-        self.counts.heard(told.demands)
+    def report_demand(self, report: Demands) -> None:
+        self.autoscaler.demand.record(report.node, report.demands, self._now())
+        self.counts.record(report.demands)
 
     def job_changed(self, job: str, task: int | None = None) -> None:
         """`task`: the task of which an attempt ended. A completion is also reported to
@@ -171,7 +177,7 @@ class SchedulerLeader:
         if record is not None and record.digest:
             return  # a durable request gets no lease
         if record is not None and task is not None:
-            self._judge_failure(record, task)
+            self._record_failure(record, task)
         if record is None or record.state in FINISHED:
             versions = self._cluster.machine.registry.versions(record.model) if record is not None else ()
             if record is not None and (len(versions) > 1 or any(one.unloaded_by for one in versions)):
@@ -179,20 +185,20 @@ class SchedulerLeader:
             self._unopened.pop(job, None)
             self.dispatch.poison.drop(job)
             self.cuts.job_ended(job)
-            self._carry_out(self.dispatch.close(job))
+            self._execute(self.dispatch.close(job))
         elif job in self._unopened:
             pass  # the dispatcher reads the ledger when it opens the job
         elif known is None or (record.state == "running" and not known.planned):
-            self._carry_out(self.dispatch.completed(job, PLAN, self._now()))
+            self._execute(self.dispatch.completed(job, PLAN, self._now()))
             self._order += 1
             self._open(record, known.order if known is not None else self._order, old=False)
         elif task is not None:
             self.sync_task(job, task)
         elif len(record.cuts) != len(known.cuts):
-            self._carry_out(self.dispatch.cut(job, record.cuts))
-        self._soon_again()
+            self._execute(self.dispatch.cut(job, record.cuts))
+        self._schedule_check()
 
-    def _judge_failure(self, record: JobRecord, task: int) -> None:
+    def _record_failure(self, record: JobRecord, task: int) -> None:
         attempts = (
             record.plan_attempts if task == PLAN else self._cluster.machine.ledger.task(record.job, task).attempts
         )
@@ -200,55 +206,56 @@ class SchedulerLeader:
             return
         if len(attempts) < ATTEMPTS_ALLOWED and self._ready.attempts(record.job, task) < 0:
             return  # the task ended with this attempt: no worker can read the input
-        self._stamp()
-        self.dispatch.verdicts.judge(record.model, record.job, task, None, attempts[-1].error, self._now())
+        self._set_wall_time()
+        self.dispatch.verdicts.record_attempt(record.model, record.job, task, None, attempts[-1].error, self._now())
 
     def task_completed(self, job: str, task: int, node: NodeId, errors: int) -> None:
         """`node` has completed the task, `errors` of its rows with an error."""
-        self._stamp()
+        self._set_wall_time()
         if not errors:
             self.dispatch.poison.drop(job, task)
-        self.dispatch.verdicts.judge(self._cluster.machine.ledger.job(job).model, job, task, node, "", self._now())
+        model = self._cluster.machine.ledger.job(job).model
+        self.dispatch.verdicts.record_attempt(model, job, task, node, "", self._now())
         self.dispatch.poison.drop(job, task)
-        self._carry_out(self.dispatch.completed(job, task, self._now()))
+        self._execute(self.dispatch.completed(job, task, self._now()))
 
     def sync_task(self, job: str, task: int) -> None:
         """Tell the dispatcher the ledger's state of a task after a worker's report about it."""
         record = self._cluster.machine.ledger.find(job)
         if record is None or record.state in FINISHED:
-            self._carry_out(self.dispatch.close(job))
+            self._execute(self.dispatch.close(job))
             return
         attempts = self._ready.attempts(job, task)
         if attempts >= 0:
-            self._carry_out(self.dispatch.ended(job, task, attempts, again=True))
+            self._execute(self.dispatch.ended(job, task, attempts, again=True))
         elif task != PLAN and record.state == "running":
             found = self._cluster.machine.ledger.task(job, task)
             if found.state == "success":
-                self._carry_out(self.dispatch.completed(job, task, self._now()))
+                self._execute(self.dispatch.completed(job, task, self._now()))
             else:
-                self._carry_out(self.dispatch.ended(job, task, len(found.attempts), again=False))
-        self._soon_again()
+                self._execute(self.dispatch.ended(job, task, len(found.attempts), again=False))
+        self._schedule_check()
 
     def reported(self, job: str, task: int, node: NodeId) -> None:
         """A worker's report about the task was written, or its proposal failed. In both cases the
         ledger decides."""
         self.sync_task(job, task)
-        self._carry_out(self.dispatch.reported(job, task, node))
+        self._execute(self.dispatch.reported(job, task, node))
 
     def excluded(self, model: str | None = None, *, errors: bool) -> dict[str, str]:
         """The workers that get no tasks of the model (None: of any one model), by name, with the
         reasons. Only admins may see the `errors`, which may hold another user's data."""
-        told: dict[str, list[str]] = {}
+        report: dict[str, list[str]] = {}
         for one in self.dispatch.verdicts.excluded(model):
             error = f"; the last error: {one.error}" if errors else ""
-            told.setdefault(self._name(one.node), []).append(f"{one.why(self._now())}{error}")
-        return {name: "; ".join(reasons) for name, reasons in told.items()}
+            report.setdefault(self._name(one.node), []).append(f"{one.why(self._now())}{error}")
+        return {name: "; ".join(reasons) for name, reasons in report.items()}
 
     def end_attempt(self, end: EndAttempt) -> None:
         """Write that the attempt ended without a result. Try until the entry is written or no
         longer needed."""
-        self._ends[end.job, end.task, end.attempt] = end
-        self.proposals.begin(("end", end.job, end.task, end.attempt), self._end(end))
+        self._pending_ends[end.job, end.task, end.attempt] = end
+        self.proposals.begin(("end", end.job, end.task, end.attempt), self._write_end(end))
 
     # -- polls -------------------------------------------------------------------------------------
 
@@ -256,15 +263,15 @@ class SchedulerLeader:
         """Raises NotLeader when the term ends meanwhile, Conflict for a process that was replaced,
         NotFound."""
         record = self._cluster.machine.roster.node(request.node)
-        if self.holders.unconfined.heard(request.node, request.unconfined):
+        if self.holders.unconfined.record(request.node, request.unconfined):
             self.holders.check_all()
         # The poll is open before the core is called, because the core's outputs may respond to this
         # very poll.
         with self._polls.opened(request) as poll:
-            self._stamp()
+            self._set_wall_time()
             for item in request.held:
                 self._open_old(item.job)
-            polled = Polled(
+            polled = PollInput(
                 request.node,
                 record.name,
                 request.boot,
@@ -278,7 +285,7 @@ class SchedulerLeader:
                 tuple(request.kept),
                 request.has_spare,
             )
-            self._carry_out(self.dispatch.poll(polled, self._now()))
+            self._execute(self.dispatch.poll(polled, self._now()))
             return await self._polls.respond(poll, min(request.wait_s, self._config.poll_max_s, remaining_s - 0.2))
 
     # -- inside ------------------------------------------------------------------------------------
@@ -286,12 +293,12 @@ class SchedulerLeader:
     def _now(self) -> int:
         return int(self._loop.time() * 1000)
 
-    def _stamp(self) -> None:
+    def _set_wall_time(self) -> None:
         self.dispatch.wall_ms = self._machine_ms()
 
     def _rank(self, node: NodeId, model: str, version: int) -> Rank:
         worker = self.dispatch.workers.get(node)
-        lacks_room = not self.dispatch.turns.has_room(node, model, version)
+        lacks_room = not self.dispatch.switching.has_room(node, model, version)
         return Rank(worker is None, lacks_room, len(worker.leases) if worker is not None else 0)
 
     def _name(self, node: NodeId) -> str:
@@ -303,18 +310,18 @@ class SchedulerLeader:
         if order is not None:
             self._open(self._cluster.machine.ledger.job(job), order, old=True)
 
-    def _open_some(self) -> None:
+    def _open_old_batch(self) -> None:
         """Open jobs of older terms, many of them over several turns. This waits until the
         dispatcher has recovered, because it hands out none of their tasks before."""
         if self.dispatch.recovering:
             return
-        for _ in range(min(JOBS_A_TURN, len(self._unopened))):
+        for _ in range(min(JOBS_PER_TURN, len(self._unopened))):
             job, order = self._unopened.popitem()
             self._open(self._cluster.machine.ledger.job(job), order, old=True)
 
     def _open(self, record: JobRecord, order: int, *, old: bool) -> None:
         if old and record.state == "running":
-            self._recall.job(self._cluster.machine.ledger, record, self._now())
+            self._replay.replay_job(self._cluster.machine.ledger, record, self._now())
         queries, planned = self._cluster.machine.ledger.task_queries(record.job) or 1, record.state == "running"
         head = JobHead(
             record.job, record.model, record.client, order, queries, record.model_version, planned, record.cuts
@@ -325,17 +332,17 @@ class SchedulerLeader:
         """The nodes that may still work on tasks from an earlier leader: all workers of models,
         except those that are gone."""
         machine = self._cluster.machine
-        gone = {member.node for member in self._members() if member.state in GONE}
+        gone = {member.node for member in self._members() if member.state in GONE_STATES}
         workers = {w.node for record in machine.registry.all_versions() for w in record.workers if w.state == "ready"}
         present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
         return (workers & present) - gone
 
-    def _lost(self, node: NodeId, why: str) -> None:
-        self._stamp()
-        self._carry_out(self.dispatch.lost(node, why))
-        self._carry_out(self.dispatch.not_awaited(node, self._now()))
+    def _on_worker_lost(self, node: NodeId, why: str) -> None:
+        self._set_wall_time()
+        self._execute(self.dispatch.lost(node, why))
+        self._execute(self.dispatch.stop_awaiting(node, self._now()))
 
-    def _carry_out(self, outputs: list[Output]) -> None:
+    def _execute(self, outputs: list[Output]) -> None:
         for output in outputs:
             if isinstance(output, EndAttempt):
                 log.warning(
@@ -344,20 +351,20 @@ class SchedulerLeader:
                 )
                 self.end_attempt(output)
             else:
-                self._polls.give(output)
+                self._polls.complete(output)
         if self._unopened and not self.dispatch.recovering:
-            self._soon_again()
-        again_ms = self.dispatch.turns.again_ms
-        if again_ms is not None and again_ms != self._again_ms and not self._stopped:
-            self._again_ms = again_ms
-            self._loop.call_at(again_ms / 1000, self._soon_again)
+            self._schedule_check()
+        again_ms = self.dispatch.switching.again_ms
+        if again_ms is not None and again_ms != self._wake_ms and not self._stopped:
+            self._wake_ms = again_ms
+            self._loop.call_at(again_ms / 1000, self._schedule_check)
 
     # -- periodic work -----------------------------------------------------------------------------
 
-    def _soon_again(self) -> None:
+    def _schedule_check(self) -> None:
         """Call `_check` once in the next turn of the loop, however much changed in this one."""
-        if self._soon is None and not self._stopped:
-            self._soon = self._loop.call_soon(self._check)
+        if self._check_handle is None and not self._stopped:
+            self._check_handle = self._loop.call_soon(self._check)
 
     def _tick(self) -> None:
         if self._stopped:
@@ -365,27 +372,27 @@ class SchedulerLeader:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._loop.call_later(self._config.tick_s, self._tick)
-        self._stamp()
+        self._set_wall_time()
         self._check_pauses()  # one may have ended
-        self._carry_out(self.dispatch.tick(self._now()))
-        for key, end in list(self._ends.items()):
-            self.proposals.begin(("end", *key), self._end(end))
+        self._execute(self.dispatch.tick(self._now()))
+        for key, end in list(self._pending_ends.items()):
+            self.proposals.begin(("end", *key), self._write_end(end))
         self.holders.tick()
         self.counts.tick(self._now())
-        self._retell |= self.autoscaler.tick()
-        self._rejudge = True
+        self._changes_due |= self.autoscaler.tick()
+        self._presence_due = True
         self._check()
 
     def _check(self) -> None:
-        self._soon = None
-        self._stamp()
-        self._open_some()
-        self._carry_out(self.dispatch.wake(self._now()))
-        if self._retell:
-            self._retell = False
+        self._check_handle = None
+        self._set_wall_time()
+        self._open_old_batch()
+        self._execute(self.dispatch.wake(self._now()))
+        if self._changes_due:
+            self._changes_due = False
             self._polls.send_changes()
-        if self._rejudge:
-            self._rejudge = False
+        if self._presence_due:
+            self._presence_due = False
             self._write_presence()
         self.holders.arrange()
 
@@ -399,14 +406,14 @@ class SchedulerLeader:
     def _write_presence(self) -> None:
         roster = self._cluster.machine.roster.nodes()
         for command in self._presence.decide(roster, self._members(), self._now()):
-            self.proposals.begin(("presence", command.node), self.proposals.decided(command))
+            self.proposals.begin(("presence", command.node), self.proposals.write_decision(command))
 
-    async def _end(self, end: EndAttempt) -> bool:
+    async def _write_end(self, end: EndAttempt) -> bool:
         command = FailAttempt(end.job, end.task, end.node, end.attempt, end.error)
         try:
             await self.proposals.write(command)
         except (NotFound, InvalidArgument, PermissionDenied) as error:  # it will never be written
             log.warning("end of attempt refused", extra={"job": end.job, "task": end.task, "error": str(error)})
-        self._ends.pop((end.job, end.task, end.attempt), None)
+        self._pending_ends.pop((end.job, end.task, end.attempt), None)
         self.sync_task(end.job, end.task)
         return False

@@ -15,7 +15,7 @@ class Waiters:
         self._waiting: dict[str, set[asyncio.Future[None]]] = {}
         self._count = 0
 
-    def tell(self, key: str) -> None:
+    def notify(self, key: str) -> None:
         """Wake all calls that wait for `key`."""
         for future in self._waiting.pop(key, ()):
             if not future.done():
@@ -50,7 +50,7 @@ class Waiters:
     def close(self) -> None:
         """Wake all waiting calls."""
         for key in list(self._waiting):
-            self.tell(key)
+            self.notify(key)
 
     def __len__(self) -> int:
         return self._count

@@ -25,12 +25,12 @@ from idunno.scheduler.core.placement.placement import Move
 from idunno.scheduler.leader.proposals import Proposals
 from idunno.scheduler.state.unconfined import Unconfined
 
-MODELS_A_TURN: Final = 20
-"""About 2 ms with 100 nodes."""
+MODELS_PER_TURN: Final = 20
+"""Models checked in one turn of the loop: about 2 ms with 100 nodes."""
 
 
 class ModelHolders:
-    """`again`: has `arrange` called in the next turn of the loop."""
+    """`schedule` requests a call of `arrange` in the next turn of the loop."""
 
     def __init__(
         self,
@@ -42,17 +42,17 @@ class ModelHolders:
         proposals: Proposals,
         *,
         now_ms: Callable[[], int],
-        again: Callable[[], None],
+        schedule: Callable[[], None],
     ) -> None:
         self._cluster, self._me, self._config = cluster, me, config
         self._dispatch, self._assigned, self._proposals = dispatch, assigned, proposals
-        self._now_ms, self._again = now_ms, again
+        self._now_ms, self._schedule = now_ms, schedule
         self._failed_setups, self.unconfined = FailedSetups(), Unconfined()
         # Workers that may try again to set up a version that they failed to set up.
         self._may_retry: dict[tuple[str, int], set[NodeId]] = {}
         self._moves_from: dict[tuple[str, int], NodeId] = {}  # the worker that each version last left
-        self.due: dict[str, None] = {}  # the models to look at now
-        self.later: set[str] = set()  # and at the next tick
+        self.due: dict[str, None] = {}  # the models to check now
+        self.later: set[str] = set()  # the models to check at the next tick
         for record in cluster.machine.registry.models():
             self.model_changed(record.model)
 
@@ -86,15 +86,15 @@ class ModelHolders:
     def eligible(self) -> list[NodeId]:
         return holders.eligible(self._cluster.machine.roster.nodes(), self._me, self._config.scheduler_works)
 
-    def able(self, record: ModelRecord, eligible: list[NodeId]) -> list[NodeId]:
+    def candidates(self, record: ModelRecord, eligible: list[NodeId]) -> list[NodeId]:
         """Those of the eligible nodes that may hold this version."""
-        return self.unconfined.able(eligible, self._cluster.machine.roster, record.owner, record.runtime)
+        return self.unconfined.candidates(eligible, self._cluster.machine.roster, record.owner, record.runtime)
 
     def gets_requests(self, record: ModelRecord) -> bool:
         """Whether requests go to this version."""
         machine = self._cluster.machine
-        asked = machine.registry.get(record.model).version, *machine.pinned_versions(record.model)
-        return record.version in asked and not record.unloaded_by
+        requested = machine.registry.get(record.model).version, *machine.pinned_versions(record.model)
+        return record.version in requested and not record.unloaded_by
 
     def arrange(self) -> None:
         """Propose what is to change about the workers of the next few models that are due."""
@@ -104,15 +104,15 @@ class ModelHolders:
         present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
         eligible, load = self.eligible(), self._assigned.load()
         busy = {subject[1] for subject in self._proposals.in_flight if subject[0] == "deploy"}
-        for model in list(islice(self.due, MODELS_A_TURN)):
+        for model in list(islice(self.due, MODELS_PER_TURN)):
             del self.due[model]
             if model in busy:
                 continue  # decide again when the proposal that is in flight has ended
             for record in machine.registry.versions(model):
-                for command in self._changes(record, self.able(record, eligible), present, load):
+                for command in self._changes(record, self.candidates(record, eligible), present, load):
                     self._propose(command)
         if self.due:
-            self._again()
+            self._schedule()
 
     # -- inside ------------------------------------------------------------------------------------
 
@@ -122,8 +122,8 @@ class ModelHolders:
         """What to change now about the workers that hold this version."""
         model, version = record.model, record.version
         machine, paused = self._cluster.machine, self._dispatch.paused
-        coming, retried = machine.registry.pending(model), self._may_retry.pop((model, version), set())
-        if not self.gets_requests(record) and (coming is None or version != coming.version):
+        pending, retried = machine.registry.pending(model), self._may_retry.pop((model, version), set())
+        if not self.gets_requests(record) and (pending is None or version != pending.version):
             if not machine.ledger.needs(model, version):
                 serving = machine.registry.get(model).version
                 why = f"{record.unloaded_by} has unloaded it" if record.unloaded_by else f"version {serving} serves"
@@ -135,11 +135,13 @@ class ModelHolders:
 
     def _propose(self, command: Assign | Unassign) -> None:
         subject = "deploy", command.model, command.version, command.node
-        self._proposals.begin(subject, self._proposals.decided(command), partial(self._proposed, command.model))
+        self._proposals.begin(
+            subject, self._proposals.write_decision(command), partial(self._on_written, command.model)
+        )
 
-    def _proposed(self, model: str, changed: bool) -> None:
+    def _on_written(self, model: str, changed: bool) -> None:
         if changed:
             self.check(model)
-            self._again()
+            self._schedule()
         else:
             self.later.add(model)

@@ -1,5 +1,4 @@
-# The polls of workers that wait at the scheduler, and their
-# responses.
+# The workers' open long polls, and their responses.
 #
 # Rule 1: A node has one open poll. An older one came over a broken connection or from an older
 #         process.
@@ -46,21 +45,21 @@ class OpenPolls:
 
     @contextmanager
     def opened(self, request: Poll) -> Iterator[OpenPoll]:
-        self._cut_short(request.node)
+        self._end_early(request.node)
         poll = self._open[request.node] = OpenPoll(request, asyncio.get_running_loop().create_future())
         try:
             yield poll
         finally:
             if self._open.get(request.node) is poll:
                 del self._open[request.node]
-                self._dispatch.poll_over(request.node)
+                self._dispatch.close_poll(request.node)
 
     async def respond(self, poll: OpenPoll, limit_s: float) -> PollResponse:
         """Wait at most `limit_s` until there is something to send. Raises NotLeader."""
         result = PollResult(poll.request.node)
         if poll.future.done():
             result = poll.future.result()
-        elif not self._has_news(poll.request):
+        elif not self._has_changes(poll.request):
             try:
                 async with asyncio.timeout(max(0.0, limit_s)):
                     result = await poll.future
@@ -71,16 +70,15 @@ class OpenPolls:
                     result = poll.future.result()
         return self._response(poll.request, result)
 
-    def give(self, result: PollResult) -> None:
-        """The dispatcher has this for a worker."""
+    def complete(self, result: PollResult) -> None:
         poll = self._open.pop(result.node, None)
         if poll is not None and not poll.future.done():
             poll.future.set_result(result)
 
     def send_changes(self) -> None:
         for node, poll in list(self._open.items()):
-            if not poll.future.done() and self._has_news(poll.request):
-                self._cut_short(node)
+            if not poll.future.done() and self._has_changes(poll.request):
+                self._end_early(node)
 
     def close(self) -> None:
         for poll in self._open.values():
@@ -90,22 +88,22 @@ class OpenPolls:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _has_news(self, request: Poll) -> bool:
+    def _has_changes(self, request: Poll) -> bool:
         mark, _ = self._assigned.of(request.node)
         return mark != request.assignments_seen or self._dispatch.kept.of(request.node) != request.kept
 
-    def _cut_short(self, node: NodeId) -> None:
+    def _end_early(self, node: NodeId) -> None:
         poll = self._open.pop(node, None)
         if poll is not None and not poll.future.done():
-            self._dispatch.poll_over(node)
+            self._dispatch.close_poll(node)
             poll.future.set_result(PollResult(node))
 
     def _response(self, request: Poll, result: PollResult) -> PollResponse:
         mark, assignments = self._assigned.of(request.node)
-        told = assignments if mark != request.assignments_seen else None
+        changed = assignments if mark != request.assignments_seen else None
         # A worker that was just lost keeps what it has, which its next poll tells again.
         keep = self._dispatch.kept.of(request.node) if request.node in self._dispatch.workers else request.kept
-        left_bytes = RESPONSE_BYTES_MAX - len(msgspec.msgpack.encode((told, keep)))
+        left_bytes = RESPONSE_BYTES_MAX - len(msgspec.msgpack.encode((changed, keep)))
         leases: list[LeaseMessage] = []
         for lease, version in result.leases:
             message = self._message(lease, version)
@@ -118,7 +116,12 @@ class OpenPolls:
                 break
             leases.append(message)
         return PollResponse(
-            term=self._term, leases=leases, assignments_mark=mark, assignments=told, drop=list(result.drop), keep=keep
+            term=self._term,
+            leases=leases,
+            assignments_mark=mark,
+            assignments=changed,
+            drop=list(result.drop),
+            keep=keep,
         )
 
     def _message(self, lease: Lease, version: int) -> LeaseMessage | None:

@@ -35,15 +35,15 @@ class Proposals:
         return self._tasks.keys()
 
     def begin(
-        self, subject: Subject, work: Coroutine[Any, Any, bool], ended: Callable[[bool], None] = lambda changed: None
+        self, subject: Subject, work: Coroutine[Any, Any, bool], on_done: Callable[[bool], None] = lambda changed: None
     ) -> None:
-        """Run `work` unless some is in flight about the same subject. `ended` is told whether it
-        has changed anything."""
+        """Run `work` unless one with this subject is in flight. `on_done` gets whether it changed
+        anything."""
         if subject in self._tasks or self._stopped:
             work.close()
             return
 
-        def over(task: asyncio.Task[bool]) -> None:
+        def finish(task: asyncio.Task[bool]) -> None:
             del self._tasks[subject]
             if task.cancelled():
                 return
@@ -52,20 +52,19 @@ class Proposals:
                 fields = {"what": str(subject), "error": str(error), "code": error.code}
                 log.warning("scheduler's command failed", extra=fields)
             elif error is not None:
-                log.error(
-                    "scheduler's command failed with an internal error", extra={"what": str(subject)}, exc_info=error
-                )
-            ended(error is None and task.result())
+                fields = {"what": str(subject)}
+                log.error("scheduler's command failed with an internal error", extra=fields, exc_info=error)
+            on_done(error is None and task.result())
 
         self._tasks[subject] = asyncio.create_task(work)
-        self._tasks[subject].add_done_callback(over)
+        self._tasks[subject].add_done_callback(finish)
 
     async def write(self, command: Command) -> Any:
         """Returns the command's result."""
         result, _ = await self._cluster.propose(command, actor=self._actor, timeout_s=self._timeout_s)
         return result
 
-    async def decided(self, command: SetPresence | Assign | Unassign) -> bool:
+    async def write_decision(self, command: SetPresence | Assign | Unassign) -> bool:
         """Record the command's reason for `explain`, and write it. Returns whether it changed
         anything."""
         about = [command.node] if isinstance(command, SetPresence) else [command.model, command.node]

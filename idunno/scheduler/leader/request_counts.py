@@ -18,7 +18,7 @@ from idunno.scheduler.core.common.rates import WINDOW_MS
 from idunno.scheduler.leader.proposals import Proposals
 
 MODELS_MAX: Final = 50
-"""In one command: a model's times have up to 5 KB."""
+"""The most models in one command: each one's times take up to 5 KB."""
 
 
 class RequestCounts:
@@ -27,21 +27,21 @@ class RequestCounts:
         self._unwritten: dict[str, TimingTotal] = {}
         self._due_ms = 0
 
-    def heard(self, demands: Iterable[Demand]) -> None:
+    def record(self, demands: Iterable[Demand]) -> None:
         for one in demands:
             for each_us, rows in one.computed if self._cluster.machine.registry.find(one.model) is not None else ():
                 self._unwritten.setdefault(one.model, TimingTotal()).measure(each_us, rows)
 
-    def model_gone(self, model: str) -> None:
+    def drop_model(self, model: str) -> None:
         self._unwritten.pop(model, None)
 
     def queries_done(self, model: str) -> int:
-        """Of jobs and requests."""
+        """The rows computed for jobs and online requests together."""
         more = self._unwritten.get(model)
         return self._cluster.machine.registry.rows_done(model) + (more.count if more is not None else 0)
 
     def timing(self, model: str) -> Timing:
-        """Of jobs and requests."""
+        """The times per row of jobs and online requests together."""
         written, more = self._cluster.machine.registry.timing(model), self._unwritten.get(model)
         return written if more is None else merge(written, more.record())
 

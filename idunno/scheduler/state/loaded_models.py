@@ -8,7 +8,7 @@ from collections import defaultdict
 
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.placement.load_costs import in_words
+from idunno.scheduler.core.placement.load_costs import format_size
 
 NAMES_SHOWN = 8
 
@@ -23,19 +23,19 @@ def waits_for_memory(dispatch: Dispatch, model: str, version: int, spread: float
     others: defaultdict[str, list[str]] = defaultdict(list)  # model -> workers that have loaded it instead
     limits: set[int] = set()
     for worker in dispatch.workers.values():
-        seen = dispatch.turns.seen(worker.node)
+        seen = dispatch.switching.loaded_view(worker.node)
         if seen is None or version not in worker.ready.get(model, ()):
             continue
         if (model, version) in seen.models:
             loaded.append(worker.name)
         elif (model, version) in seen.loading:
             loading.append(worker.name)
-        elif not dispatch.turns.has_room(worker.node, model, version):
+        elif not dispatch.switching.has_room(worker.node, model, version):
             limits.add(seen.memory)
             for lease in worker.leases.values():
                 others[lease.head.model].append(worker.name)
     if loading and not loaded:
-        took_ms = dispatch.turns.load_ms(model, version)
+        took_ms = dispatch.switching.load_ms(model, version)
         took = f", which took {took_ms / 1000:.1f} s last time" if took_ms is not None else ""
         return f"{_listed(loading)} {'is' if len(loading) == 1 else 'are'} loading {model}{took}"
     if not others:
@@ -43,7 +43,7 @@ def waits_for_memory(dispatch: Dispatch, model: str, version: int, spread: float
     works = {model: [*loaded, *loading]} if loaded or loading else {}
     works |= dict(list(others.items())[:NAMES_SHOWN])
     now = ", ".join(f"{_listed(names)} for {name}" for name, names in works.items())
-    memory = " and ".join(in_words(limit) for limit in sorted(limits))
+    memory = " and ".join(format_size(limit) for limit in sorted(limits))
     apart = f", and their rates are {spread:.0%} apart" if spread else ""
     return (
         f"models take turns, because they do not fit together into {memory} (running now: {now}){apart}; more memory "
@@ -54,7 +54,7 @@ def waits_for_memory(dispatch: Dispatch, model: str, version: int, spread: float
 def loaded_on(dispatch: Dispatch, node: NodeId) -> list[str]:
     """The models that the worker has loaded, by name. Those of old releases load all that they
     hold."""
-    seen, worker = dispatch.turns.seen(node), dispatch.workers.get(node)
+    seen, worker = dispatch.switching.loaded_view(node), dispatch.workers.get(node)
     if seen is not None:
         return sorted({model for model, _ in seen.models})
     return sorted(worker.loaded) if worker is not None else []

@@ -1,9 +1,8 @@
-# Workers that cannot sandbox a process, and the code that they may
-# run.
+# Workers that cannot sandbox a process, and the code that they may run.
 #
-# Rule 1: such a worker runs only the code of admins, who could run anything on it anyway. It judges
-#         that itself. The scheduler only spares it what it would refuse.
-# Rule 2: this is soft state: each poll repeats it.
+# Rule 1: Such a worker runs only the code of admins, who could run anything on it anyway. The
+#         worker enforces that; the scheduler only avoids assignments that it would refuse.
+# Rule 2: This is soft state: each poll repeats it.
 from __future__ import annotations
 
 from idunno.base.errors import InvalidArgument
@@ -15,7 +14,7 @@ from idunno.wire.calls import Role
 
 
 def runs_code(kind: str) -> bool:
-    """A kind that this node does not know may."""
+    """Whether the model kind runs user code. An unknown kind is assumed to."""
     try:
         return kinds.kind(kind).runs_code
     except InvalidArgument:
@@ -34,17 +33,17 @@ class Unconfined:
     def __init__(self) -> None:
         self._why: dict[NodeId, str] = {}
 
-    def heard(self, node: NodeId, why: str) -> bool:
+    def record(self, node: NodeId, why: str) -> bool:
         """Record the reason from a poll. Returns whether it has changed."""
-        is_news = self._why.pop(node, "") != why
+        changed = self._why.pop(node, "") != why
         if why:
             self._why[node] = why
-        return is_news
+        return changed
 
     def by_name(self, roster: Roster) -> dict[str, str]:
         return {roster.name(node): why for node, why in self._why.items() if roster.find(node) is not None}
 
-    def able(self, nodes: list[NodeId], roster: Roster, owner: str, kind: str) -> list[NodeId]:
+    def candidates(self, nodes: list[NodeId], roster: Roster, owner: str, kind: str) -> list[NodeId]:
         """Those of the nodes that would take this owner's model. If none would, all are named, so
         that the owner sees their reason instead of waiting."""
         if not self._why or not runs_code(kind) or is_trusted(roster, owner):

@@ -53,8 +53,8 @@ class Work:
 
 
 def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
-    """One version of a model. The one that serves also says what becomes of the next one."""
-    reasons = [_model_reason(machine, record), coming_says(machine, record)]
+    """One version of a model. For the serving one, `reason` also describes the next version."""
+    reasons = [_model_reason(machine, record), describe_next(machine, record)]
     return ModelInfo(
         model=record.model,
         version=record.version,
@@ -89,12 +89,12 @@ def shown_state(record: ModelRecord) -> str:
 def awaited_info(machine: ClusterStateMachine, model: str, version: int) -> ModelInfo:
     """What a caller that waits for this version gets. Released clients take a later version to mean
     that theirs was replaced. Raises NotFound."""
-    serving, coming = machine.registry.get(model), machine.registry.pending(model)
-    if (trial := machine.registry.rollout(model)) is not None:
-        coming = machine.registry.version(model, trial.version)
-    if coming is not None and coming.version == version:
-        return model_info(machine, coming)
-    newer = next((one for one in (serving, coming) if one is not None and one.version >= version), None)
+    serving, pending = machine.registry.get(model), machine.registry.pending(model)
+    if (rollout := machine.registry.rollout(model)) is not None:
+        pending = machine.registry.version(model, rollout.version)
+    if pending is not None and pending.version == version:
+        return model_info(machine, pending)
+    newer = next((one for one in (serving, pending) if one is not None and one.version >= version), None)
     if newer is not None:
         return model_info(machine, newer)
     why = f"it was abandoned: version {serving.version} serves"
@@ -114,55 +114,54 @@ def versions_that_can_serve(machine: ClusterStateMachine, model: str) -> list[in
     return sorted(one.version for one in machine.registry.versions(model) if one.before != NEVER_SERVED)
 
 
-def coming_says(machine: ClusterStateMachine, serving: ModelRecord) -> str:
-    """What becomes of the version that is to take the place of this one; "" when there is none."""
-    trial = machine.registry.rollout(serving.model)
-    coming = (
-        machine.registry.version(serving.model, trial.version) if trial else machine.registry.pending(serving.model)
-    )
-    if coming is None or coming.version == serving.version:
+def describe_next(machine: ClusterStateMachine, serving: ModelRecord) -> str:
+    """The status of the version that is to replace this one; "" if there is none."""
+    registry, rollout = machine.registry, machine.registry.rollout(serving.model)
+    pending = registry.version(serving.model, rollout.version) if rollout else registry.pending(serving.model)
+    if pending is None or pending.version == serving.version:
         return ""
-    if trial is not None and coming.state == "deployed":
-        how = f"with {trial.percent} % of the requests" if trial.percent else "as a shadow"
-        return f"version {coming.version} is being rolled out {how}: see `idunno app show {serving.model}`"
-    if coming.state == "failed":
-        return f"version {coming.version} failed: {_model_reason(machine, coming)}"
-    return f"version {coming.version} is being set up: {coming.reason}"
+    if rollout is not None and pending.state == "deployed":
+        how = f"with {rollout.percent} % of the requests" if rollout.percent else "as a shadow"
+        return f"version {pending.version} is being rolled out {how}: see `idunno app show {serving.model}`"
+    if pending.state == "failed":
+        return f"version {pending.version} failed: {_model_reason(machine, pending)}"
+    return f"version {pending.version} is being set up: {pending.reason}"
 
 
 def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
     """The state machine's reason. For a failed model: the workers' errors, each once."""
     if record.state != "failed" or not record.failures:
-        looks = record.state == "undeployed" and not record.workers
-        resting = [one.name for one in machine.roster.nodes() if looks and not may_work(one, machine.now_ms)]
-        return record.reason + (f"; paused nodes get no models: {_listed(resting)}" if resting else "")
+        needs_workers = record.state == "undeployed" and not record.workers
+        paused_names = [
+            one.name for one in machine.roster.nodes() if needs_workers and not may_work(one, machine.now_ms)
+        ]
+        return record.reason + (f"; paused nodes get no models: {_join_names(paused_names)}" if paused_names else "")
     serving = machine.registry.get(record.model)
     still = f", so version {serving.version} still serves" if serving.version != record.version else ""
-    said = (failure.partition(": ") for failure in record.failures)
+    details = (failure.partition(": ") for failure in record.failures)
     outage = f"; {outage_in_words(record.outage_ms / 1000)}" if record.outage_ms else ""
-    return f"no worker could set it up{still}: {_said((name, error) for name, _, error in said)}{outage}"
+    return f"no worker could set it up{still}: {_group_by_status((name, error) for name, _, error in details)}{outage}"
 
 
-def _said(words: Iterable[tuple[str, str]]) -> str:
+def _group_by_status(statuses: Iterable[tuple[str, str]]) -> str:
     """`n1, n2: loading; n3: away (failed)`: nodes with the same status are named together."""
     names: dict[str, list[str]] = {}
-    for name, word in words:
-        by_word = names.setdefault(word, [])
-        if name not in by_word:
-            by_word.append(name)
-    return "; ".join(f"{_listed(by_word)}: {word}" for word, by_word in list(names.items())[:NAMES_SHOWN])
+    for name, status in statuses:
+        group = names.setdefault(status, [])
+        if name not in group:
+            group.append(name)
+    return "; ".join(f"{_join_names(group)}: {status}" for status, group in list(names.items())[:NAMES_SHOWN])
 
 
 def _state(machine: ClusterStateMachine, worker: WorkerRecord) -> str:
-    """assigned | ready | failed | away. Away: the worker has a place, but its node is not
-    present."""
+    """assigned | ready | failed | away. Away: it is assigned, but its node is not present."""
     found = machine.roster.find(worker.node)
     away = found is None or found.presence != "present"
     return "away" if away and worker.state != "failed" else worker.state
 
 
 def job_info(machine: ClusterStateMachine, record: JobRecord, work: Work | None, now_ms: int) -> JobInfo:
-    """`work`: the dispatcher's work at the leader, None elsewhere. `now_ms`: machine time."""
+    """`work`: the dispatcher's at the leader, None elsewhere. `now_ms`: state machine time."""
     counts = machine.ledger.counts(record.job)
     finished = record.state in FINISHED
     waiting = min(counts.ready, work.leased[record.job]) if work is not None and not finished else 0
@@ -188,8 +187,7 @@ def job_info(machine: ClusterStateMachine, record: JobRecord, work: Work | None,
 
 
 def job_waits_for(machine: ClusterStateMachine, record: JobRecord, work: Work | None) -> str:
-    """Why the job does not go on, or not faster; "" when its workers are about to
-    finish."""
+    """Why the job is stalled or slow; "" when its workers are about to finish."""
     if record.state in FINISHED:
         return ""
     if record.digest:
@@ -230,19 +228,18 @@ def _slow_tasks(dispatch: Dispatch) -> dict[str, list[str]]:
     found = []
     for worker in dispatch.workers.values():
         for lease in worker.leases.values():
-            if (ms := lease.computes_for(worker.heard_ms)) >= SLOW_MS:
-                found.append((ms, lease.head.job, f"{worker.name} has computed {lease.what} for {ms // 1000} s"))
+            if (ms := lease.computing_ms(worker.polled_ms)) >= SLOW_MS:
+                found.append((ms, lease.head.job, f"{worker.name} has computed {lease.label} for {ms // 1000} s"))
             elif (ms := lease.queued_ms) >= SLOW_MS:
-                found.append((ms, lease.head.job, f"{lease.what} has waited at {worker.name} for {ms // 1000} s"))
-    said: dict[str, list[str]] = {}
+                found.append((ms, lease.head.job, f"{lease.label} has waited at {worker.name} for {ms // 1000} s"))
+    details: dict[str, list[str]] = {}
     for _, job, sentence in sorted(found, reverse=True):
-        said.setdefault(job, []).append(sentence)
-    return said
+        details.setdefault(job, []).append(sentence)
+    return details
 
 
 def _all_busy(dispatch: Dispatch, model: str) -> str:
-    """Says that all workers of the model have as many tasks as they take, and for which other
-    models; "" when one has room."""
+    """A sentence if all slots of the model's workers are busy, naming the other models; else ""."""
     able = [worker for worker in dispatch.workers.values() if model in worker.ready]
     if not able or any(len(worker.leases) < worker.slots for worker in able):
         return ""
@@ -254,7 +251,7 @@ def _all_busy(dispatch: Dispatch, model: str) -> str:
 
 
 def _version_waits_for(machine: ClusterStateMachine, model: str, version: int, dispatch: Dispatch | None) -> str:
-    """Why the jobs of that version do not go on; "" when its workers are ready."""
+    """Why the jobs of that version are stalled; "" when its workers are ready."""
     record = machine.registry.version(model, version)
     return model_waits_for(machine, record or machine.registry.get(model), dispatch)
 
@@ -265,46 +262,48 @@ def model_waits_for(machine: ClusterStateMachine, record: ModelRecord, dispatch:
     ready = sum(1 for w in workers if w.state == "ready")
     if record.state != "deployed" and not (record.unloaded_by and ready):
         unready = ((machine.roster.name(w.node), w) for w in workers if w.state != "ready")
-        detail = _said((name, w.error or _word(machine, w.node, w.state)) for name, w in unready)
+        detail = _group_by_status((name, w.error or _node_status(machine, w.node, w.state)) for name, w in unready)
         state = "has failed" if record.state == "failed" else f"is {shown_state(record)}"
-        said = detail or _model_reason(machine, record)
-        return f"model {record.model} {state}: {ready} of {len(workers)} workers ready; {said}"
+        details = detail or _model_reason(machine, record)
+        return f"model {record.model} {state}: {ready} of {len(workers)} workers ready; {details}"
     if dispatch is not None and not any(
         record.version in w.ready.get(record.model, ()) for w in dispatch.workers.values()
     ):
-        detail = _said((machine.roster.name(w.node), w.error or _loading(machine, w.node, dispatch)) for w in workers)
+        detail = _group_by_status(
+            (machine.roster.name(w.node), w.error or _load_status(machine, w.node, dispatch)) for w in workers
+        )
         if any(record.version in w.loaded.get(record.model, ()) for w in dispatch.workers.values()):
             return f"every worker that has model {record.model} loaded is paused: {detail}"
         return f"no worker has model {record.model} loaded: {detail or 'none is assigned'}"
     return ""
 
 
-def _word(machine: ClusterStateMachine, node: NodeId, state: str) -> str:
+def _node_status(machine: ClusterStateMachine, node: NodeId, state: str) -> str:
     found = machine.roster.find(node)
     if found is None or found.presence != "present":
         return f"away ({found.presence if found is not None else 'not in the roster'})"
     return "loading" if state == "assigned" else state
 
 
-def pause_says(machine: ClusterStateMachine, dispatch: Dispatch, node: NodeRecord) -> str:
+def describe_pause(machine: ClusterStateMachine, dispatch: Dispatch, node: NodeRecord) -> str:
     """Why the node gets no tasks, if it is paused; "" when it is not."""
-    says = paused(node, machine.now_ms) if node.node in dispatch.paused else ""
-    return f"paused {says}" if says else ""
+    text = paused(node, machine.now_ms) if node.node in dispatch.paused else ""
+    return f"paused {text}" if text else ""
 
 
-def _loading(machine: ClusterStateMachine, node: NodeId, dispatch: Dispatch) -> str:
+def _load_status(machine: ClusterStateMachine, node: NodeId, dispatch: Dispatch) -> str:
     found = machine.roster.find(node)
     if found is None or found.presence != "present":
-        return _word(machine, node, "")
-    if why := pause_says(machine, dispatch, found):
+        return _node_status(machine, node, "")
+    if why := describe_pause(machine, dispatch, found):
         return why
     return "loading" if node in dispatch.workers else "not heard from since this scheduler began"
 
 
 def _names(machine: ClusterStateMachine, nodes: frozenset[NodeId]) -> str:
-    return _listed(sorted(machine.roster.name(node) for node in nodes))
+    return _join_names(sorted(machine.roster.name(node) for node in nodes))
 
 
-def _listed(names: list[str]) -> str:
+def _join_names(names: list[str]) -> str:
     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
     return ", ".join(names[:NAMES_SHOWN]) + more

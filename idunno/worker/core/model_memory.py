@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, TypeAlias
 import msgspec
 
 from idunno.base.errors import ModelFailed
-from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, guessed_memory, in_words, stay_ms
+from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, estimate_memory, format_size, residency_ms
 
 NEED_STEP: Final = 1.1
 """Needs are rounded up to the next power of this, so that small changes do not count."""
@@ -89,7 +89,7 @@ class ModelMemory:
     def hold(self, key: Key, file_bytes: int) -> None:
         """This worker may load the model from now on."""
         known = self._measured_needs.get(key)
-        self.models[key] = Model(known or guessed_memory(file_bytes), is_measured=known is not None)
+        self.models[key] = Model(known or estimate_memory(file_bytes), is_measured=known is not None)
 
     def drop(self, key: Key) -> None:
         """The model is not held any more, and has no process."""
@@ -243,8 +243,8 @@ class ModelMemory:
         model = self.models[key]
         if self._strict and model.is_measured and model.need > self.limit:
             raise ModelFailed(
-                f"model {key[0]} needs {in_words(model.need)} of memory, and model_memory in node.toml "
-                f"allows {in_words(self.limit)}"
+                f"model {key[0]} needs {format_size(model.need)} of memory, and model_memory in node.toml "
+                f"allows {format_size(self.limit)}"
             )
 
     # -- reports -----------------------------------------------------------------------------------
@@ -262,7 +262,7 @@ class ModelMemory:
 
     def describe_usage(self) -> str:
         """The loaded models with their sizes, for error messages."""
-        loaded = [f"{model} ({in_words(one.reserved)})" for (model, _), one in self.models.items() if one.processes]
+        loaded = [f"{model} ({format_size(one.reserved)})" for (model, _), one in self.models.items() if one.processes]
         return ", ".join(loaded[:8]) + (f" and {len(loaded) - 8} more" if len(loaded) > 8 else "")
 
     # -- inside ------------------------------------------------------------------------------------
@@ -291,7 +291,7 @@ class ModelMemory:
             if not self._is_busy(other, now_ms):
                 found.append((0, one.used_ms, now_ms, other))
             else:
-                until_ms = one.loaded_ms + stay_ms(one.load_ms)
+                until_ms = one.loaded_ms + residency_ms(one.load_ms)
                 if not one.tasks and not one.kept:  # the end of its requests is not reported
                     until_ms = min(until_ms, one.online_ms + ONLINE_MS)
                 if request_times:

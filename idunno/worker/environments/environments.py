@@ -44,7 +44,7 @@ INSTALLERS_MAX: Final = 2
 
 
 class Progress:
-    """What is being done for an environment."""
+    """The current step of setting up an environment, for display."""
 
     def __init__(self) -> None:
         self.step, self.lines = "", LastLines()
@@ -97,7 +97,7 @@ class Environments(ModelCode):
         self, files: Sequence[ModelFile], progress: Progress, is_first: asyncio.Event | None = None
     ) -> AsyncIterator[str]:
         """As `environment`, for any files."""
-        wanted = await self._wanted(files)
+        wanted = await self._read_requirements(files)
         if not wanted:
             yield ""
             return
@@ -105,25 +105,25 @@ class Environments(ModelCode):
             await self._installed.tidy()
             self._is_tidy = True
         stored = StoredLists(self._files, environment_folder(files))
-        async with AsyncExitStack() as holding:
+        async with AsyncExitStack() as stack:
             try:
-                wheels = await self._others_list(stored, is_first)
+                wheels = await self._await_wheel_list(stored, is_first)
                 if wheels is not None:
-                    await holding.enter_async_context(self._installed.held(wheels))
+                    await stack.enter_async_context(self._installed.held(wheels))
                 if wheels is None or not await self._installed.has(wheels):
-                    async with self._installed.workplace() as folder:
+                    async with self._installed.temp_folder() as folder:
                         if wheels is None:
                             wheels = await self._resolve(stored, wanted, files, folder, progress)
-                            await holding.enter_async_context(self._installed.held(wheels))
+                            await stack.enter_async_context(self._installed.held(wheels))
                         await self._install(stored, wheels, folder, progress)
             except IdunnoError:
-                await holding.aclose()
+                await stack.aclose()
                 await self._installed.tidy()
                 raise
             progress.step = ""
             yield str(self._installed.environment(wheels))
 
-    async def _wanted(self, files: Sequence[ModelFile]) -> list[str]:
+    async def _read_requirements(self, files: Sequence[ModelFile]) -> list[str]:
         file, content = requirements_file(files), bytearray()
 
         async def keep(offset: int, piece: Buffer) -> None:
@@ -136,8 +136,9 @@ class Environments(ModelCode):
         await self._files.fetch(file.blocks, keep, what=file.path, timeout_s=STORE_S)
         return await on_disk(lambda: requirements.read_requirements(bytes(content)))
 
-    async def _others_list(self, stored: StoredLists, is_first: asyncio.Event | None) -> list[Wheel] | None:
-        """The stored list, for which this worker waits while it is another's turn to make it."""
+    async def _await_wheel_list(self, stored: StoredLists, is_first: asyncio.Event | None) -> list[Wheel] | None:
+        """The stored wheel list. Waits for it while another worker is resolving the
+        requirements."""
         while is_first is not None and not is_first.is_set() and self._machine.namespace.find(stored.name) is None:
             with suppress(TimeoutError):
                 await asyncio.wait_for(is_first.wait(), CHECK_S)

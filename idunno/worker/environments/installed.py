@@ -31,8 +31,8 @@ class Installed:
         self._packages, self._sets, self._work = folder / "packages", folder / "sets", folder / "work"
         self._bytes_max = bytes_max
         self._held: list[Sequence[Wheel]] = []
-        self._working: set[str] = set()
-        self._changing = asyncio.Lock()
+        self._temp_in_use: set[str] = set()
+        self._lock = asyncio.Lock()
 
     def package(self, wheel: Wheel) -> Path:
         return self._packages / f"{wheel.sha256}-{sys.implementation.cache_tag}"
@@ -44,7 +44,7 @@ class Installed:
     @asynccontextmanager
     async def held(self, wheels: Sequence[Wheel]) -> AsyncIterator[None]:
         """Keep the environment and its packages, also while they are being installed."""
-        async with self._changing:
+        async with self._lock:
             self._held.append(wheels)
         try:
             yield
@@ -54,16 +54,16 @@ class Installed:
                 os.utime(self.environment(wheels).with_suffix(".json"))
 
     @asynccontextmanager
-    async def workplace(self) -> AsyncIterator[Path]:
-        """An empty folder on the same disk."""
+    async def temp_folder(self) -> AsyncIterator[Path]:
+        """An empty temporary folder on the same disk."""
         folder = self._work / os.urandom(8).hex()
-        self._working.add(folder.name)
+        self._temp_in_use.add(folder.name)
         try:
             await on_disk(lambda: folder.mkdir(parents=True))
             yield folder
         finally:
             await on_disk(lambda: folders.remove(str(folder)))
-            self._working.remove(folder.name)
+            self._temp_in_use.remove(folder.name)
 
     async def has(self, wheels: Sequence[Wheel]) -> bool:
         return await on_disk(self.environment(wheels).with_suffix(".json").exists)
@@ -76,8 +76,7 @@ class Installed:
         await on_disk(lambda: unpacked.rename(self.package(wheel)))
 
     async def finish(self, wheels: Sequence[Wheel]) -> None:
-        """Make the environment, whose packages are there. Raises ModelFailed if there is no
-        space."""
+        """Link the extracted packages into the environment. Raises ModelFailed without space."""
         environment = self.environment(wheels)
         sizes = await on_disk(lambda: self._link(wheels, environment))
         needed = await self.tidy(sizes)
@@ -88,12 +87,12 @@ class Installed:
             )
         await on_disk(lambda: _commit(environment, sizes))
 
-    async def tidy(self, coming: dict[str, int] | None = None) -> int:
-        """Remove what rules 2 and 3 do not keep, with room for the packages that are `coming`.
-        Returns the bytes of all that stays."""
-        async with self._changing:
+    async def tidy(self, new_sizes: dict[str, int] | None = None) -> int:
+        """Remove what rules 2 and 3 do not keep, leaving room for the packages in `new_sizes`.
+        Returns the total bytes that remain."""
+        async with self._lock:
             held = list(self._held)
-            tidying = asyncio.ensure_future(on_disk(lambda: self._tidy(held, coming or {})))
+            tidying = asyncio.ensure_future(on_disk(lambda: self._tidy(held, new_sizes or {})))
             try:
                 return await asyncio.shield(tidying)
             finally:
@@ -105,19 +104,19 @@ class Installed:
             folders.link(str(package), str(environment))
         return {package.name: folders.stored_bytes(str(package)) for package in map(self.package, wheels)}
 
-    def _tidy(self, held: list[Sequence[Wheel]], coming: dict[str, int]) -> int:
+    def _tidy(self, held: list[Sequence[Wheel]], new_sizes: dict[str, int]) -> int:
         in_use = {self.environment(wheels).name for wheels in held}
         files = sorted(self._sets.glob("*.json"), key=lambda path: (path.stem in in_use, path.stat().st_mtime_ns))
-        kept, sizes = set(in_use), dict(coming)
+        kept, sizes = set(in_use), dict(new_sizes)
         for file in reversed(files):
-            with_it = {**sizes, **_sizes(file)}
-            if file.stem in in_use or sum(with_it.values()) <= self._bytes_max:
+            total = {**sizes, **_sizes(file)}
+            if file.stem in in_use or sum(total.values()) <= self._bytes_max:
                 kept.add(file.stem)
-                sizes = with_it
+                sizes = total
             else:
                 file.unlink()
         packages = {*sizes, *(self.package(wheel).name for wheels in held for wheel in wheels)}
-        for folder, names in ((self._sets, kept), (self._packages, packages), (self._work, self._working)):
+        for folder, names in ((self._sets, kept), (self._packages, packages), (self._work, self._temp_in_use)):
             for path in folder.glob("*"):
                 if path.stem not in names:
                     folders.remove(str(path))

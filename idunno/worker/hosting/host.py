@@ -128,15 +128,11 @@ class ModelHost:
     @property
     def processes_max(self) -> int:
         """The number of processes that fill the worker's cores."""
-        if (
-            not self._cores.threads
-            and self._main_runner is not None
-            and self._processes == 1
-            and self._main_runner.alive
-        ):
+        runner = self._main_runner
+        if not self._cores.threads and runner is not None and self._processes == 1 and runner.alive:
             now_ms = self._loader.now_ms()
             if not self._cores_used or now_ms >= self._cores_at_ms + MEASURE_MS:
-                self._cores_used, self._cores_at_ms = self._main_runner.cores_used or self._cores_used, now_ms
+                self._cores_used, self._cores_at_ms = runner.cores_used or self._cores_used, now_ms
         return self._cores.processes(self._cores_used)
 
     @property

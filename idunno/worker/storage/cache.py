@@ -1,11 +1,9 @@
-# Local copies of files in SDFS that this worker needs: models' files and
-# jobs' inputs.
+# The worker's LRU cache of files from SDFS: model files and job inputs.
 #
 # Rule 1: an entry is identified by its content. Equal files are one entry, which is fetched once,
 #         even when several tasks need it at the same moment.
-# Rule 2: an entry in use is pinned and stays. When the cache is full the others go, least recently
-#         used first. A request that finds no room waits for pins to be released, and fails if that
-#         does not happen in time.
+# Rule 2: an entry in use is pinned and stays. When the cache is full the others are evicted. A
+#         request that finds no room waits for pins to be released, for ROOM_S at most.
 # Rule 3: nothing here outlives the process. After a start files are fetched again, usually from the
 #         node's own blocks. So nothing has to be synced, and nobody can read a torn file.
 # Rule 4: an entry has a folder of its own. Folders are numbered and used again, because a Disk
@@ -32,7 +30,7 @@ log = logging.getLogger("idunno.worker")
 FOLDER: Final = "cache"
 BYTES_MAX: Final = 4 * 1024**3
 FETCH_S: Final = 120.0
-"""For one entry: 4 GiB from a peer over gigabit take 35 s."""
+"""Timeout for fetching one entry: 4 GiB from a peer over gigabit take 35 s."""
 ROOM_S: Final = 60.0
 """How long a request waits for others to release their pins."""
 
@@ -47,8 +45,7 @@ class Fetcher(Protocol):
 
 
 class Part(msgspec.Struct, frozen=True):
-    """A file of an entry: where it goes in the entry's folder, its name in SDFS (for messages), and
-    its content."""
+    """A file of an entry. `path`: within the entry's folder; `name`: in SDFS, for messages."""
 
     path: str
     name: str
@@ -62,9 +59,9 @@ class _Entry(msgspec.Struct, eq=False):
     parts: tuple[Part, ...]
     size: int
     pins: int = 0
-    reserved: bool = False  # its size counts in the cache's
+    reserved: bool = False  # its size is counted in `bytes_used`
     fetch: asyncio.Task[None] | None = None
-    made: list[str] = msgspec.field(default_factory=list)  # files on disk
+    paths: list[str] = msgspec.field(default_factory=list)  # files on disk
 
 
 class Pin:
@@ -85,9 +82,9 @@ class Cache:
         self._disk, self._files, self._bytes_max = disk, files, bytes_max
         self._entries: dict[str, _Entry] = {}  # least recently used first
         self._free_numbers: list[int] = []
-        self._numbers = 0
-        self._room = asyncio.Event()  # set whenever there may be more room
-        self._chores: set[asyncio.Task[None]] = set()
+        self._folder_count = 0
+        self._space_freed = asyncio.Event()  # set whenever there may be more room
+        self._cleanups: set[asyncio.Task[None]] = set()
         self.bytes_used = 0
 
     async def open(self) -> None:
@@ -96,7 +93,7 @@ class Cache:
         await self._clear(FOLDER)
 
     async def close(self) -> None:
-        tasks = [*self._chores, *(e.fetch for e in self._entries.values() if e.fetch is not None)]
+        tasks = [*self._cleanups, *(e.fetch for e in self._entries.values() if e.fetch is not None)]
         for task in tasks:
             task.cancel()
         if tasks:
@@ -115,7 +112,9 @@ class Cache:
         key = digest.hexdigest()
         entry = self._entries.pop(key, None)
         if entry is None:
-            entry = _Entry(key, f"{FOLDER}/{self._number()}", tuple(parts), sum(part.size for part in parts))
+            entry = _Entry(
+                key, f"{FOLDER}/{self._next_folder_number()}", tuple(parts), sum(part.size for part in parts)
+            )
             entry.fetch = asyncio.create_task(self._fetch(entry), name=f"fetch {parts[0].name}")
         self._entries[key] = entry
         entry.pins += 1
@@ -129,7 +128,7 @@ class Cache:
         return Pin(self, entry)
 
     async def prefetch(self, parts: Sequence[Part]) -> None:
-        """Fetch the files if there is free room for them. They go as soon as others need it."""
+        """Fetch the files if they fit without evicting others, and leave them unpinned."""
         if sum(entry.size for entry in self._entries.values()) + sum(part.size for part in parts) > self._bytes_max:
             return
         (await self.pin(parts)).release()
@@ -143,7 +142,7 @@ class Cache:
         if entry.pins == 0 and entry.fetch is not None and not entry.fetch.done():
             entry.fetch.cancel()  # nobody waits for it any longer; it cleans up after itself
             self._entries.pop(entry.key, None)
-        self._room.set()
+        self._space_freed.set()
 
     async def _fetch(self, entry: _Entry) -> None:
         try:
@@ -156,7 +155,7 @@ class Cache:
             if self._entries.get(entry.key) is entry:
                 del self._entries[entry.key]
             self._unreserve(entry)
-            self._chore(self._discard(entry))
+            self._start_cleanup(self._discard(entry))
             if isinstance(error, TimeoutError):
                 what = ", ".join(part.name for part in entry.parts[:3])
                 raise Exhausted(f"{what}: not fetched within {FETCH_S:g} s ({entry.size} bytes)") from None
@@ -168,7 +167,7 @@ class Cache:
         if "/" in part.path:
             await self._disk.make_directory(path.rpartition("/")[0])
         file = await self._disk.open(path, create=True)
-        entry.made.append(path)
+        entry.paths.append(path)
         try:
             await self._fill(file, part)
         finally:
@@ -198,8 +197,8 @@ class Cache:
         try:
             async with asyncio.timeout(ROOM_S):
                 while not self._evict_for(entry.size):
-                    self._room.clear()
-                    await self._room.wait()
+                    self._space_freed.clear()
+                    await self._space_freed.wait()
                 self.bytes_used += entry.size
                 entry.reserved = True
         except TimeoutError:
@@ -215,18 +214,18 @@ class Cache:
             if entry.pins == 0 and entry.fetch is None:
                 del self._entries[entry.key]
                 self._unreserve(entry)
-                self._chore(self._discard(entry))
+                self._start_cleanup(self._discard(entry))
         return self.bytes_used + size <= self._bytes_max
 
     def _unreserve(self, entry: _Entry) -> None:
         if entry.reserved:
             entry.reserved = False
             self.bytes_used -= entry.size
-            self._room.set()
+            self._space_freed.set()
 
     async def _discard(self, entry: _Entry) -> None:
         """Remove the files of an entry that left the cache, then let its folder be used again."""
-        for path in entry.made:
+        for path in entry.paths:
             try:
                 await self._disk.remove(path)
             except IdunnoError as error:
@@ -236,21 +235,21 @@ class Cache:
                 return
         heapq.heappush(self._free_numbers, int(entry.folder.rpartition("/")[2]))
 
-    def _chore(self, work: Coroutine[Any, Any, None]) -> None:
+    def _start_cleanup(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)
-        self._chores.add(task)
-        task.add_done_callback(self._chore_done)
+        self._cleanups.add(task)
+        task.add_done_callback(self._on_cleanup_done)
 
-    def _chore_done(self, task: asyncio.Task[None]) -> None:
-        self._chores.discard(task)
+    def _on_cleanup_done(self, task: asyncio.Task[None]) -> None:
+        self._cleanups.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("cache cleanup failed", exc_info=error)
 
-    def _number(self) -> int:
+    def _next_folder_number(self) -> int:
         if self._free_numbers:
             return heapq.heappop(self._free_numbers)
-        self._numbers += 1
-        return self._numbers
+        self._folder_count += 1
+        return self._folder_count
 
     async def _clear(self, folder: str) -> None:
         for entry in await self._disk.list(folder):

@@ -32,7 +32,7 @@ class PoisonRows(ModelFailed):
         self.queries = sorted(queries)
 
 
-class ProcessSource(Protocol):
+class Host(Protocol):
     """The part of ModelHost (hosting/host.py) that provides processes."""
 
     async def renew(self, dead: Runner) -> Runner:
@@ -48,9 +48,7 @@ class Run(Protocol):
 class Processes:
     """The processes that work for one task, one after another."""
 
-    def __init__(
-        self, host: ProcessSource, runner: Runner, run: Run, clock: Callable[[], float], limit_s: float
-    ) -> None:
+    def __init__(self, host: Host, runner: Runner, run: Run, clock: Callable[[], float], limit_s: float) -> None:
         self.runner: Runner | None = runner
         self._host, self._run, self._clock, self._ends_s, self._limit_s = host, run, clock, clock() + limit_s, limit_s
 

@@ -28,7 +28,7 @@ class Asked:
     work_s: float = 0.0
     kept: dict[NodeId, int] = field(default_factory=dict)
     changed_ms: int | None = None
-    gave_way_ms: dict[NodeId, int] = field(default_factory=dict)
+    yielded_ms: dict[NodeId, int] = field(default_factory=dict)
     answered: float = 1.0  # the share of its requests, in the last second
 
     @property
@@ -60,12 +60,12 @@ class Asking:
                     need=one.need,
                     load_ms=one.load_ms,
                     weight=one.weight,
-                    least=one.least,
+                    workers_min=one.least,
                     work_s=one.work_s,
                     use=uses.get(one.key, {}),
                     kept=dict(one.kept),
                     changed_ms=one.changed_ms,
-                    gave_way_ms=one.gave_way_ms,
+                    yielded_ms=one.yielded_ms,
                 )
                 for one in self.models.values()
             ]
@@ -77,8 +77,8 @@ class Asking:
                 more = change.processes - model.kept.pop(change.node, 0)
                 self.changes.append((self.now_ms, model.name, change.node, more))
                 model.changed_ms = self.now_ms
-                if change.gives_way:
-                    model.gave_way_ms[change.node] = self.now_ms
+                if change.yields:
+                    model.yielded_ms[change.node] = self.now_ms
                 if change.processes:
                     model.kept[change.node] = change.processes
 
@@ -102,7 +102,7 @@ class Asking:
             wait_ms = model.query_ms * load / (1 - load) / count if load < 0.99 else 1_000
             computed, slots = [(round(model.query_ms * 1000), rows)], self.workers[node].slots
             demand = Demand(*model.key, computed, round(wait_ms * 1000 * rows), processes_max=slots)
-            self.demand.heard(node, [demand], self.now_ms)
+            self.demand.record(node, [demand], self.now_ms)
 
 
 def workers(count: int, slots: int, memory: int) -> dict[NodeId, Worker]:

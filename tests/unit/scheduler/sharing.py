@@ -15,7 +15,7 @@ from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import LoadedModel
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, Polled, PollResult
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult
 from idunno.scheduler.core.dispatch.queues import JobHead
 from idunno.worker.core.model_memory import Key, ModelMemory
 from idunno.worker.core.task_stock import AHEAD, HELD_PER_SLOT
@@ -78,7 +78,7 @@ class Worker:
             )
             for key, one in self.memory.take_report()
         )
-        polled = Polled(
+        polled = PollInput(
             self.node,
             self.node,
             self.boot,
@@ -94,7 +94,7 @@ class Worker:
         self.polls += 1
         self.world.later(WAY_MS, lambda number=self.polls: self._arrive(polled, number))
 
-    def _arrive(self, polled: Polled, number: int) -> None:
+    def _arrive(self, polled: PollInput, number: int) -> None:
         if self.alive:
             self.heard = number
             self.world.carry_out(self.world.dispatch.poll(polled, int(self.world.now_ms)))
@@ -222,7 +222,7 @@ class Sharing:
         self.now_ms = until_ms
 
     def carry_out(self, outputs: list[Output]) -> None:
-        again_ms = self.dispatch.turns.again_ms
+        again_ms = self.dispatch.switching.again_ms
         if again_ms is not None and again_ms > self.again_ms:
             self.again_ms = again_ms
             self.later(again_ms - self.now_ms, lambda: self.carry_out(self.dispatch.wake(int(self.now_ms))))

@@ -137,7 +137,7 @@ async def test_who_lists_the_models_has_only_those_looked_at_that_fail(monkeypat
         leading = world.nodes[node_id(1)].service.leading()
         assert leading is not None
         for task in range(3):
-            leading.dispatch.health.judge("m07", ("j1", task), {node_id(2)}, None, "no memory", 0)
+            leading.dispatch.health.record_attempt("m07", ("j1", task), {node_id(2)}, None, "no memory", 0)
         looked, excluded = [], Health._excluded
 
         def counted(health: Health, model: str, holders: Set[NodeId]) -> Set[NodeId]:

@@ -16,8 +16,8 @@ from idunno.scheduler.core.dispatch.fairness import CREDIT_GRAINS, FairClock
 from idunno.scheduler.core.dispatch.queues import Queues
 from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned
-from idunno.scheduler.leader.leader import JOBS_A_TURN, SchedulerLeader
-from idunno.scheduler.leader.model_holders import MODELS_A_TURN, ModelHolders
+from idunno.scheduler.leader.leader import JOBS_PER_TURN, SchedulerLeader
+from idunno.scheduler.leader.model_holders import MODELS_PER_TURN, ModelHolders
 from tests.unit.scheduler.cluster import ANN, ROOT, World, node_id, until
 from tests.unit.scheduler.users import deployed, info, planned, put
 
@@ -68,7 +68,7 @@ def test_whose_turn_it_is_costs_the_same_with_a_thousand_clients_as_with_ten() -
         nonlocal looks
         clock: FairClock[str] = FairClock()
         for n in range(clients):
-            clock.wake(f"c{n}")
+            clock.activate(f"c{n}")
         clock._shares = Counting(clock._shares)  # type: ignore[assignment]
         looks = 0
         for turn in range(3 * clients):
@@ -87,9 +87,9 @@ def test_the_order_is_that_of_looking_at_every_client(seed: int) -> None:
         key, queries = rng.choice(keys), rng.randint(1, 50)
         what = rng.choice(("wake", "rest", "charge", "charge", "refund"))
         if what == "wake":
-            clock.wake(key, rng.choice((500, 1_000, 4_000)))
+            clock.activate(key, rng.choice((500, 1_000, 4_000)))
         elif what == "rest":
-            clock.rest(key)
+            clock.deactivate(key)
         elif what == "charge":
             clock.charge(rng.choice(clock.order() or keys), queries)
         else:
@@ -131,7 +131,7 @@ async def test_a_new_leader_opens_many_jobs_in_slices_and_in_order_and_takes_ove
         world.lead(1)
         await deployed(world)
         put(world, "input")
-        jobs = [f"j{n}" for n in range(JOBS_A_TURN * 2 + 100)]
+        jobs = [f"j{n}" for n in range(JOBS_PER_TURN * 2 + 100)]
         for job in jobs:
             world.do(c.SubmitJob(job, "digits", "input", 1, "npy", 10), ANN)
             world.do(c.PlanJob(job, 20, 10), world.node)
@@ -157,7 +157,7 @@ async def test_a_new_leader_opens_many_jobs_in_slices_and_in_order_and_takes_ove
         assert [(lease.job, lease.task) for lease in (await waiting).leases] == [("j1", 1)]
         await until(lambda: len(opened) == len(jobs) - 1)
         assert opened == [job for job in jobs if job != "j9"]
-        assert max(slices) == JOBS_A_TURN
+        assert max(slices) == JOBS_PER_TURN
         assert leading.dispatch.queues.ready_of_model("digits") == 2 * (len(jobs) - 1) - 4
 
 
@@ -192,7 +192,7 @@ async def test_a_model_that_changes_is_looked_at_alone_and_a_tick_without_change
 
     async with World() as world:
         world.lead(1)
-        models = [f"m{n:02}" for n in range(2 * MODELS_A_TURN + 5)]
+        models = [f"m{n:02}" for n in range(2 * MODELS_PER_TURN + 5)]
         for model in models:
             await deployed(world, model, workers=2)
         leading = world.nodes[node_id(1)].service.leading()
@@ -210,7 +210,7 @@ async def test_a_model_that_changes_is_looked_at_alone_and_a_tick_without_change
         world.do(c.SetPresence(node_id(5), "stopped", 0, "it stopped"), world.node)
         await until(lambda: not any(node_id(5) == w.node for r in world.machine.registry.models() for w in r.workers))
         assert set(looked) == set(models)
-        assert max(turns) == MODELS_A_TURN
+        assert max(turns) == MODELS_PER_TURN
 
 
 async def test_what_nodes_hold_is_the_same_kept_or_counted_anew_and_a_change_leaves_the_others_as_they_were() -> None:

@@ -1,5 +1,4 @@
-# The settings for operators, and the limits for what waits in the
-# scheduler.
+# The scheduler's settings and limits.
 from __future__ import annotations
 
 from typing import Final

@@ -1,5 +1,4 @@
-# Calls between workers and the scheduler. api/ has those of
-# clients.
+# Calls between workers and the scheduler. The calls of clients are in api/.
 from __future__ import annotations
 
 from typing import Final
@@ -13,8 +12,7 @@ from idunno.wire.calls import Empty, Method, Role
 
 
 class Lease(msgspec.Struct, frozen=True):
-    """A task that is handed to a worker. Task -1: count the rows of the job's input
-    (PlanDone)."""
+    """A task that is leased to a worker. Task -1: count the rows of the job's input (PlanDone)."""
 
     job: str
     task: int
@@ -28,7 +26,7 @@ class Lease(msgspec.Struct, frozen=True):
     input_blocks: list[Block]
     input_name: str
     input_version: int
-    rules: str = ""  # of reading the input; "": the first release's
+    rules: str = ""  # the rules for parsing the input; "": those of the first release
     # Rows that failed alone on another worker: each is run alone first (poison_rows.py).
     poison: list[int] = msgspec.field(default=[], name="deadly")
 
@@ -43,7 +41,7 @@ class Assignment(msgspec.Struct, frozen=True):
     files: list[ModelFile]
     load: bool = True  # False: let others load the version first, because there is no room for two
     owner: str = ""
-    is_untried: bool = False  # nobody has it ready, and it is to replace another: load it before reporting
+    is_untried: bool = False  # it replaces another version, and is ready nowhere: load it before reporting
 
 
 class AskFiles(msgspec.Struct, frozen=True):
@@ -117,7 +115,7 @@ class PlanDone(msgspec.Struct, frozen=True):
     node: NodeId
     job: str
     queries: int
-    rules: str = ""  # by which they were counted
+    rules: str = ""  # the parsing rules with which the rows were counted
     note: str = ""  # as in JobInfo
     query_us: int = 0  # as in task_size.Cost
     call_us: int = 0
@@ -154,7 +152,7 @@ class WorkerReport(msgspec.Struct, frozen=True):
     version: int
     error: str = ""  # "" means ready
     displaced_ms: int = 0  # for how long its set-up left no room for another version of the model
-    is_final: bool = False  # other workers would fail alike
+    is_final: bool = False  # the error would occur on every other worker too
 
 
 class Demand(msgspec.Struct, frozen=True):
@@ -163,9 +161,9 @@ class Demand(msgspec.Struct, frozen=True):
     model: str
     version: int
     computed: list[tuple[int, int]] = []  # on its node: microseconds for each row, and rows that took so long
-    waited_us: int = 0  # by all rows together, in its queue
+    waited_us: int = 0  # the total queue wait of all rows
     waiting: int = 0  # rows that are in its queue now
-    passed: int = 0  # rows that it gave to other nodes
+    passed: int = 0  # rows that it forwarded to other nodes
     processes_max: int = 1  # that would fill the cores of its node; the worker there adds this
 
 

@@ -3,8 +3,8 @@
 #
 # Rule 1: The reply rule, the write quorum and the workers follow the presence in the roster. Only
 #         the leader listens to gossip, here.
-# Rule 2: Bad news is written at once, good news only after STEADY_MS, so that a node that comes and
-#         goes does not fill the log.
+# Rule 2: A loss is written at once, a return only after STEADY_MS, so that a flapping node does not
+#         fill the log.
 # Rule 3: A verdict is about one process (boot). A verdict about an older process than the roster's
 #         says nothing about the present one, which then counts as not seen yet. After a power loss
 #         of all nodes, the detector may never hear of more than an old image of a disk.

@@ -20,9 +20,9 @@ from idunno.scheduler.core.common.messages import LoadedModel
 from idunno.scheduler.core.dispatch.leases import Lease, Worker
 from idunno.scheduler.core.dispatch.queues import JobHead
 
-SLOWER_BY: Final = 3
+STRAGGLER_FACTOR: Final = 3
 SLOW_MS: Final = 2_000
-"""Shorter tasks are not worth it: workers are checked once a second."""
+"""The time after which a task counts as slow. Workers are checked only once a second."""
 
 TaskKey: TypeAlias = tuple[str, int]  # job, task
 
@@ -34,13 +34,13 @@ class BackupTasks:
         # By worker: what a row of each loaded model costs there, in us.
         self._costs: dict[NodeId, dict[tuple[str, int], int]] = {}
 
-    def polled(self, node: NodeId, loaded: Collection[LoadedModel]) -> None:
+    def on_poll(self, node: NodeId, loaded: Collection[LoadedModel]) -> None:
         self._costs[node] = {(one.model, one.version): one.query_us for one in loaded if not one.is_gone}
 
     def lost(self, node: NodeId) -> None:
         self._costs.pop(node, None)
 
-    def at(self, job: str, task: int, node: NodeId) -> Lease | None:
+    def lease_at(self, job: str, task: int, node: NodeId) -> Lease | None:
         """The copy of the task that `node` has."""
         for lease in (self._leases.get((job, task)), self._copies.get((job, task))):
             if lease is not None and lease.node == node:
@@ -57,7 +57,7 @@ class BackupTasks:
         self._copies[key] = self._workers[node].leases[key] = copy
         return copy
 
-    def leave(self, lease: Lease, *, has_failed: bool = False) -> bool:
+    def drop_copy(self, lease: Lease, *, has_failed: bool = False) -> bool:
         """This copy has ended without a result. Returns whether it was only removed, because there
         is another one."""
         key = (lease.head.job, lease.task)
@@ -77,31 +77,30 @@ class BackupTasks:
             self._remove((job, task), copy)
         return copy
 
-    def idle(self) -> list[Worker]:
-        """The workers that have nothing to do."""
+    def idle_workers(self) -> list[Worker]:
         return [one for one in self._workers.values() if one.waiting and one.free and one.ready and not one.leases]
 
-    def offers(
+    def create(
         self, version: Callable[[JobHead], int], may_take: Callable[[Worker, Lease, int], bool], now_ms: int
     ) -> Iterator[tuple[Lease, int]]:
-        """New copies of slow tasks for workers that have nothing to do, each with the version of
-        the model that the worker will run."""
-        idle = self.idle()
-        for lease in self._slow(now_ms) if idle else ():
+        """Lease backups of slow tasks to idle workers. Yields each with the model version to
+        run."""
+        idle = self.idle_workers()
+        for lease in self._stragglers(now_ms) if idle else ():
             key = lease.head.model, version(lease.head)
             for worker in idle:
                 cost_us = self._cost_us(worker, key)
-                if cost_us and lease.computes_for(now_ms) * 1000 >= SLOWER_BY * cost_us * lease.queries:
+                if cost_us and lease.computing_ms(now_ms) * 1000 >= STRAGGLER_FACTOR * cost_us * lease.queries:
                     copy = self.add(lease, worker.node, now_ms) if may_take(worker, lease, now_ms) else None
                     if copy is not None:
                         idle.remove(worker)
                         yield copy, key[1]
                         break
 
-    def _slow(self, now_ms: int) -> list[Lease]:
+    def _stragglers(self, now_ms: int) -> list[Lease]:
         """The tasks that have been computed for long, the longest first."""
-        found = [one for one in self._leases.values() if one.computes_for(now_ms) >= SLOW_MS and not one.has_failed]
-        return sorted(found, key=lambda lease: lease.computes_for(now_ms), reverse=True)
+        found = [one for one in self._leases.values() if one.computing_ms(now_ms) >= SLOW_MS and not one.has_failed]
+        return sorted(found, key=lambda lease: lease.computing_ms(now_ms), reverse=True)
 
     def _cost_us(self, worker: Worker, key: tuple[str, int]) -> int:
         """What a row costs on that worker; 0: it has not loaded the model, or nobody has measured

@@ -1,24 +1,19 @@
-# Which worker works on which task: leases, polls, and tasks that
-# are given back.
+# Assigns tasks to workers: leases, polls, and returned tasks.
 #
-# Rule 1: Leases are soft state of one leader in one term. Only the ledger says what is done and how
-#         many attempts have ended. This file never guesses that: `completed`, `ended` and `close`
-#         tell it once the change is applied.
-# Rule 2: A worker gets tasks only of models that it calls ready, and no more tasks than it has
-#         asked for, except for one that is urgent. As long as there is such a task, it gets one at
-#         every poll. The order among models, clients and jobs is in queues.py. A worker does not
-#         get tasks that failed on it while another worker may take them. While it is excluded, it
-#         gets one task now and then (health.py). A paused worker ends the tasks that it has, and
-#         counts as one that has no model ready.
-# Rule 3: The leases of a lost worker end at once. But a task is handed out again only when the end
-#         of its attempt is applied, so that the log counts the attempts of a poison task,
-#         whichever node leads.
-# Rule 4: A new leader withholds the tasks that the log calls ready, because workers may already
-#         have them. It waits until every awaited worker has reported what it holds, but at most
-#         GRACE_MS. Handing out a task twice is harmless (a second completion changes nothing), but
-#         it is waste.
-# Rule 5: A task that waits at a worker for SLOW_MS, behind a slow one or for memory, is taken back
-#         if another worker has nothing to do. That ends no attempt.
+# Rule 1: Leases are soft state of one leader in one term. Only the ledger determines what is done
+#         and how many attempts have ended: `completed`, `ended` and `close` report applied changes.
+# Rule 2: A worker gets tasks only of models that it reports ready, and no more than it requested,
+#         except for one urgent task. While such a task exists, every poll gets one. queues.py
+#         orders models, clients and jobs. A worker does not get tasks that failed on it while
+#         another worker may take them. An excluded worker gets an occasional probe task
+#         (health.py). A paused worker finishes its tasks, and counts as having no model ready.
+# Rule 3: A lost worker's leases end at once. But a task is leased again only when the end of its
+#         attempt is applied, so that the log counts a poison task's attempts, whichever node leads.
+# Rule 4: A new leader withholds ready tasks, because workers may already have them. It waits until
+#         every awaited worker has reported its tasks, for GRACE_MS at most. Leasing a task twice is
+#         harmless (a second completion changes nothing), but wasteful.
+# Rule 5: A task that waits at a worker for SLOW_MS, behind a slow one or for memory, is reclaimed
+#         if another worker is idle. That ends no attempt.
 from __future__ import annotations
 
 from collections.abc import Iterable
@@ -32,10 +27,10 @@ from idunno.scheduler.core.common.messages import Held
 from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS, BackupTasks
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
 from idunno.scheduler.core.dispatch.health import Health
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, Polled, PollResult, Worker
-from idunno.scheduler.core.dispatch.model_turns import ModelTurns
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult, Worker
+from idunno.scheduler.core.dispatch.model_turns import ModelSwitching
 from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
-from idunno.scheduler.core.dispatch.queues import PLAN, JobHead, Pick, Queues, Ready, Tried
+from idunno.scheduler.core.dispatch.queues import PLAN, History, JobHead, Pick, Queues, Ready
 from idunno.scheduler.core.dispatch.verdicts import Verdicts
 from idunno.scheduler.core.placement.kept_models import KeptModels
 
@@ -45,34 +40,30 @@ again within the time that a new connection takes."""
 SILENT_MS: Final = 30_000
 """A worker that has not polled for this long is lost, whatever membership reports: three long polls
 of 10 s."""
-URGED_MAX: Final = 4
+URGENT_MODELS_MAX: Final = 4
 """The number of models checked for an urgent task whenever a task ends."""
 LEASES_MAX: Final = 64
-"""The most leases that a poll may ask for. This bounds the response, whatever the worker
-reports."""
+"""The most leases per poll. This bounds the response, whatever the worker requests."""
 
 
 class Dispatch:
-    """The dispatcher of one term. The same calls in the same order give the same outputs. Times are
-    in ms of one steady clock.
-
-    `wall_ms` is only written into decisions, for display.
-    """
+    """The deterministic dispatcher of one term. Times are in ms of one monotonic clock; `wall_ms`
+    is only written into decisions, for display."""
 
     def __init__(self, now_ms: int, awaited: Iterable[NodeId], decisions: Decisions, ready: Ready) -> None:
         self.queues = Queues(ready)
-        self.turns = ModelTurns(self.queues.clock, self.queues.ready_of_model, ready.file_bytes)
-        self.kept = KeptModels(self.turns.need, self.turns.memory)
+        self.switching = ModelSwitching(self.queues.clock, self.queues.ready_of_model, ready.file_bytes)
+        self.kept = KeptModels(self.switching.need, self.switching.memory)
         self._ready = ready
         self.workers: dict[NodeId, Worker] = {}
         self.leases: dict[tuple[str, int], Lease] = {}
-        self.copies = BackupTasks(self.workers, self.leases)
+        self.backups = BackupTasks(self.workers, self.leases)
         self.health = Health()
         self.poison = PoisonRows()
         self.paused: frozenset[NodeId] = frozenset()
         self._holders: dict[str, set[NodeId]] = {}  # model -> workers that have it ready
         self.verdicts = Verdicts(
-            self.health, self.poison, ready, self._holders, self._name, lambda node: node in self.paused, self._decided
+            self.health, self.poison, ready, self._holders, self._name, lambda node: node in self.paused, self._record
         )
         self.decisions = decisions
         self.wall_ms = 0
@@ -94,16 +85,15 @@ class Dispatch:
         self.queues.add_job(head, withheld=old and self.recovering)
 
     def close(self, job: str) -> list[Output]:
-        """The job is finished, cancelled or gone. Hand out no more of its tasks, and tell the
-        workers that have some to stop."""
-        return self._void(job, sorted(self.queues.drop_job(job)))
+        """The job is finished, cancelled or deleted. Dequeue its tasks, and revoke their leases."""
+        return self._revoke_tasks(job, sorted(self.queues.drop_job(job)))
 
     def cut(self, job: str, cuts: tuple[Cut, ...]) -> list[Output]:
         """The open job was repartitioned. Call `wake` afterwards."""
         void = self.queues.cut(job, cuts)
         for lease in (self.leases[job, task] for task in void):
             self.queues.refund(lease.head, lease.queries)
-        return self._void(job, void)
+        return self._revoke_tasks(job, void)
 
     def completed(self, job: str, task: int, now_ms: int) -> list[Output]:
         """The task has a result, whichever worker made it."""
@@ -111,12 +101,12 @@ class Dispatch:
         lease = self.leases.get((job, task))
         if lease is None:
             return []
-        copy = self._end_copy(job, task)
-        node, told = lease.node, [] if lease.reporting else self._tell_void(lease)
-        self._end(lease)
+        copy = self._end_backup(job, task)
+        node, revoked = lease.node, [] if lease.reporting else self._revoke(lease)
+        self._end_lease(lease)
         worker = self.workers.get(node)
         # The worker's poll may be waiting because the worker had enough tasks. Now it has one less.
-        return copy + (told or (self._serve(worker, now_ms) if worker is not None else []))
+        return copy + (revoked or (self._fill_poll(worker, now_ms) if worker is not None else []))
 
     def ended(self, job: str, task: int, attempts: int, *, again: bool) -> list[Output]:
         """`attempts` attempts of the task have ended, as applied. `again`: the task is ready for
@@ -130,9 +120,9 @@ class Dispatch:
             # the turn.
             if not lease.reporting:
                 self.queues.refund(lease.head, lease.queries)
-                outputs = self._tell_void(lease)
-            outputs += self._end_copy(job, task)
-            self._end(lease)
+                outputs = self._revoke(lease)
+            outputs += self._end_backup(job, task)
+            self._end_lease(lease)
         if again:
             self.queues.put(job, task)
         else:
@@ -142,35 +132,35 @@ class Dispatch:
     def reporting(self, job: str, task: int, node: NodeId) -> None:
         """`node` has reported the end of the task, and the report is on its way into the log. The
         task is not given back meanwhile."""
-        lease = self.copies.at(job, task, node)
+        lease = self.backups.lease_at(job, task, node)
         if lease is not None:
             lease.reporting = True
 
     def leave(self, job: str, task: int, node: NodeId) -> bool:
-        """`node` has ended its work on the task without a result. Returns whether another worker
-        goes on with the same attempt."""
-        lease = self.copies.at(job, task, node)
-        return lease is not None and self.copies.leave(lease, has_failed=True)
+        """`node` has stopped the task without a result. Returns whether another worker still runs
+        the same attempt."""
+        lease = self.backups.lease_at(job, task, node)
+        return lease is not None and self.backups.drop_copy(lease, has_failed=True)
 
     def reported(self, job: str, task: int, node: NodeId) -> list[Output]:
         """The proposal that `reporting` announced is over. If the lease is still here, the proposal
         failed, and the worker will report again."""
-        lease = self.copies.at(job, task, node)
+        lease = self.backups.lease_at(job, task, node)
         if lease is None or not lease.reporting:
             return []
         lease.reporting = False
         worker = self.workers.get(node)
-        if (worker is not None and (job, task) in worker.leases) or self.copies.leave(lease):
+        if (worker is not None and (job, task) in worker.leases) or self.backups.drop_copy(lease):
             return []
-        return [self._give_back(lease, f"worker {node} was lost while it reported")]
+        return [self._end_attempt(lease, f"worker {node} was lost while it reported")]
 
     # -- workers -----------------------------------------------------------------------------------
 
-    def poll(self, polled: Polled, now_ms: int) -> list[Output]:
+    def poll(self, polled: PollInput, now_ms: int) -> list[Output]:
         """Record a worker's poll. The worker counts as waiting until a PollResult for it comes out,
-        or until `poll_over`. Raises Conflict."""
+        or until `close_poll`. Raises Conflict."""
         outputs: list[Output] = []
-        self.poll_over(polled.node)
+        self.close_poll(polled.node)
         worker = self.workers.get(polled.node)
         if worker is not None and polled.boot != worker.boot:
             if polled.boot < worker.boot:
@@ -182,33 +172,33 @@ class Dispatch:
             worker = None
         if worker is None:
             worker = self.workers[polled.node] = Worker(polled.node, polled.name, polled.boot, polled.slots, now_ms)
-            self.kept.take_over(polled.node, polled.kept)
-        worker.heard_ms, worker.slots, worker.name = now_ms, max(1, polled.slots), polled.name
-        self.health.polled(polled.node, polled.boot)
+            self.kept.adopt(polled.node, polled.kept)
+        worker.polled_ms, worker.slots, worker.name = now_ms, max(1, polled.slots), polled.name
+        self.health.on_poll(polled.node, polled.boot)
         ready: dict[str, set[int]] = {}
         for model, version in polled.ready:
             ready.setdefault(model, set()).add(version)
-        self._holds(worker, ready)
+        self._set_models(worker, ready)
         worker.free, worker.has_spare = max(0, min(LEASES_MAX, polled.free)), polled.has_spare
-        drop, gave_back = self._reconcile(worker, polled.held, now_ms)
+        drop, requeued = self._reconcile(worker, polled.held, now_ms)
         at_work = [self._key(lease.head) for lease in worker.leases.values()]
-        self.copies.polled(worker.node, polled.loaded or ())
-        self.turns.polled(worker.node, polled.loaded, at_work, now_ms, memory=polled.memory, room=polled.room)
-        outputs += self._heard_from(worker.node, now_ms)
+        self.backups.on_poll(worker.node, polled.loaded or ())
+        self.switching.on_poll(worker.node, polled.loaded, at_work, now_ms, memory=polled.memory, room=polled.room)
+        outputs += self._end_wait_for(worker.node, now_ms)
         worker.waiting = True  # only now, because its response must carry `drop`
-        outputs += self._serve(worker, now_ms, drop)
-        return outputs + self.wake(now_ms) if gave_back else outputs
+        outputs += self._fill_poll(worker, now_ms, drop)
+        return outputs + self.wake(now_ms) if requeued else outputs
 
     def pause(self, nodes: frozenset[NodeId]) -> None:
-        """Exactly these nodes get no tasks from now on. Call `wake` afterwards."""
+        """Replace the set of paused nodes. Call `wake` afterwards."""
         changed, self.paused = self.paused ^ nodes, nodes
         for node in changed:
             worker = self.workers.get(node)
             if worker is not None:
-                self._holds(worker, worker.loaded)
+                self._set_models(worker, worker.loaded)
 
-    def poll_over(self, node: NodeId) -> None:
-        """The node's poll got its response in another way, timed out, or was cut."""
+    def close_poll(self, node: NodeId) -> None:
+        """The node's poll got its response in another way, timed out, or was cancelled."""
         worker = self.workers.get(node)
         if worker is not None:
             worker.waiting = False
@@ -217,43 +207,43 @@ class Dispatch:
         """The worker is gone, or counts as gone. Give back all tasks that it held."""
         worker = self.workers.pop(node, None)
         outputs: list[Output] = []
-        self.turns.lost(node)
+        self.switching.lost(node)
         self.kept.lost(node)
-        self.copies.lost(node)
+        self.backups.lost(node)
         if worker is not None:
-            self._holds(worker, {})
+            self._set_models(worker, {})
             # If the worker is alive after all, its poll must not wait on, because this scheduler
             # has forgotten the worker.
             outputs = [PollResult(node)] if worker.waiting else []
             held = list(worker.leases.values())
             worker.leases.clear()
-            ended = [lease for lease in held if not lease.reporting and not self.copies.leave(lease)]
-            outputs += [self._give_back(lease, why) for lease in ended]
-            self._decided(f"{why}: {len(held)} of its tasks were given back", node)
+            ended = [lease for lease in held if not lease.reporting and not self.backups.drop_copy(lease)]
+            outputs += [self._end_attempt(lease, why) for lease in ended]
+            self._record(f"{why}: {len(held)} of its tasks were given back", node)
         return outputs
 
-    def not_awaited(self, node: NodeId, now_ms: int) -> list[Output]:
+    def stop_awaiting(self, node: NodeId, now_ms: int) -> list[Output]:
         """The node failed, so a new leader need not wait for it to report what it holds."""
-        return self._heard_from(node, now_ms)
+        return self._end_wait_for(node, now_ms)
 
     def tick(self, now_ms: int) -> list[Output]:
         """End the grace period when it is over, and give back the tasks of silent workers. Call
         this about once a second."""
         outputs: list[Output] = []
-        self.turns.tick(now_ms)
-        self.turns.late.tick(lambda model: len(self._holders.get(model, ())), now_ms)
+        self.switching.tick(now_ms)
+        self.switching.starved.tick(lambda model: len(self._holders.get(model, ())), now_ms)
         if self.recovering and now_ms >= self._grace_until_ms:
             self._awaited.clear()
-            outputs += self._heard_from(None, now_ms)
-        silent = [w for w in self.workers.values() if now_ms - w.heard_ms > SILENT_MS]
+            outputs += self._end_wait_for(None, now_ms)
+        silent = [w for w in self.workers.values() if now_ms - w.polled_ms > SILENT_MS]
         for worker in sorted(silent, key=lambda w: w.node):
             outputs += self.lost(worker.node, f"worker {worker.name} has not polled for {SILENT_MS // 1000} s")
-        return outputs + self._copy_slow_tasks(now_ms)
+        return outputs + self._start_backups(now_ms)
 
     def wake(self, now_ms: int) -> list[Output]:
         """Hand out tasks that have become ready: one to each waiting worker per round, the least
         busy worker first. Workers that have loaded the model come before all others."""
-        self.turns.again_ms = None
+        self.switching.again_ms = None
         given: dict[NodeId, list[tuple[Lease, int]]] = {}
         for only_loaded in (True, False):
             if not self.queues:
@@ -270,19 +260,18 @@ class Dispatch:
                             still.append(worker)
                 todo = still
         if not given:
-            given = self._urge(now_ms)
+            given = self._grant_urgent(now_ms)
         for node in given:
             self.workers[node].waiting = False
         return [PollResult(node, tuple(leases)) for node, leases in given.items()]
 
-    def at_hand(self, model: str) -> int:
-        """How many workers can begin with tasks of the model at once, because they have loaded
-        it."""
-        return sum(self.turns.has(node, model) for node in self._holders.get(model, ()))
+    def loaded_count(self, model: str) -> int:
+        """How many workers have the model loaded, and so can start its tasks at once."""
+        return sum(self.switching.has(node, model) for node in self._holders.get(model, ()))
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _serve(self, worker: Worker, now_ms: int, drop: tuple[Held, ...] = ()) -> list[Output]:
+    def _fill_poll(self, worker: Worker, now_ms: int, drop: tuple[Held, ...] = ()) -> list[Output]:
         if not worker.waiting:
             return []
         leases: list[tuple[Lease, int]] = []
@@ -293,14 +282,13 @@ class Dispatch:
         worker.waiting = False
         return [PollResult(worker.node, tuple(leases), drop)]
 
-    def _urge(self, now_ms: int) -> dict[NodeId, list[tuple[Lease, int]]]:
-        """If it is the turn of a model that has no task at any worker, give one to a busy worker
-        that has loaded it. Otherwise a small job would wait twice for a worker to ask: to be
-        planned, and to be run."""
-        for model in self.queues.clock.next_few(URGED_MAX) if len(self.queues.clock) > 1 else ():
+    def _grant_urgent(self, now_ms: int) -> dict[NodeId, list[tuple[Lease, int]]]:
+        """If the next model has no leased task, lease one to a busy worker that has it loaded.
+        Otherwise a small job would wait for two polls: one to be planned, and one to be run."""
+        for model in self.queues.clock.next_keys(URGENT_MODELS_MAX) if len(self.queues.clock) > 1 else ():
             if any(lease.head.model == model for lease in self.leases.values()):
                 continue
-            for node in sorted(self.turns.loaded_on(model)):
+            for node in sorted(self.switching.loaded_on(model)):
                 worker = self.workers[node]
                 if worker.waiting and worker.has_spare and (granted := self._grant(worker, now_ms, only=model)):
                     return {node: [granted]}
@@ -309,25 +297,24 @@ class Dispatch:
     def _grant(
         self, worker: Worker, now_ms: int, *, only_loaded: bool = False, only: str = ""
     ) -> tuple[Lease, int] | None:
-        """Lease the next task to `worker`. Returns the lease and the model version that the worker
-        will run, or None when there is no task for it. `only_loaded`: only of models that it has
-        loaded. `only`: only of this model, if it is loaded."""
-        order = self.turns.late.first(self.queues.order())
+        """Lease the next task to `worker`, if any. Returns the lease and the model version to run.
+        `only_loaded`: consider only loaded models. `only`: only this model, if it is loaded."""
+        order = self.switching.starved.first(self.queues.order())
         busy_with = {lease.head.model for lease in worker.leases.values()}
-        choices = self.turns.loaded if only_loaded or only else self.turns.choices
-        for model, versions, is_far in choices(worker.node, worker.ready, [only] if only else order, now_ms):
+        choices = self.switching.loaded if only_loaded or only else self.switching.choices
+        for model, versions, only_retries in choices(worker.node, worker.ready, [only] if only else order, now_ms):
             holders = self._holders[model]
             if not self.health.may_take(worker.node, model, holders, busy_with, now_ms):
                 continue
-            if len(worker.leases) >= worker.slots and self._scarce(model):
-                # A busy worker's stock must not take tasks that another worker could start now.
+            if len(worker.leases) >= worker.slots and self._idle_can_take_all(model):
+                # A busy worker must not prefetch tasks that another worker could start now.
                 continue
 
-            only_failed = is_far or self.kept.keeps_out(worker.node, (model, max(versions)), holders)
+            only_failed = only_retries or self.kept.defers_tasks(worker.node, (model, max(versions)), holders)
 
-            def may_retry(tried: Tried, model: str = model) -> bool:
-                holders = self._holders_of(model, tried.version)
-                return self.health.may_retry(worker.node, model, tried.failed_on, holders)
+            def may_retry(history: History, model: str = model) -> bool:
+                holders = self._holders_of(model, history.version)
+                return self.health.may_retry(worker.node, model, history.failed_on, holders)
 
             pick: Pick | None = None
             while pick is None:
@@ -341,11 +328,11 @@ class Dispatch:
                 continue
             lease = self._lease(pick, worker, now_ms)
             weight = self.queues.weight(model) / WEIGHT_ONE
-            self.turns.given(worker.node, self._key(pick.head), pick.queries / weight, now_ms)
+            self.switching.on_lease(worker.node, self._key(pick.head), pick.queries / weight, now_ms)
             if pick.task != PLAN:
-                self.turns.late.given(*self._key(pick.head), pick.queries, now_ms)
-            self._decided(
-                f"{lease.what} of job {pick.head.job}, attempt {pick.attempt + 1}, went to "
+                self.switching.starved.on_lease(*self._key(pick.head), pick.queries, now_ms)
+            self._record(
+                f"{lease.label} of job {pick.head.job}, attempt {pick.attempt + 1}, went to "
                 f"{worker.name}: {model} comes first of {len(order)} models with work, "
                 f"{self.queues.ready_of_model(model)} more of its tasks are ready, and it is "
                 f"{self.queues.clock.lag(model):.0f} rows behind the model that was served most",
@@ -359,12 +346,12 @@ class Dispatch:
     def _key(self, head: JobHead) -> tuple[str, int]:
         return head.model, self._ready.version(head.model, head.version)
 
-    def _scarce(self, model: str) -> bool:
+    def _idle_can_take_all(self, model: str) -> bool:
         """Whether other workers can start all ready tasks of the model now."""
         free = 0
         for node in self._holders[model]:
             worker = self.workers[node]
-            free += worker.waiting and len(worker.leases) < worker.slots and self.turns.has(node, model)
+            free += worker.waiting and len(worker.leases) < worker.slots and self.switching.has(node, model)
         return self.queues.ready_of_model(model) <= free
 
     def _holders_of(self, model: str, version: int) -> set[NodeId]:
@@ -372,8 +359,7 @@ class Dispatch:
         version = self._ready.version(model, version)
         return {node for node in self._holders[model] if version in self.workers[node].ready[model]}
 
-    def _holds(self, worker: Worker, loaded: dict[str, set[int]]) -> None:
-        """`worker` has exactly these models loaded from now on."""
+    def _set_models(self, worker: Worker, loaded: dict[str, set[int]]) -> None:
         worker.loaded = loaded
         ready = loaded if worker.node not in self.paused else {}
         for model in worker.ready.keys() - ready.keys():
@@ -393,7 +379,7 @@ class Dispatch:
             self._planning[head.client] = self._planning.get(head.client, 0) + 1
         return lease
 
-    def _end(self, lease: Lease) -> None:
+    def _end_lease(self, lease: Lease) -> None:
         key = (lease.head.job, lease.task)
         del self.leases[key]
         worker = self.workers.get(lease.node)
@@ -406,29 +392,29 @@ class Dispatch:
             else:
                 del self._planning[lease.head.client]
 
-    def _give_back(self, lease: Lease, why: str) -> EndAttempt:
+    def _end_attempt(self, lease: Lease, why: str) -> EndAttempt:
         lease.ended = True
         return EndAttempt(lease.head.job, lease.task, lease.attempt, lease.node, why)
 
     def _reconcile(self, worker: Worker, held: Iterable[Held], now_ms: int) -> tuple[tuple[Held, ...], bool]:
         """Compare the tasks that `worker` holds with its leases. Returns the tasks that it must
         drop, and whether some of its leases are ready for others again."""
-        gave_back = False
+        requeued = False
         drop: list[Held] = []
         kept: set[tuple[str, int]] = set()
         for item in held:
             key = (item.job, item.task)
-            lease = self.copies.at(*key, worker.node) or self.leases.get(key)
+            lease = self.backups.lease_at(*key, worker.node) or self.leases.get(key)
             if lease is not None and lease.node != worker.node and lease.attempt == item.attempt and item.computing_ms:
-                # Under an older leader it had a second copy of the task, or this one is the second.
-                lease = self.copies.add(lease, worker.node, now_ms) or lease
+                # An older leader gave the task to two workers.
+                lease = self.backups.add(lease, worker.node, now_ms) or lease
             if lease is not None:
                 if lease.node == worker.node and lease.attempt == item.attempt and not lease.ended:
                     # Also after the worker counted as lost while its report was on the way.
                     worker.leases[key] = lease
                     lease.computing_from_ms = now_ms - item.computing_ms if item.computing_ms else None
                     lease.queued_ms = item.queued_ms
-                    if self._take_back(lease):
+                    if self._should_reclaim(lease):
                         worker.free = 0  # or it would get the task again at once
                         drop.append(item)
                     else:
@@ -442,7 +428,7 @@ class Dispatch:
                 continue
             self._lease(pick, worker, now_ms)
             kept.add(key)
-            self._decided(
+            self._record(
                 f"task {item.task} of job {item.job} stays with {worker.name}, which has worked "
                 "on it since before this leader",
                 pick.head.job,
@@ -452,27 +438,27 @@ class Dispatch:
             if key not in kept and not lease.reporting:
                 # It is taken back, or the response with this lease got lost. No worker has begun:
                 # no attempt ended, and the task is as ready as before.
-                if self.copies.leave(lease):
+                if self.backups.drop_copy(lease):
                     continue
-                self._end(lease)
+                self._end_lease(lease)
                 self.queues.refund(lease.head, lease.queries)
                 self.queues.put(*key)
-                gave_back = True
-        return tuple(drop), gave_back
+                requeued = True
+        return tuple(drop), requeued
 
-    def _take_back(self, lease: Lease) -> bool:
+    def _should_reclaim(self, lease: Lease) -> bool:
         """Whether the task has waited for longer than an idle worker would take to begin it."""
         if lease.queued_ms < SLOW_MS:
             return False
         model, version = self._key(lease.head)
-        is_worth_a_load = lease.queued_ms >= SLOW_MS + (self.turns.load_ms(model, version) or SILENT_MS)
-        now_ms = self.workers[lease.node].heard_ms
-        able = (one for one in self.copies.idle() if version in one.ready.get(model, ()))
-        near = (one for one in able if is_worth_a_load or self.turns.has(one.node, model))
-        if not any(self._may_help(one, lease, now_ms) for one in near):
+        is_worth_a_load = lease.queued_ms >= SLOW_MS + (self.switching.load_ms(model, version) or SILENT_MS)
+        now_ms = self.workers[lease.node].polled_ms
+        able = (one for one in self.backups.idle_workers() if version in one.ready.get(model, ()))
+        near = (one for one in able if is_worth_a_load or self.switching.has(one.node, model))
+        if not any(self._may_take_over(one, lease, now_ms) for one in near):
             return False
-        self._decided(
-            f"{lease.what} of job {lease.head.job} was taken back from {self._name(lease.node)}: it has waited there "
+        self._record(
+            f"{lease.label} of job {lease.head.job} was taken back from {self._name(lease.node)}: it has waited there "
             f"for {lease.queued_ms // 1000} s, and another worker is idle",
             model,
             lease.head.job,
@@ -480,23 +466,23 @@ class Dispatch:
         )
         return True
 
-    def _may_help(self, worker: Worker, lease: Lease, now_ms: int) -> bool:
-        """Whether the worker may have a task that another one has."""
+    def _may_take_over(self, worker: Worker, lease: Lease, now_ms: int) -> bool:
+        """Whether the worker may run a task that is leased to another."""
         model = lease.head.model
         if worker.node in self._ready.failed_on(lease.head.job, lease.task):
             return False
         return self.health.may_take(worker.node, model, self._holders[model], set(), now_ms)
 
-    def _copy_slow_tasks(self, now_ms: int) -> list[Output]:
+    def _start_backups(self, now_ms: int) -> list[Output]:
         outputs: list[Output] = []
-        for copy, version in self.copies.offers(lambda head: self._key(head)[1], self._may_help, now_ms):
+        for copy, version in self.backups.create(lambda head: self._key(head)[1], self._may_take_over, now_ms):
             worker = self.workers[copy.node]
             worker.waiting = False
             outputs.append(PollResult(worker.node, ((copy, version),)))
             first = self.leases[copy.head.job, copy.task]
-            self._decided(
+            self._record(
                 f"task {copy.task} of job {copy.head.job} went to {worker.name}, too: {self._name(first.node)} has "
-                f"computed it for {first.computes_for(now_ms) // 1000} s, and such tasks take less",
+                f"computed it for {first.computing_ms(now_ms) // 1000} s, and such tasks take less",
                 copy.head.model,
                 copy.head.job,
                 worker.node,
@@ -504,22 +490,21 @@ class Dispatch:
             )
         return outputs
 
-    def _void(self, job: str, tasks: list[int]) -> list[Output]:
-        """End the leases of these tasks, and tell their workers."""
+    def _revoke_tasks(self, job: str, tasks: list[int]) -> list[Output]:
+        """End the leases of these tasks, and notify their workers."""
         outputs: list[Output] = []
         for task in tasks:
-            outputs += self._end_copy(job, task)
+            outputs += self._end_backup(job, task)
             lease = self.leases[job, task]
-            self._end(lease)
-            outputs += self._tell_void(lease)
+            self._end_lease(lease)
+            outputs += self._revoke(lease)
         return outputs
 
-    def _end_copy(self, job: str, task: int) -> list[Output]:
-        """The task is over: end its second copy, if there is one."""
-        copy = self.copies.end(job, task)
-        return self._tell_void(copy) if copy is not None and not copy.reporting else []
+    def _end_backup(self, job: str, task: int) -> list[Output]:
+        copy = self.backups.end(job, task)
+        return self._revoke(copy) if copy is not None and not copy.reporting else []
 
-    def _heard_from(self, node: NodeId | None, now_ms: int) -> list[Output]:
+    def _end_wait_for(self, node: NodeId | None, now_ms: int) -> list[Output]:
         if not self.recovering:
             return []
         if node is not None:
@@ -530,9 +515,8 @@ class Dispatch:
         self.queues.release()
         return self.wake(now_ms)
 
-    def _tell_void(self, lease: Lease) -> list[Output]:
-        """Tell the worker that its task is void. It learns that now if its poll is open, otherwise
-        at its next poll, which names what it holds."""
+    def _revoke(self, lease: Lease) -> list[Output]:
+        """Revoke the lease now if the worker's poll is open. Otherwise its next poll does that."""
         worker = self.workers.get(lease.node)
         if worker is None or not worker.waiting or lease.ended:
             return []
@@ -543,5 +527,5 @@ class Dispatch:
         worker = self.workers.get(node)
         return worker.name if worker is not None else node
 
-    def _decided(self, why: str, *about: str, error: str = "") -> None:
+    def _record(self, why: str, *about: str, error: str = "") -> None:
         self.decisions.record(self.wall_ms, why, *about, error=error)

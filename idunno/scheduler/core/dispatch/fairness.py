@@ -23,8 +23,8 @@ K = TypeVar("K", bound=str)
 WEIGHT_ONE: Final = 1_000
 """Weights are whole thousandths, as in the registry."""
 CREDIT_GRAINS: Final = 2
-"""Choosing the key that is furthest behind makes a lag of at most one task. Two leave room for a
-task that was given back."""
+"""The most that a key may lag, in tasks. Picking the key furthest behind causes a lag of at most
+one; the second allows for a returned task."""
 IDLE_KEPT_MAX: Final = 256
 """How many idle keys keep their debt. Beyond that the smallest debts are forgotten (each is about
 one task)."""
@@ -64,7 +64,7 @@ class FairClock(Generic[K]):
         share = self._shares.get(key)
         return share.weight if share is not None else WEIGHT_ONE
 
-    def wake(self, key: K, weight: int = WEIGHT_ONE) -> None:
+    def activate(self, key: K, weight: int = WEIGHT_ONE) -> None:
         """`key` has work from now on, or has another weight. A key that was idle joins at the
         current virtual time."""
         share = self._shares.get(key)
@@ -77,22 +77,22 @@ class FairClock(Generic[K]):
             share.time = max(share.time, self._floor)
             share.active = True
             self._idle -= 1
-            self._enter(key, share)
+            self._insert(key, share)
 
-    def rest(self, key: K) -> None:
+    def deactivate(self, key: K) -> None:
         """`key` has no work now. It still owes what it was served beyond its share."""
         share = self._shares.get(key)
         if share is None or not share.active:
             return
         self._raise_floor()
-        self._leave(key, share)
+        self._remove(key, share)
         share.active = False
         self._idle += 1
         if self._idle > IDLE_KEPT_MAX:
             self._prune()
 
     def charge(self, key: K, queries: int) -> None:
-        """`queries` were handed out for `key`."""
+        """Advance `key` by this many leased rows."""
         share = self._shares.get(key)
         if share is None:
             return
@@ -101,7 +101,7 @@ class FairClock(Generic[K]):
         self._raise_floor()
 
     def refund(self, key: K, queries: int) -> None:
-        """`queries` were charged, but came back without a result."""
+        """Undo the charge for rows that were returned without a result."""
         share = self._shares.get(key)
         if share is not None:
             self._set(key, share, share.time - queries * WEIGHT_ONE / share.weight, share.grain)
@@ -122,12 +122,12 @@ class FairClock(Generic[K]):
         self._cap_credit()
         return (key for _, key in self._order)
 
-    def next_few(self, most: int) -> list[K]:
+    def next_keys(self, count: int) -> list[K]:
         """The keys whose turn it is, or will be after one more task of the first."""
         if not self._order:
             return []
         time, first = self._order[0]
-        return [key for at, key in self._order[:most] if at <= time + self._shares[first].grain]
+        return [key for at, key in self._order[:count] if at <= time + self._shares[first].grain]
 
     def lag(self, key: K) -> float:
         """How far `key` is behind the active key that is furthest ahead, in rows per weight."""
@@ -135,16 +135,16 @@ class FairClock(Generic[K]):
 
     def _set(self, key: K, share: _Share, time: float, grain: float) -> None:
         if share.active:
-            self._leave(key, share)
+            self._remove(key, share)
         share.time, share.grain = time, grain
         if share.active:
-            self._enter(key, share)
+            self._insert(key, share)
 
-    def _enter(self, key: K, share: _Share) -> None:
+    def _insert(self, key: K, share: _Share) -> None:
         insort(self._order, (share.time, key))
         insort(self._grains, share.grain)
 
-    def _leave(self, key: K, share: _Share) -> None:
+    def _remove(self, key: K, share: _Share) -> None:
         del self._order[bisect_left(self._order, (share.time, key))]
         del self._grains[bisect_left(self._grains, share.grain)]
 
@@ -156,13 +156,13 @@ class FairClock(Generic[K]):
         if len(self._order) < 2:
             return
         least = self._order[-1][0] - max(self.credit, CREDIT_GRAINS * self._grains[-1])
-        late = 0  # how many keys lag further than that: rarely any
-        while self._order[late][0] < least:
-            key = self._order[late][1]
-            self._order[late] = (least, key)
+        lagging = 0  # how many keys lag further than that: rarely any
+        while self._order[lagging][0] < least:
+            key = self._order[lagging][1]
+            self._order[lagging] = (least, key)
             self._shares[key].time = least
-            late += 1
-        if late:
+            lagging += 1
+        if lagging:
             self._order.sort()
 
     def _prune(self) -> None:

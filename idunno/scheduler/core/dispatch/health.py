@@ -1,18 +1,17 @@
-# Which workers fail tasks that others can do, and when they may
-# try again (core).
+# Excludes workers that fail tasks which others can do, and decides when they may try again.
 #
 # Rule 1: Workers are judged by comparison. A task that failed on one worker only is a strike
 #         against it. If the task fails on a second worker too, the task is to blame, and the strike
 #         is taken back. If another worker then does the task, the workers that failed at it get
 #         their strikes back.
 # Rule 2: A worker that has failed STRIKES tasks of a model since its last success with it is
-#         excluded for that model. If there are SEVERAL such models, and none that works, it is
-#         excluded for all. After a pause, which doubles each time, it gets one task to try. One
-#         success brings it back.
+#         excluded for that model. With FAILING_MODELS such models, and none that works, it is
+#         excluded for all. After an exponential backoff it gets one probe task. One success
+#         readmits it.
 # Rule 3: If all workers that hold a model would be excluded, none of them is. There is no other
 #         worker to compare them with, and a cluster of bad workers should do what it can.
 # Rule 4: All this follows from the ended attempts of tasks, which the ledger keeps. So a new
-#         scheduler can judge them again.
+#         scheduler can rebuild it.
 from __future__ import annotations
 
 from collections import defaultdict
@@ -25,11 +24,11 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import Attempt
 
 STRIKES: Final = 3
-"""One failure may be chance, and two may be two bad tasks."""
-SEVERAL: Final = 2
+"""The failures that exclude a worker: one may be chance, and two may be two bad tasks."""
+FAILING_MODELS: Final = 2
 """The number of models that must fail on a worker before the worker itself is blamed."""
 STRIKES_KEPT: Final = 16
-"""Per worker and model. The pause has long stopped growing by then."""
+"""The strikes kept per worker and model. The backoff has long reached its cap by then."""
 PAUSE_FIRST_MS: Final = 5_000
 """A process that lacked memory for a moment has recovered after this time."""
 PAUSE_MAX_MS: Final = 300_000
@@ -50,7 +49,7 @@ def failed_at(attempts: Iterable[Attempt]) -> frozenset[NodeId]:
 
 
 class Exclusion(msgspec.Struct, frozen=True):
-    """A worker that gets no tasks, except one at a time to try."""
+    """A worker that gets only probe tasks, one at a time."""
 
     node: NodeId
     model: str  # "": all models
@@ -87,7 +86,7 @@ class _Worker(msgspec.Struct):
     boot: int | None = None
     strikes: dict[str, _Strikes] = msgspec.field(default_factory=dict)  # by model
     # Models of which it has done a task, without a strike since.
-    well: set[str] = msgspec.field(default_factory=set)
+    good_models: set[str] = msgspec.field(default_factory=set)
 
 
 class Health:
@@ -102,11 +101,11 @@ class Health:
         self._struck: defaultdict[str, set[NodeId]] = defaultdict(set)
         # By model: workers with STRIKES.
         self._failing: defaultdict[str, set[NodeId]] = defaultdict(set)
-        self._failing_always: set[NodeId] = set()
+        self._failing_all: set[NodeId] = set()
 
     # -- inputs ------------------------------------------------------------------------------------
 
-    def judge(
+    def record_attempt(
         self, model: str, task: TaskKey, failed_on: Set[NodeId], done_by: NodeId | None, error: str, now_ms: int
     ) -> bool:
         """An attempt at the task ended.
@@ -118,9 +117,9 @@ class Health:
         changed = False
         if done_by is not None:
             worker = self._workers[done_by]
-            worker.well.add(model)
-            if worker.strikes.pop(model, None) is not None or done_by in self._failing_always:
-                changed |= self._settle(done_by, model)
+            worker.good_models.add(model)
+            if worker.strikes.pop(model, None) is not None or done_by in self._failing_all:
+                changed |= self._update(done_by, model)
         strike = done_by is not None or len(failed_on) == 1
         for node in sorted(failed_on - {done_by}):
             worker = self._workers[node]
@@ -129,11 +128,11 @@ class Health:
             strikes = worker.strikes.setdefault(model, _Strikes(first_ms=now_ms))
             if strike and not strikes.tasks.get(task):
                 strikes.last_ms, strikes.error = now_ms, error or strikes.error
-                worker.well.discard(model)
+                worker.good_models.discard(model)
             strikes.tasks[task] = strike
             if len(strikes.tasks) > STRIKES_KEPT:
                 del strikes.tasks[next(iter(strikes.tasks))]
-            changed |= self._settle(node, model)
+            changed |= self._update(node, model)
         return changed
 
     def model_changed(self, model: str, version: int | None) -> None:
@@ -143,14 +142,14 @@ class Health:
             self._versions[model] = version
         if old != version:
             for node, worker in self._workers.items():
-                worker.well.discard(model)
+                worker.good_models.discard(model)
                 if worker.strikes.pop(model, None) is not None:
-                    self._settle(node, model)
+                    self._update(node, model)
         if version is None:
             self._struck.pop(model, None)
             self._failing.pop(model, None)
 
-    def polled(self, node: NodeId, boot: int) -> None:
+    def on_poll(self, node: NodeId, boot: int) -> None:
         """A process that was restarted begins without strikes."""
         worker = self._workers[node]
         if worker.boot is not None and worker.boot != boot:
@@ -163,16 +162,16 @@ class Health:
         for model in worker.strikes if worker is not None else ():
             self._struck[model].discard(node)
             self._failing[model].discard(node)
-        self._failing_always.discard(node)
+        self._failing_all.discard(node)
 
-    def _settle(self, node: NodeId, model: str) -> bool:
+    def _update(self, node: NodeId, model: str) -> bool:
         """Update whether the worker counts as failing. Returns whether that changed."""
         worker = self._workers[node]
         count = worker.strikes[model].count if model in worker.strikes else 0
-        _put(self._struck[model], node, count > 0)
-        changed = _put(self._failing[model], node, count >= STRIKES)
-        several = sum(strikes.count >= STRIKES for strikes in worker.strikes.values()) >= SEVERAL
-        return _put(self._failing_always, node, several and not worker.well) or changed
+        _set_member(self._struck[model], node, count > 0)
+        changed = _set_member(self._failing[model], node, count >= STRIKES)
+        several = sum(strikes.count >= STRIKES for strikes in worker.strikes.values()) >= FAILING_MODELS
+        return _set_member(self._failing_all, node, several and not worker.good_models) or changed
 
     # -- decisions ---------------------------------------------------------------------------------
 
@@ -181,8 +180,8 @@ class Health:
         has."""
         if node not in self._excluded(model, holders):
             return True
-        busy = bool(busy_with) if node in self._failing_always else model in busy_with
-        return not busy and now_ms >= self._again_ms(node, model)
+        busy = bool(busy_with) if node in self._failing_all else model in busy_with
+        return not busy and now_ms >= self._probe_ms(node, model)
 
     def may_retry(self, node: NodeId, model: str, failed_on: Set[NodeId], holders: Set[NodeId]) -> bool:
         """Whether `node` may take a task that failed on `failed_on`. False if it is meant for a
@@ -199,36 +198,36 @@ class Health:
     def excluded(self, holders: Mapping[str, Set[NodeId]]) -> list[Exclusion]:
         """The workers that are excluded now. `holders`: the holders of each model."""
         found: dict[tuple[NodeId, str], Exclusion] = {}
-        for model in holders if self._failing_always else holders.keys() & self._failing.keys():
+        for model in holders if self._failing_all else holders.keys() & self._failing.keys():
             for node in self._excluded(model, holders[model]):
-                about, strikes = "" if node in self._failing_always else model, self._counting(node, model)
+                about, strikes = "" if node in self._failing_all else model, self._strikes_of(node, model)
                 last = max(strikes, key=lambda one: one.last_ms)
                 tasks = sum(one.count for one in strikes)
                 since_ms = min(one.first_ms for one in strikes)
-                found[node, about] = Exclusion(node, about, tasks, last.error, self._again_ms(node, model), since_ms)
+                found[node, about] = Exclusion(node, about, tasks, last.error, self._probe_ms(node, model), since_ms)
         return [found[key] for key in sorted(found)]
 
     def _excluded(self, model: str, holders: Set[NodeId]) -> Set[NodeId]:
         """The holders that are excluded. If all of them would be, none is."""
-        if not self._failing_always and not self._failing.get(model):
+        if not self._failing_all and not self._failing.get(model):
             return set()
-        excluded = (self._failing_always | self._failing.get(model, set())) & holders
+        excluded = (self._failing_all | self._failing.get(model, set())) & holders
         return excluded if len(excluded) < len(holders) else set()
 
-    def _counting(self, node: NodeId, model: str) -> list[_Strikes]:
+    def _strikes_of(self, node: NodeId, model: str) -> list[_Strikes]:
         """The strikes for which `node` is excluded."""
         strikes = self._workers[node].strikes
-        return list(strikes.values()) if node in self._failing_always else [strikes[model]]
+        return list(strikes.values()) if node in self._failing_all else [strikes[model]]
 
-    def _again_ms(self, node: NodeId, model: str) -> int:
-        strikes = self._counting(node, model)
-        enough = STRIKES * (SEVERAL if node in self._failing_always else 1)
+    def _probe_ms(self, node: NodeId, model: str) -> int:
+        strikes = self._strikes_of(node, model)
+        enough = STRIKES * (FAILING_MODELS if node in self._failing_all else 1)
         doublings = min(16, sum(one.count for one in strikes) - enough)
         return max(one.last_ms for one in strikes) + min(PAUSE_MAX_MS, PAUSE_FIRST_MS << doublings)
 
 
-def _put(nodes: set[NodeId], node: NodeId, there: bool) -> bool:
-    changed = there != (node in nodes)
+def _set_member(nodes: set[NodeId], node: NodeId, is_member: bool) -> bool:
+    changed = is_member != (node in nodes)
     if changed:
         nodes.symmetric_difference_update({node})
     return changed

@@ -19,7 +19,7 @@ class Lease(msgspec.Struct):
     queries: int
     reporting: bool = False  # the end of the attempt is being written into the log
     ended: bool = False  # the task was given back, but the end of the attempt is not applied yet
-    computing_from_ms: int | None = None  # since when the worker computes it, as it reports
+    computing_from_ms: int | None = None  # when the worker began to compute, by its own report
     queued_ms: int = 0  # as in the worker's last poll
     has_failed: bool = False  # another copy of this attempt has failed
 
@@ -28,10 +28,10 @@ class Lease(msgspec.Struct):
         return Held(job=self.head.job, task=self.task, attempt=self.attempt)
 
     @property
-    def what(self) -> str:
+    def label(self) -> str:
         return "planning" if self.task == PLAN else f"task {self.task}"
 
-    def computes_for(self, now_ms: int) -> int:
+    def computing_ms(self, now_ms: int) -> int:
         return now_ms - self.computing_from_ms if self.computing_from_ms is not None else 0
 
 
@@ -40,16 +40,16 @@ class Worker(msgspec.Struct):
     name: str
     boot: int
     slots: int
-    heard_ms: int
+    polled_ms: int
     loaded: dict[str, set[int]] = msgspec.field(default_factory=dict)  # model -> versions
-    ready: dict[str, set[int]] = msgspec.field(default_factory=dict)  # the same, or nothing during a pause
-    free: int = 0
+    ready: dict[str, set[int]] = msgspec.field(default_factory=dict)  # `loaded`, or empty while paused
+    free: int = 0  # this and `has_spare`: as in messages.Poll
     has_spare: bool = False
     waiting: bool = False  # a poll of the worker is open
     leases: dict[tuple[str, int], Lease] = msgspec.field(default_factory=dict)
 
 
-class Polled(msgspec.Struct, frozen=True):  # input
+class PollInput(msgspec.Struct, frozen=True):  # input
     node: NodeId
     name: str
     boot: int
@@ -66,8 +66,7 @@ class Polled(msgspec.Struct, frozen=True):  # input
 
 
 class PollResult(msgspec.Struct, frozen=True):  # output
-    """Respond to the open poll of `node` with new leases, each with the model version that the
-    worker has, and with the leases it holds that are void."""
+    """The response to the open poll of `node`: new leases with model versions, and revoked ones."""
 
     node: NodeId
     leases: tuple[tuple[Lease, int], ...] = ()

@@ -1,15 +1,14 @@
 # Decides which models' tasks a worker gets when it has not loaded all models that have work.
 #
-# Rule 1: A worker works on what it has loaded, and on what fits beside that. Among these the order
-#         is that of virtual time, as if all models were loaded everywhere.
-# Rule 2: It is handed a task for which it must unload a model in use only if it gets nothing else,
-#         if the model is loaded nowhere, or if the model is clearly behind its share. Of several
-#         such models the one that has waited longest goes first.
-# Rule 3: Such loads take at most a tenth of a worker's time, so models that load slowly change
-#         places less often. A worker that leaves a cheap model for a far costlier one rests later.
-# Rule 4: While a worker switches to another model, it gets tasks of that one first, so that the
-#         old one can be unloaded.
-# Rule 5: A task that has failed goes to every worker that serves its model, loaded or not.
+# Rule 1: A worker runs the models that it has loaded, and those that fit beside them. These are
+#         ordered by virtual time, as if all models were loaded everywhere.
+# Rule 2: It *switches* (evicts a model in use for another) only if it gets no other task, or the
+#         other model is loaded nowhere or is clearly behind its share. The model that has waited
+#         longest goes first.
+# Rule 3: A cooldown limits switches to a tenth of a worker's time, so slow loaders switch less
+#         often. A switch from a cheap model to a far costlier one defers the cooldown.
+# Rule 4: A switching worker gets the new model's tasks first, so that the old one can be unloaded.
+# Rule 5: A task that has failed goes to any worker that serves its model, loaded or not.
 # Rule 6: A worker of a release that does not report what it has loaded counts as having loaded all.
 from __future__ import annotations
 
@@ -23,34 +22,34 @@ import msgspec
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import LoadedModel
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE, FairClock
-from idunno.scheduler.core.dispatch.late_models import LateModels
-from idunno.scheduler.core.placement.load_costs import STAY_LOADS_MIN, guessed_memory, stay_ms
+from idunno.scheduler.core.dispatch.late_models import StarvedModels
+from idunno.scheduler.core.placement.load_costs import RESIDENCY_LOADS_MIN, estimate_memory, residency_ms
 
-LOAD_MS: Final = 200
+DEFAULT_LOAD_MS: Final = 200
 """The assumed load time of a model that no worker has loaded yet."""
-SAVED_MS: Final = 10_000
-"""The most time without a switch that is saved up. It allows several switches in a row."""
+CREDIT_MAX_MS: Final = 10_000
+"""The cap on cooldown credit that a worker saves up, which allows several switches in a row."""
 BEHIND_MS: Final = 500
 """A model is clearly behind when it lacks what each model gets in this time: a twentieth of the
 window in which rates are compared."""
-FAR_MS: Final = 5_000
-"""A model that lacks what each model gets in this time does not wait until a worker has rested."""
-COSTLIER_BY: Final = 4
-"""Between models that are closer in cost per weight, one round makes up the lead of any turn."""
-PATIENT_MS: Final = 2_000
+FAR_BEHIND_MS: Final = 5_000
+"""A model that lags by what each model gets in this time does not wait for a worker's cooldown."""
+COST_FACTOR: Final = 4
+"""A model is far costlier from this ratio of cost per weight. Below it, one round of tasks makes up
+any lead."""
+SETTLE_MS: Final = 2_000
 """The time that it takes to see whether one more worker was enough for a model."""
 CHECK_MS: Final = 20
-"""A worker with short tasks gets a thousand a second. Whether it should switch models need not be
-checked for each."""
-LEFT_MS: Final = 500
-"""A worker asks for more within a quarter of a second, unless its tasks are long."""
+"""Minimum interval between checks for a switch: a worker may get a thousand tasks a second."""
+DEFER_MS: Final = 500
+"""How long tasks are left to workers that have the model loaded. These poll within 0.25 s, unless
+their tasks are long."""
 WINDOW_MS: Final = 10_000
-OBSERVED_MS: Final = 1_000
+WARM_UP_MS: Final = 1_000
 """How long a new scheduler observes the models' rates before it relies on them."""
 LONG_AGO_MS: Final = 1_000_000
-SLOW_MS: Final = 1_000
-"""A model that loads for longer does not change places within a window, so whole workers are
-divided."""
+SLOW_LOAD_MS: Final = 1_000
+"""A model with a longer load cannot be switched within a window, so it gets dedicated workers."""
 
 Key: TypeAlias = tuple[str, int]  # model, version
 
@@ -73,22 +72,22 @@ class Loaded(NamedTuple):
 
 
 class _Worker(msgspec.Struct):
-    rested_ms: int  # when it may change models again
-    changed_ms: int = 0  # when it did so last
-    checked_ms: int = 0  # when that was last checked
+    cooldown_ms: int  # when its cooldown ends
+    switched_ms: int = 0
+    checked_ms: int = 0  # when a switch was last considered
     memory: int = 0  # bytes for models
-    room: int = 0  # of these, the free ones
-    used: int = 0  # and those of all processes of its loaded models
+    room: int = 0  # free bytes
+    used: int = 0  # bytes of all its model processes
     reported: set[Key] = msgspec.field(default_factory=set)  # what it has loaded, as it reports
     used_ms: dict[Key, int] = msgspec.field(default_factory=dict)
     """The models that are loaded, or that it was handed tasks of since its last poll, each with the
     time until which it was seen to have tasks."""
     held: set[Key] = msgspec.field(default_factory=set)  # the models of its tasks
-    going: set[Key] = msgspec.field(default_factory=set)  # for these it unloads others now
+    incoming: set[Key] = msgspec.field(default_factory=set)  # the models that it is switching to
     idle_ms: int | None = None  # since when it has no task
 
 
-class ModelTurns:
+class ModelSwitching:
     """Times are in ms of one steady clock."""
 
     def __init__(
@@ -97,22 +96,22 @@ class ModelTurns:
         """`ready`: returns how many tasks of a model are ready. `file_bytes`: returns the size of
         the files of a model's version."""
         self._clock, self._ready, self._file_bytes = clock, ready, file_bytes
-        self.late = LateModels(clock, self.query_us)
+        self.starved = StarvedModels(clock, self.query_us)
         self._workers: dict[NodeId, _Worker] = {}
-        self._on: defaultdict[str, set[NodeId]] = defaultdict(set)  # which workers have a model in `used_ms`
-        self._known: dict[Key, LoadedModel] = {}  # as some worker has measured it
+        self._loaded_on: defaultdict[str, set[NodeId]] = defaultdict(set)  # which workers have a model in `used_ms`
+        self._measured: dict[Key, LoadedModel] = {}  # as some worker has measured it
         self._served_ms: dict[str, int] = {}  # when a task of the model was handed out last
-        # How far a model must be behind before one worker more changes to it, and until when.
-        self._patience: dict[str, tuple[float, int]] = {}
-        self._left_ms: dict[str, int] = {}  # since when tasks are left to those that have the model loaded
+        # The lag that a model needs before one more worker switches to it, and when that expires.
+        self._raised_lags: dict[str, tuple[float, int]] = {}
+        self._deferred_ms: dict[str, int] = {}  # since when tasks are left to those that have the model loaded
         self.again_ms: int | None = None  # when `choices` may have more for an idle worker
         self._is_scarce = False  # whether a worker has lately not had room for all models with work
-        self._given = 0.0  # rows per weight, of all models
-        self._marks: deque[tuple[int, float]] = deque()  # times, and `_given` then
+        self._rows_leased = 0.0  # rows per weight, of all models
+        self._samples: deque[tuple[int, float]] = deque()  # times, and `_rows_leased` then
 
     # -- inputs ------------------------------------------------------------------------------------
 
-    def polled(
+    def on_poll(
         self,
         node: NodeId,
         loaded: Collection[LoadedModel] | None,
@@ -128,14 +127,14 @@ class ModelTurns:
             self.lost(node)
             return
         worker = self._workers.setdefault(node, _Worker(now_ms - LONG_AGO_MS))
-        self._known.update(((one.model, one.version), one) for one in loaded)
+        self._measured.update(((one.model, one.version), one) for one in loaded)
         reported = {(one.model, one.version) for one in loaded if not one.is_gone}
         now_used = dict.fromkeys(worker.held.union(held), now_ms)
         used_ms = {key: now_used.get(key) or worker.used_ms.get(key, 0) for key in reported.union(held)}
-        self._has(node, worker, used_ms)
+        self._set_models(node, worker, used_ms)
         worker.held, worker.reported, worker.memory, worker.room = set(held), reported, memory, room
         worker.used = sum(one.memory * one.processes for one in loaded if not one.is_gone)
-        worker.going = (worker.going & worker.held) - reported
+        worker.incoming = (worker.incoming & worker.held) - reported
         if held:
             worker.idle_ms = None
         elif worker.idle_ms is None:
@@ -144,62 +143,62 @@ class ModelTurns:
     def lost(self, node: NodeId) -> None:
         worker = self._workers.pop(node, None)
         if worker is not None:
-            self._has(node, worker, {})
+            self._set_models(node, worker, {})
 
-    def model_gone(self, model: str) -> None:
-        for key in [key for key in self._known if key[0] == model]:
-            del self._known[key]
-        self.late.model_gone(model)
+    def drop_model(self, model: str) -> None:
+        for key in [key for key in self._measured if key[0] == model]:
+            del self._measured[key]
+        self.starved.drop_model(model)
         self._served_ms.pop(model, None)
-        self._left_ms.pop(model, None)
-        self._patience.pop(model, None)
+        self._deferred_ms.pop(model, None)
+        self._raised_lags.pop(model, None)
 
-    def given(self, node: NodeId, key: Key, queries: float, now_ms: int) -> None:
+    def on_lease(self, node: NodeId, key: Key, queries: float, now_ms: int) -> None:
         """The worker was handed a task of the model. `queries`: of the task, per weight."""
         self._served_ms[key[0]] = now_ms
-        self._left_ms.pop(key[0], None)
-        self._given += queries
+        self._deferred_ms.pop(key[0], None)
+        self._rows_leased += queries
         worker = self._workers.get(node)
         if worker is None:
             return
         worker.idle_ms = None
         if key not in worker.used_ms:
             load_ms = self._load_ms(key[0], key[1:])
-            cost_ms = load_ms + stay_ms(load_ms)
-            worker.rested_ms = max(worker.rested_ms, now_ms - max(SAVED_MS, 2 * cost_ms)) + cost_ms
-            if self.need(key) <= self._spare(worker, now_ms):
+            cost_ms = load_ms + residency_ms(load_ms)
+            worker.cooldown_ms = max(worker.cooldown_ms, now_ms - max(CREDIT_MAX_MS, 2 * cost_ms)) + cost_ms
+            if self.need(key) <= self._spare_bytes(worker, now_ms):
                 worker.room -= self.need(key)
             else:
-                worker.changed_ms = now_ms
-                worker.going.add(key)
-                least = self._least(worker)
+                worker.switched_ms = now_ms
+                worker.incoming.add(key)
+                least = self._min_time(worker)
                 if least is not None:
                     before = self._clock.time(key[0]) - queries  # the task has been charged already
-                    self._be_patient(key[0], before, least - before, load_ms, now_ms)
+                    self._raise_lag(key[0], before, least - before, load_ms, now_ms)
         worker.held.add(key)
         worker.used_ms[key] = now_ms
-        self._on[key[0]].add(node)
+        self._loaded_on[key[0]].add(node)
 
     def tick(self, now_ms: int) -> None:
         """Call this about once a second."""
-        self._marks.append((now_ms, self._given))
-        while now_ms - self._marks[0][0] > WINDOW_MS:
-            self._marks.popleft()
+        self._samples.append((now_ms, self._rows_leased))
+        while now_ms - self._samples[0][0] > WINDOW_MS:
+            self._samples.popleft()
         # A model that waits for its turn must not lose what it is owed meanwhile.
-        self._clock.credit = self._each_gets(WINDOW_MS) if self._is_scarce else 0.0
+        self._clock.credit = self._rows_per_model(WINDOW_MS) if self._is_scarce else 0.0
         self._is_scarce = False
 
     # -- decisions ---------------------------------------------------------------------------------
 
     def query_us(self, model: str, version: int) -> int:
         """The present cost of a row, as a worker has measured it; 0: nobody has."""
-        known = self._known.get((model, version))
+        known = self._measured.get((model, version))
         return known.query_us if known is not None else 0
 
     def need(self, key: Key) -> int:
         """The bytes of one process."""
-        known = self._known.get(key)
-        return known.memory if known is not None else guessed_memory(self._file_bytes(*key))
+        known = self._measured.get(key)
+        return known.memory if known is not None else estimate_memory(self._file_bytes(*key))
 
     def memory(self, node: NodeId) -> int:
         """The worker's bytes for models; 0 if it does not report that."""
@@ -209,9 +208,9 @@ class ModelTurns:
     def loaded_on(self, model: str) -> Set[NodeId]:
         """The workers that have some version of the model loaded, or are loading it. Those of old
         releases are not among them."""
-        return self._on.get(model, frozenset())
+        return self._loaded_on.get(model, frozenset())
 
-    def seen(self, node: NodeId) -> Loaded | None:
+    def loaded_view(self, node: NodeId) -> Loaded | None:
         """What the worker has loaded; None if it does not report that."""
         worker = self._workers.get(node)
         if worker is None:
@@ -221,7 +220,7 @@ class ModelTurns:
 
     def load_ms(self, model: str, version: int) -> int | None:
         """How long the version last took to load; None: nobody has loaded it yet."""
-        known = self._known.get((model, version))
+        known = self._measured.get((model, version))
         return known.load_ms if known is not None else None
 
     def has(self, node: NodeId, model: str) -> bool:
@@ -252,33 +251,33 @@ class ModelTurns:
         if worker is None:
             yield from (Choice(model, ready[model]) for model in order if model in ready)
             return
-        spare = self._spare(worker, now_ms)
+        spare = self._spare_bytes(worker, now_ms)
 
-        def is_near(model: str, version: int) -> bool:
+        def fits(model: str, version: int) -> bool:
             return (model, version) in worker.used_ms or self.need((model, version)) <= spare
 
-        def far() -> dict[str, list[int]]:
-            """What the worker has no room for now, the model that has waited longest first."""
-            found = {model: [one for one in ready.get(model, ()) if not is_near(model, one)] for model in order}
+        def without_room() -> dict[str, list[int]]:
+            """The versions that do not fit now, the model that has waited longest first."""
+            found = {model: [one for one in ready.get(model, ()) if not fits(model, one)] for model in order}
             waiting = sorted((model for model in found if found[model]), key=lambda one: self._served_ms.get(one, 0))
             return {model: found[model] for model in waiting}
 
-        yield from (Choice(model, (version,)) for model, version in sorted(worker.going))
+        yield from (Choice(model, (version,)) for model, version in sorted(worker.incoming))
         if now_ms >= worker.checked_ms + CHECK_MS:
             worker.checked_ms = now_ms
-            waiting = far()
+            waiting = without_room()
             self._is_scarce |= bool(waiting)
-            if not worker.going:
-                yield from self._due(worker, waiting, now_ms)
+            if not worker.incoming:
+                yield from self._due_switches(worker, waiting, now_ms)
         for model in order:
             versions = ready.get(model, ())
-            near = [version for version in versions if is_near(model, version)]
+            near = [version for version in versions if fits(model, version)]
             if near:
-                yield Choice(model, near, only_failed=self._is_left(worker, node, model, now_ms))
+                yield Choice(model, near, only_failed=self._defers(worker, node, model, now_ms))
             if len(near) < len(versions):
                 yield Choice(model, versions, only_failed=True)
         if worker.idle_ms is not None:
-            for model, versions in far().items():
+            for model, versions in without_room().items():
                 # More tasks of the models that are loaded may come in a moment.
                 from_ms = worker.idle_ms + self._load_ms(model, versions)
                 if now_ms >= from_ms:
@@ -288,101 +287,100 @@ class ModelTurns:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _is_left(self, worker: _Worker, node: NodeId, model: str, now_ms: int) -> bool:
-        """Whether this worker, which is busy, leaves the few tasks of the model to those that have
-        it loaded, and will soon ask for more."""
+    def _defers(self, worker: _Worker, node: NodeId, model: str, now_ms: int) -> bool:
+        """Whether this busy worker leaves the model's few tasks to workers that have it loaded."""
         on = self.loaded_on(model)
         if not worker.held or not on or node in on or self._ready(model) > len(on):
             return False
-        until_ms = self._left_ms.setdefault(model, now_ms) + LEFT_MS
+        until_ms = self._deferred_ms.setdefault(model, now_ms) + DEFER_MS
         if now_ms < until_ms:
             self.again_ms = min(self.again_ms or until_ms, until_ms)
         return now_ms < until_ms
 
-    def _due(self, worker: _Worker, waiting: Mapping[str, Collection[int]], now_ms: int) -> Iterator[Choice]:
-        """The models to which the worker should go over, although it has other work."""
-        least, is_last = self._least(worker), self._is_last(worker)
+    def _due_switches(self, worker: _Worker, waiting: Mapping[str, Collection[int]], now_ms: int) -> Iterator[Choice]:
+        """The models to which the worker should switch, although it has other work."""
+        least, is_last = self._min_time(worker), self._is_sole_host(worker)
         if least is None:
             return
         if not is_last:
-            yield from self._far_costlier(worker, waiting, least, now_ms)
+            yield from self._costlier_switches(worker, waiting, least, now_ms)
         for model, versions in waiting.items():
             behind, load_ms = least - self._clock.time(model), self._load_ms(model, versions)
             if self.loaded_on(model):
-                if is_last or behind <= self._enough(model, load_ms, now_ms):
+                if is_last or behind <= self._lag_needed(model, load_ms, now_ms):
                     continue
-            elif behind < 0 and model not in self.late:
+            elif behind < 0 and model not in self.starved:
                 continue
-            # A model with cheap rows soon has what it lacks. By then the worker must have rested
-            # enough to load another one, or else this one gets far ahead.
+            # A model with cheap rows catches up soon. By then the cooldown must allow another
+            # switch, or this model gets far ahead.
             query_us = max(self.query_us(model, version) for version in versions)
             catch_up_ms = max(0.0, behind) * self._clock.weight(model) / WEIGHT_ONE * query_us / 1000
-            has_rested = now_ms >= max(worker.rested_ms, worker.rested_ms + load_ms + stay_ms(load_ms) - catch_up_ms)
-            is_far = behind > self._each_gets(FAR_MS) and now_ms >= worker.changed_ms + (1 + STAY_LOADS_MIN) * load_ms
-            if not has_rested and not is_far:
+            cooled_ms = worker.cooldown_ms + max(0, load_ms + residency_ms(load_ms) - catch_up_ms)
+            has_stayed = now_ms >= worker.switched_ms + (1 + RESIDENCY_LOADS_MIN) * load_ms
+            if now_ms < cooled_ms and not (has_stayed and behind > self._rows_per_model(FAR_BEHIND_MS)):
                 return  # nobody overtakes the one that has waited longest
             yield Choice(model, versions)
 
-    def _far_costlier(
+    def _costlier_switches(
         self, worker: _Worker, waiting: Mapping[str, Collection[int]], least: float, now_ms: int
     ) -> Iterator[Choice]:
-        """The models that are clearly behind and would keep the worker far longer than its own, the
-        costliest first. It switches to them without a rest: it would spend that on a lead which
-        takes the others many times as long to make up. It rests with them instead."""
+        """The models that are clearly behind and far costlier than the worker's own, costliest
+        first. The cooldown comes after the switch: before it, the cheap model would gain a lead
+        that takes the others many times as long to make up."""
 
         def cost(model: str, versions: Iterable[int]) -> int:
             return max(self.query_us(model, version) for version in versions) * self._clock.weight(model)
 
         own = max(cost(model, (version,)) for model, version in worker.used_ms if self._clock.is_active(model))
-        costlier = [one for one in waiting.items() if 0 < COSTLIER_BY * own <= cost(*one)]
+        costlier = [one for one in waiting.items() if 0 < COST_FACTOR * own <= cost(*one)]
         for model, versions in sorted(costlier, key=lambda one: -cost(*one)):
-            if least - self._clock.time(model) > self._enough(model, self._load_ms(model, versions), now_ms):
+            if least - self._clock.time(model) > self._lag_needed(model, self._load_ms(model, versions), now_ms):
                 yield Choice(model, versions)
 
-    def _enough(self, model: str, load_ms: int, now_ms: int) -> float:
+    def _lag_needed(self, model: str, load_ms: int, now_ms: int) -> float:
         """How far the model must be behind before another worker changes to it."""
-        patience, until_ms = self._patience.get(model, (0.0, 0))
-        return patience if now_ms < until_ms else self._clearly(load_ms)
+        lag, until_ms = self._raised_lags.get(model, (0.0, 0))
+        return lag if now_ms < until_ms else self._clear_lag(load_ms)
 
-    def _be_patient(self, model: str, time: float, behind: float, load_ms: int, now_ms: int) -> None:
-        """A worker switches to the model, which was at `time`. The next one does so only if that
-        is not enough."""
-        for other in [one for one in self._patience if self._clock.time(one) >= time]:
-            going = (key[0] for node in self.loaded_on(other) for key in self._workers[node].going)
-            if other not in going:  # else it has not shown yet what its last worker brings
-                del self._patience[other]  # it has caught up
-        clearly = self._clearly(load_ms)
-        if clearly < math.inf:
-            self._patience[model] = behind + clearly, now_ms + PATIENT_MS
+    def _raise_lag(self, model: str, time: float, behind: float, load_ms: int, now_ms: int) -> None:
+        """A worker switches to the model, whose virtual time was `time`. Raise the lag that the
+        next switch needs, so that it happens only if one worker was not enough."""
+        for other in [one for one in self._raised_lags if self._clock.time(one) >= time]:
+            incoming = (key[0] for node in self.loaded_on(other) for key in self._workers[node].incoming)
+            if other not in incoming:  # else its last switch has had no effect yet
+                del self._raised_lags[other]  # it has caught up
+        clear_lag = self._clear_lag(load_ms)
+        if clear_lag < math.inf:
+            self._raised_lags[model] = behind + clear_lag, now_ms + SETTLE_MS
 
-    def _least(self, worker: _Worker) -> float | None:
+    def _min_time(self, worker: _Worker) -> float | None:
         """The virtual time of the model that is furthest behind, of those with work that the worker
         has loaded. None: there is none."""
         times = [self._clock.time(model) for model, _ in worker.used_ms if self._clock.is_active(model)]
         return min(times, default=None)
 
-    def _is_last(self, worker: _Worker) -> bool:
+    def _is_sole_host(self, worker: _Worker) -> bool:
         """Whether a model has work, is loaded on this worker only, and would take long to load
         again."""
         return any(
-            self._load_ms(model, (version,)) > SLOW_MS
+            self._load_ms(model, (version,)) > SLOW_LOAD_MS
             and self._clock.is_active(model)
             and len(self.loaded_on(model)) == 1
             for model, version in worker.used_ms
         )
 
-    def _clearly(self, load_ms: int) -> float:
+    def _clear_lag(self, load_ms: int) -> float:
         """How far behind a model must be to justify such a load."""
-        return self._each_gets(max(BEHIND_MS, 2 * load_ms))
+        return self._rows_per_model(max(BEHIND_MS, 2 * load_ms))
 
-    def _each_gets(self, in_ms: int) -> float:
-        """How many rows per weight each model has lately got in such a time."""
-        if not self._marks or self._marks[-1][0] - self._marks[0][0] < OBSERVED_MS:
+    def _rows_per_model(self, in_ms: int) -> float:
+        """The rows per weight that each model gets in `in_ms`, at the recent rate."""
+        if not self._samples or self._samples[-1][0] - self._samples[0][0] < WARM_UP_MS:
             return math.inf
-        at_ms, given = self._marks[0]
-        return (self._given - given) / max(1, len(self._clock)) * in_ms / (self._marks[-1][0] - at_ms)
+        at_ms, given = self._samples[0]
+        return (self._rows_leased - given) / max(1, len(self._clock)) * in_ms / (self._samples[-1][0] - at_ms)
 
-    def _spare(self, worker: _Worker, now_ms: int) -> int:
+    def _spare_bytes(self, worker: _Worker, now_ms: int) -> int:
         """The memory that another model can have without unloading one that has work, or had some a
         moment ago."""
         return worker.room + sum(
@@ -395,16 +393,15 @@ class ModelTurns:
 
     def _load_ms(self, model: str, versions: Iterable[int]) -> int:
         """How long the slowest of these versions takes to load."""
-        known = (self._known.get((model, version)) for version in versions)
-        return max(one.load_ms if one is not None else LOAD_MS for one in known)
+        known = (self._measured.get((model, version)) for version in versions)
+        return max(one.load_ms if one is not None else DEFAULT_LOAD_MS for one in known)
 
-    def _has(self, node: NodeId, worker: _Worker, used_ms: dict[Key, int]) -> None:
-        """The worker has these models from now on."""
+    def _set_models(self, node: NodeId, worker: _Worker, used_ms: dict[Key, int]) -> None:
         before, now = {key[0] for key in worker.used_ms}, {key[0] for key in used_ms}
         for model in before - now:
-            self._on[model].discard(node)
-            if not self._on[model]:
-                del self._on[model]
+            self._loaded_on[model].discard(node)
+            if not self._loaded_on[model]:
+                del self._loaded_on[model]
         for model in now - before:
-            self._on[model].add(node)
+            self._loaded_on[model].add(node)
         worker.used_ms = used_ms

@@ -22,7 +22,7 @@ class PoisonRows:
         return sorted(self._found[job].get(task, ())) if job in self._found else []
 
     def add(self, job: str, task: int, queries: Iterable[int]) -> bool:
-        """Returns whether there are new ones, so that the task deserves another attempt."""
+        """Returns whether any row is new, so that the task deserves another attempt."""
         known = frozenset(self.of(job, task))
         found = known.union(queries)
         if found == known or len(found) > QUERIES_MAX:
@@ -31,7 +31,7 @@ class PoisonRows:
         return True
 
     def drop(self, job: str, task: int | None = None) -> None:
-        """Forget them: all of the job, or those of a task."""
+        """Forget the poison rows of one task, or of the whole job."""
         if task is None:
             self._found.pop(job, None)
         elif job in self._found:

@@ -1,21 +1,19 @@
-# The tasks that are ready, in the order in which they are handed
-# out.
+# The queues of ready tasks, in dispatch order.
 #
 # Rule 1: The order is: models by virtual time, clients of a model by virtual time, jobs of a client
 #         by submission, tasks of a job by number.
-# Rule 2: Planning (PLAN) goes before all other work of its model, because the size of a job is
-#         unknown until it is planned. Each client has only one planning in flight at a time, so
-#         that a flood of jobs delays no other client.
-# Rule 3: The cost of a choice grows with the number of models and clients that have work, never
-#         with the number of tasks.
-# Rule 4: A task is queued if the ledger calls it ready and no worker has it. So a job of a million
-#         tasks takes little memory here: a cursor, and the set of the tasks that were taken.
-# Rule 5: Tasks that failed are listed by the workers on which they failed. To find one for a worker
-#         costs a check of each list. A worker that is refused such tasks gets one when no other
-#         worker has taken any for PATIENCE_MS. The last attempt of a task is an exception: it waits
-#         for another worker.
-# Rule 6: A job belongs to one version of its model, and only workers that have this version get its
-#         tasks. All versions of a model share its turns.
+# Rule 2: Planning (PLAN) goes before all other work of its model, because a job's size is unknown
+#         until it is planned. Each client has one planning in flight at a time, so that a flood of
+#         jobs delays no other client.
+# Rule 3: The cost of a choice grows with the number of active models and clients, never of tasks.
+# Rule 4: A task is queued if it is ready in the ledger and no worker has it. So a job of a million
+#         tasks takes little memory here: a cursor, and the set of taken tasks.
+# Rule 5: Failed tasks are listed by the workers on which they failed, so finding one for a worker
+#         costs one check per list. A worker that is refused such tasks gets one when no other
+#         worker has taken any for PATIENCE_MS. A task's last attempt always waits for another
+#         worker.
+# Rule 6: A job belongs to one version of its model, and only workers with that version get its
+#         tasks. All versions of a model have one fair share.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
@@ -36,10 +34,10 @@ PATIENCE_MS: Final = 30_000
 """How long a task waits for a worker on which it has not failed yet."""
 
 FailedOn: TypeAlias = frozenset[NodeId]
-NOWHERE: Final[FailedOn] = frozenset()
+NO_NODES: Final[FailedOn] = frozenset()
 
 
-class Tried(NamedTuple):
+class History(NamedTuple):
     """The failures of a queued task so far."""
 
     failed_on: FailedOn
@@ -52,8 +50,7 @@ class Tried(NamedTuple):
 
 
 class JobHead(msgspec.Struct, frozen=True):
-    """The facts that decide the order. `order` rises with submission; `task_queries` is the size
-    of the planned tasks."""
+    """What the queues need of a job. `order` rises with submission; `task_queries`: rows a task."""
 
     job: str
     model: str
@@ -65,7 +62,7 @@ class JobHead(msgspec.Struct, frozen=True):
     cuts: tuple[Cut, ...] = ()
 
     def queries(self, task: int) -> int:
-        """The charge for the task."""
+        """The rows that the task counts as in fair queueing."""
         if task == PLAN:
             return 1
         return next((cut.task_queries for cut in reversed(self.cuts) if cut.task <= task), self.task_queries)
@@ -79,8 +76,8 @@ class Pick(msgspec.Struct, frozen=True):
 
 
 class Ready(Protocol):
-    """The present state of the ledger. The caller that applies a change to it must tell the queues
-    at once, with `take`, `put` or `drop_job`."""
+    """A view of the ledger. Whoever applies a change must call `take`, `put` or `drop_job` at
+    once."""
 
     def attempts(self, job: str, task: int) -> int:
         """How many attempts of the task, or of PLAN, have ended; -1: it is not ready."""
@@ -99,8 +96,7 @@ class Ready(Protocol):
         ...
 
     def version(self, model: str, version: int) -> int:
-        """The version of the model with which the jobs of `version` go on. Normally that is
-        `version` itself."""
+        """The model version that runs the jobs of `version`: normally `version` itself."""
         ...
 
     def file_bytes(self, model: str, version: int) -> int:
@@ -111,33 +107,33 @@ class Ready(Protocol):
 class _Job(msgspec.Struct):
     head: JobHead
     withheld: bool
-    out: set[int] = msgspec.field(default_factory=set)  # ready, but taken: not queued
-    low: int = 0  # every queued task below this number is in `back`
+    taken: set[int] = msgspec.field(default_factory=set)  # ready, but not queued
+    cursor: int = 0  # every queued task below this number is in `requeued`
     # Queued tasks that were taken before.
-    back: dict[int, tuple[Tried, int]] = msgspec.field(default_factory=dict)
-    # The tasks of `back`, sorted by ended attempts: a task that failed more often waits longer. No
-    # list is empty.
-    lists: dict[Tried, list[tuple[int, int]]] = msgspec.field(default_factory=dict)
+    requeued: dict[int, tuple[History, int]] = msgspec.field(default_factory=dict)
+    # The tasks of `requeued`, sorted by ended attempts: a task that failed more often waits longer.
+    # No list is empty.
+    lists: dict[History, list[tuple[int, int]]] = msgspec.field(default_factory=dict)
     # How many tasks are queued, as the model's queue has counted them.
-    listed: dict[Tried, int] = msgspec.field(default_factory=dict)
+    listed: dict[History, int] = msgspec.field(default_factory=dict)
 
-    def enter(self, task: int, tried: Tried, attempts: int) -> None:
-        self.back[task] = tried, attempts
-        insort(self.lists.setdefault(tried, []), (attempts, task))
+    def requeue(self, task: int, history: History, attempts: int) -> None:
+        self.requeued[task] = history, attempts
+        insort(self.lists.setdefault(history, []), (attempts, task))
 
-    def leave(self, task: int) -> Tried:
-        """Remove the task from `back`, if it is there. Returns where it failed, as far as is
+    def unlist(self, task: int) -> History:
+        """Remove the task from `requeued`, if it is there. Returns where it failed, as far as is
         known."""
-        tried, attempts = self.back.pop(task, (Tried(NOWHERE, False, self.head.version), -1))
+        history, attempts = self.requeued.pop(task, (History(NO_NODES, False, self.head.version), -1))
         if attempts >= 0:
-            tasks = self.lists[tried]
+            tasks = self.lists[history]
             del tasks[bisect_left(tasks, (attempts, task))]
             if not tasks:
-                del self.lists[tried]
-        return tried
+                del self.lists[history]
+        return history
 
 
-class _Failed(msgspec.Struct):
+class _RetryGroup(msgspec.Struct):
     """A model's queued tasks that failed on the same workers."""
 
     queued: int = 0
@@ -146,7 +142,7 @@ class _Failed(msgspec.Struct):
 
 
 # client -> (order, job) of its jobs, rising
-_Lists: TypeAlias = dict[str, dict[Tried, list[tuple[int, str]]]]
+_Lists: TypeAlias = dict[str, dict[History, list[tuple[int, str]]]]
 
 
 class _Model(msgspec.Struct):
@@ -155,7 +151,7 @@ class _Model(msgspec.Struct):
     clients: FairClock[str] = msgspec.field(default_factory=FairClock)
     jobs: _Lists = msgspec.field(default_factory=dict)  # jobs with ready tasks
     plans: _Lists = msgspec.field(default_factory=dict)
-    failed: dict[Tried, _Failed] = msgspec.field(default_factory=dict)
+    failed: dict[History, _RetryGroup] = msgspec.field(default_factory=dict)
 
 
 class Queues:
@@ -174,7 +170,7 @@ class Queues:
     def is_ready(self, job: str, task: int) -> bool:
         """Whether the task is queued or withheld."""
         known = self._jobs.get(job)
-        return known is not None and task not in known.out and self._ready.attempts(job, task) >= 0
+        return known is not None and task not in known.taken and self._ready.attempts(job, task) >= 0
 
     def ready_of_job(self, job: str) -> int:
         """How many tasks and plannings are queued or withheld. A job that was not added yet counts
@@ -192,7 +188,7 @@ class Queues:
     def failed_on(self, job: str) -> FailedOn:
         """The workers on which queued tasks of the job have failed."""
         known = self._jobs.get(job)
-        return NOWHERE.union(*(tried.failed_on for tried in known.lists)) if known is not None else NOWHERE
+        return NO_NODES.union(*(history.failed_on for history in known.lists)) if known is not None else NO_NODES
 
     def job_before(self, job: str) -> str:
         """The job of the same model and client whose tasks are handed out before this one's; "" if
@@ -206,7 +202,7 @@ class Queues:
     def last_taken(self, job: str) -> int:
         """The highest task of the job that a worker has; -1: there is none."""
         known = self._jobs.get(job)
-        return max(known.out, default=-1) if known is not None else -1
+        return max(known.taken, default=-1) if known is not None else -1
 
     def __bool__(self) -> bool:
         return len(self.clock) > 0
@@ -217,7 +213,7 @@ class Queues:
         queue = self._models.setdefault(model, _Model())
         queue.weight = weight
         if queue.ready:
-            self.clock.wake(model, weight)
+            self.clock.activate(model, weight)
 
     def drop_model(self, model: str) -> None:
         """Forget a model that is gone and has no jobs any more."""
@@ -232,42 +228,43 @@ class Queues:
         if known is None:
             known = self._jobs[head.job] = _Job(head, withheld)
         else:
-            self._list(known, {})
+            self._set_listed(known, {})
             known.head = head
-        if not head.planned and PLAN not in known.out:
-            self._enter(known, PLAN)
+        if not head.planned and PLAN not in known.taken:
+            self._requeue(known, PLAN)
         self._relist(known)
 
     def cut(self, job: str, cuts: tuple[Cut, ...]) -> list[int]:
         """The job was repartitioned. Returns which of its void tasks were taken."""
         known = self._jobs[job]
         known.head = msgspec.structs.replace(known.head, cuts=cuts)
-        void = [task for task in (*known.out, *known.back) if any(cut.void_from <= task < cut.task for cut in cuts)]
-        taken = sorted(known.out.intersection(void))
-        known.out.difference_update(void)
+        tasks = (*known.taken, *known.requeued)
+        void = [task for task in tasks if any(cut.void_from <= task < cut.task for cut in cuts)]
+        taken = sorted(known.taken.intersection(void))
+        known.taken.difference_update(void)
         for task in void:
-            known.leave(task)
+            known.unlist(task)
         self._relist(known)
         return taken
 
     def put(self, job: str, task: int) -> None:
-        """Hand out a task again that was taken. A task that is still queued keeps its place."""
+        """Requeue a task that was taken. A task that is still queued keeps its position."""
         known = self._jobs.get(job)
         if known is None:
             return
-        if task in known.out or task in known.back:
-            known.out.discard(task)
-            self._enter(known, task)
+        if task in known.taken or task in known.requeued:
+            known.taken.discard(task)
+            self._requeue(known, task)
         self._relist(known)
 
-    def _enter(self, job: _Job, task: int) -> None:
+    def _requeue(self, job: _Job, task: int) -> None:
         """List the ready task by the workers on which it failed."""
-        job.leave(task)
+        job.unlist(task)
         attempts = self._ready.attempts(job.head.job, task)
         if attempts >= 0:
             failed_on, is_last = self._ready.failed_on(job.head.job, task), attempts == ATTEMPTS_ALLOWED - 1
-            tried = Tried(failed_on, is_last, job.head.version)
-            job.enter(task, tried, attempts)
+            history = History(failed_on, is_last, job.head.version)
+            job.requeue(task, history, attempts)
 
     def take(self, job: str, task: int) -> Pick | None:
         """Remove a ready task, queued or withheld, because a worker has it or because it is done.
@@ -278,14 +275,14 @@ class Queues:
         if known is None:
             return None
         attempt = self._ready.attempts(job, task)
-        taken = attempt >= 0 and task not in known.out
-        tried, model = known.leave(task), self._models.get(known.head.model)
+        taken = attempt >= 0 and task not in known.taken
+        history, model = known.unlist(task), self._models.get(known.head.model)
         if taken:
-            known.out.add(task)
-            if model is not None and tried in model.failed:
-                model.failed[tried].refused_ms = None
+            known.taken.add(task)
+            if model is not None and history in model.failed:
+                model.failed[history].refused_ms = None
         elif attempt < 0:
-            known.out.discard(task)
+            known.taken.discard(task)
         self._relist(known)
         return Pick(known.head, task, attempt, known.head.queries(task)) if taken else None
 
@@ -294,11 +291,11 @@ class Queues:
         known = self._jobs.pop(job, None)
         if known is None:
             return set()
-        self._list(known, {})
-        return known.out
+        self._set_listed(known, {})
+        return known.taken
 
     def release(self) -> None:
-        """Queue all that was withheld."""
+        """Queue all withheld tasks."""
         for known in self._jobs.values():
             if known.withheld:
                 known.withheld = False
@@ -329,7 +326,7 @@ class Queues:
         model: str,
         versions: Collection[int],
         planning: Collection[str],
-        may_retry: Callable[[Tried], bool],
+        may_retry: Callable[[History], bool],
         node: NodeId,
         now_ms: int,
         *,
@@ -346,52 +343,52 @@ class Queues:
         if queue is None or (only_failed and not queue.failed):
             return None
 
-        runs = cache(lambda version: self._ready.version(model, version) in versions)
+        can_run = cache(lambda version: self._ready.version(model, version) in versions)
 
-        def is_refused(tried: Tried) -> bool:
-            if may_retry(tried):
+        def is_refused(history: History) -> bool:
+            if may_retry(history):
                 return False
-            if tried.is_last:
+            if history.is_last:
                 return True
-            failed = queue.failed[tried]
+            failed = queue.failed[history]
             failed.refused_ms = now_ms if failed.refused_ms is None else failed.refused_ms
             return now_ms - failed.refused_ms < PATIENCE_MS
 
-        refused = {tried for tried in queue.failed if runs(tried.version) and is_refused(tried)}
-        while (found := self._first(queue, runs, planning, refused, node, only_failed)) is not None:
-            job, tried = self._jobs[found[0]], found[1]
+        refused = {history for history in queue.failed if can_run(history.version) and is_refused(history)}
+        while (found := self._next_job(queue, can_run, planning, refused, node, only_failed)) is not None:
+            job, history = self._jobs[found[0]], found[1]
             if not job.head.planned:
                 return job.head.job, PLAN
-            if tried in job.lists:
-                return job.head.job, job.lists[tried][0][1]
+            if history in job.lists:
+                return job.head.job, job.lists[history][0][1]
             task = self._lowest(job)
             if self._ready.attempts(job.head.job, task) <= 0:
                 return job.head.job, task
             # The task failed under an older leader, and enters its list only now.
-            self._enter(job, task)
+            self._requeue(job, task)
             self._relist(job)
-            refused |= {tried for tried in job.lists if not tried.is_new and is_refused(tried)}
+            refused |= {history for history in job.lists if not history.is_new and is_refused(history)}
         return None
 
-    def _first(
+    def _next_job(
         self,
         queue: _Model,
-        runs: Callable[[int], bool],
+        can_run: Callable[[int], bool],
         planning: Collection[str],
-        refused: set[Tried],
+        refused: set[History],
         node: NodeId,
         only_failed: bool,
-    ) -> tuple[str, Tried] | None:
+    ) -> tuple[str, History] | None:
         """The job that gives `node` its next task, and the list that holds the task."""
 
-        def heads(listed: dict[Tried, list[tuple[int, str]]]) -> Iterable[tuple[tuple[int, str], int, Tried]]:
+        def heads(listed: dict[History, list[tuple[int, str]]]) -> Iterable[tuple[tuple[int, str], int, History]]:
             """Tasks that failed on other workers go first: that soon shows whether the task or the
             worker is to blame."""
-            for tried, jobs in listed.items():
-                if tried not in refused and runs(tried.version) and not (only_failed and tried.is_new):
-                    yield jobs[0], 1 if tried.is_new else 2 if node in tried.failed_on else 0, tried
+            for history, jobs in listed.items():
+                if history not in refused and can_run(history.version) and not (only_failed and history.is_new):
+                    yield jobs[0], 1 if history.is_new else 2 if node in history.failed_on else 0, history
 
-        def best(found: Iterable[tuple[tuple[int, str], int, Tried]]) -> tuple[str, Tried] | None:
+        def best(found: Iterable[tuple[tuple[int, str], int, History]]) -> tuple[str, History] | None:
             first = min(found, key=lambda one: one[:2], default=None)
             return (first[0][1], first[2]) if first is not None else None
 
@@ -406,13 +403,12 @@ class Queues:
     def _lowest(self, job: _Job) -> int:
         """The lowest queued task that was never taken. The job must have one."""
         name = job.head.job
-        # Taken tasks mostly lie just above `low`. They are skipped only once, because `low` moves
-        # past them.
-        task = self._ready.next(name, job.low - 1)
-        while task in job.out or task in job.back:
+        # Taken tasks mostly lie just above `cursor`. It moves past them, so they are skipped once.
+        task = self._ready.next(name, job.cursor - 1)
+        while task in job.taken or task in job.requeued:
             task = self._ready.next(name, task)
         assert task >= 0, f"job {name} has {job.listed} tasks queued, and none is found"
-        job.low = task
+        job.cursor = task
         return task
 
     # -- the lists ---------------------------------------------------------------------------------
@@ -423,62 +419,61 @@ class Queues:
         """How many tasks of the job are queued or withheld."""
         name = job.head.job
         ready = self._ready.count(name) if job.head.planned else int(self._ready.attempts(name, PLAN) >= 0)
-        return ready - len(job.out)
+        return ready - len(job.taken)
 
     def _relist(self, job: _Job) -> None:
         queued = 0 if job.withheld else self._queued(job)
         if not queued:
-            self._list(job, {})
+            self._set_listed(job, {})
             return
-        listed = {tried: len(tasks) for tried, tasks in job.lists.items()}
-        never_taken = queued - len(job.back)
+        listed = {history: len(tasks) for history, tasks in job.lists.items()}
+        never_taken = queued - len(job.requeued)
         if never_taken:
-            new = Tried(NOWHERE, False, job.head.version)
+            new = History(NO_NODES, False, job.head.version)
             listed[new] = listed.get(new, 0) + never_taken
-        self._list(job, listed)
+        self._set_listed(job, listed)
 
-    def _list(self, job: _Job, queued: dict[Tried, int]) -> None:
+    def _set_listed(self, job: _Job, queued: dict[History, int]) -> None:
         if queued == job.listed:
             return
         head, model = job.head, self._models.setdefault(job.head.model, _Model())
         # Nearly always: the job stays in its lists.
-        new = Tried(NOWHERE, False, head.version)
+        new = History(NO_NODES, False, head.version)
         if queued.keys() == job.listed.keys() == {new}:
             model.ready += queued[new] - job.listed[new]
             job.listed = queued
             return
         lists, entry = model.jobs if head.planned else model.plans, (head.order, head.job)
-        for tried in queued.keys() | job.listed.keys():
-            before, now = job.listed.get(tried, 0), queued.get(tried, 0)
+        for history in queued.keys() | job.listed.keys():
+            before, now = job.listed.get(history, 0), queued.get(history, 0)
             model.ready += now - before
-            if not tried.is_new:
-                failed = model.failed.setdefault(tried, _Failed())
+            if not history.is_new:
+                failed = model.failed.setdefault(history, _RetryGroup())
                 failed.queued += now - before
                 if not failed.queued:
-                    del model.failed[tried]
+                    del model.failed[history]
             if bool(now) == bool(before):
                 continue
             listed = lists.setdefault(head.client, {})
-            jobs = listed.setdefault(tried, [])
+            jobs = listed.setdefault(history, [])
             if now:
                 insort(jobs, entry)
             else:
                 del jobs[bisect_left(jobs, entry)]
             if not jobs:
-                del listed[tried]
+                del listed[history]
             if not listed:
                 del lists[head.client]
         job.listed = queued
-        self._settle(head, model)
+        self._update_clocks(head, model)
 
-    def _settle(self, head: JobHead, model: _Model) -> None:
-        """Let the client and the model compete for turns while they have queued work, and rest when
-        they have none."""
+    def _update_clocks(self, head: JobHead, model: _Model) -> None:
+        """Activate the client and the model in their fair clocks while they have queued work."""
         if head.client in model.jobs:
-            model.clients.wake(head.client)
+            model.clients.activate(head.client)
         else:
-            model.clients.rest(head.client)
+            model.clients.deactivate(head.client)
         if model.ready:
-            self.clock.wake(head.model, model.weight)
+            self.clock.activate(head.model, model.weight)
         else:
-            self.clock.rest(head.model)
+            self.clock.deactivate(head.model)

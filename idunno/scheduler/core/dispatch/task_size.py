@@ -1,38 +1,37 @@
-# How many rows make a task.
+# Chooses the number of rows in a task.
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
 TASK_US: Final = 250_000
-"""A task should take about a quarter of a second. Then handing it out takes 0.4 % of it (1 ms). A
-lost worker loses no more than that, and another model waits no longer than that for its turn."""
+"""The target duration of a task. Dispatch (1 ms) then costs 0.4 %, and neither a lost worker nor a
+waiting model loses more than this."""
 CHEAP_QUERIES: Final = 64
 CHEAP_US: Final = 100_000
-"""A task with more than CHEAP_QUERIES takes only so long. Shares are counted in rows, so a large
-task would put its model seconds ahead of one with costlier rows. With 256, the rates of two
-models were up to 7 % apart instead of 2 %."""
+"""The target duration of a task with more than CHEAP_QUERIES rows. Shares are counted in rows, so a
+large task would put its model seconds ahead of a costlier one. With 256, the rates of two models
+were up to 7 % apart instead of 2 %."""
 SHARE_US: Final = 25_000
-"""A job that is less than a task for each worker is shared among those that have the model loaded,
-in tasks that take at least this. Shorter ones would cost more to hand out and store than they
-save."""
-CALLS: Final = 4
-"""The rows of a task take at least so many times as long as a call does without any. Then calls
-cost a fifth of the time at most."""
-CALLS_US_MAX: Final = 4_000_000
-"""But they take no longer than this for that reason, because other models wait meanwhile."""
+"""The minimum task duration when a small job is spread over the workers that have the model loaded.
+Shorter tasks would cost more to dispatch and store than they save."""
+CALL_RATIO: Final = 4
+"""A task's rows take at least this many times the overhead of a call, which is then 20 % at
+most."""
+AMORTIZED_US_MAX: Final = 4_000_000
+"""The longest that a task is made for CALL_RATIO, because other models wait meanwhile."""
 CALL_QUERIES: Final = 4_096
-"""No call of a model has more (ROWS_MAX in runner/batching/batched_model.py)."""
+"""The most rows in one model call (ROWS_MAX in runner/batching/batched_model.py)."""
 QUERIES_UNMEASURED: Final = 32
 """The size before the first measurement: less than half a second for models that take up to 15 ms a
 row, and a start for slower ones."""
 QUERIES_MAX: Final = 65_536
-"""This limits a task's output."""
-OFF_BY: Final = 3
-"""A size that is off by less is kept: a busy machine alone makes tasks take twice as long."""
+"""The most rows in a task, which bounds its output."""
+RESIZE_FACTOR: Final = 3
+"""A task size that is off by a smaller factor is kept: a busy machine alone doubles task times."""
 
 
 class Cost(NamedTuple):
-    """The time of a task: that of a call, whatever its size, and so much more for each row."""
+    """The duration of a task: a fixed time per call, plus a time per row."""
 
     query_us: int = 0  # 0: not measured
     call_us: int = 0
@@ -48,19 +47,17 @@ def best_queries(cost: Cost) -> int:
     """The number of rows in a task of a long job."""
     if not cost.query_us:
         return QUERIES_UNMEASURED
-    each_us = cost.query_us + cost.call_us / CALL_QUERIES
-    worth_a_call = min(CALL_QUERIES, min(CALLS * cost.call_us, CALLS_US_MAX) / cost.query_us)
-    size = max(min(TASK_US / each_us, CHEAP_QUERIES), CHEAP_US / each_us, worth_a_call)
+    row_us = cost.query_us + cost.call_us / CALL_QUERIES
+    worth_a_call = min(CALL_QUERIES, min(CALL_RATIO * cost.call_us, AMORTIZED_US_MAX) / cost.query_us)
+    size = max(min(TASK_US / row_us, CHEAP_QUERIES), CHEAP_US / row_us, worth_a_call)
     return max(1, min(QUERIES_MAX, int(size)))
 
 
-def task_queries(given: int, queries: int, cost: Cost, workers: int) -> int:
-    """The number of rows in each task of a job of `queries`, at most QUERIES_MAX.
-
-    `given`: the batch size that a user has chosen, or 0. `workers`: those that can begin at once.
-    """
-    if given:
-        return min(QUERIES_MAX, given)
+def task_queries(batch_size: int, queries: int, cost: Cost, workers: int) -> int:
+    """The rows in each task of a job of `queries`, at most QUERIES_MAX. `batch_size`: the size that
+    a user has chosen, or 0. `workers`: those that can begin at once."""
+    if batch_size:
+        return min(QUERIES_MAX, batch_size)
     if not cost.query_us:
         return QUERIES_UNMEASURED
     tasks = max(1, -(-queries // best_queries(cost)))
@@ -75,4 +72,4 @@ def least_queries(queries: int, numbers: int) -> int:
 
 
 def is_far_off(size: int, better: int) -> bool:
-    return max(size, better) >= OFF_BY * min(size, better)
+    return max(size, better) >= RESIZE_FACTOR * min(size, better)

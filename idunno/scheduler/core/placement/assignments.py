@@ -1,17 +1,15 @@
-# Which versions of which models each node should hold. A
-# change of one model costs a pass over its workers, not over all models.
+# The model versions assigned to each node. A change of one model costs a pass over its workers, not
+# over all models.
 #
-# Rule 1: A worker is told all its models in one response, so it never takes a part for the whole.
-#         Models that do not fit are named without their files, and the worker asks for these. The
-#         files of one version never change, so it does not matter when the worker asks, or which
-#         node.
-# Rule 2: One worker loads a new version first. The others wait for its signature, and then load the
-#         version only when they need it. So a deploy costs the cluster one load, and where there is
-#         no room for two versions, the old one goes on serving on the others. When the first worker
-#         has failed, those with room try all together, and those without one after another.
-# Rule 3: That also holds for a version that comes back, although its signature is known. Otherwise
-#         all requests would wait for its load, and it would serve even if it cannot be loaded any
-#         more.
+# Rule 1: A worker gets all its assignments in one response, so it never acts on a partial list.
+#         Those that do not fit are sent without their files, which the worker then requests. A
+#         version's files never change, so any node can respond at any time.
+# Rule 2: One worker loads a new version first. The others wait for its signature, and then load on
+#         demand. So a deploy costs one load, and where two versions do not fit, the old one keeps
+#         serving on the others. If the first worker fails, those with room try together, and those
+#         without one after another.
+# Rule 3: The same applies to a rollback, although the signature is known. Otherwise all requests
+#         would wait for the load, and a version that cannot be loaded any more would serve.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
@@ -26,11 +24,11 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.scheduler.core.common.messages import Assignment
 
-TOLD_BYTES_MAX: Final = 512 * 1024
+ASSIGNMENTS_BYTES_MAX: Final = 512 * 1024
 """The limit for a node's assignments: half of a response, because the leases are in it too."""
 
 
-class _Row(msgspec.Struct, frozen=True):
+class _Entry(msgspec.Struct, frozen=True):
     assignment: Assignment
     bare: Assignment  # without files
     size: int  # bytes of `assignment` in a response
@@ -44,7 +42,7 @@ _Key: TypeAlias = tuple[str, int]  # model, version
 
 
 class Rank(NamedTuple):
-    """How well a worker can load a model now. The least comes first."""
+    """How well a worker can load a model now; lower is better."""
 
     is_silent: bool  # it has not polled yet
     lacks_room: bool  # it would have to unload others
@@ -60,101 +58,102 @@ class Assigned:
         """`versions`: those of one model stand together. `rank`: returns how well a worker can load
         that version of a model now. None: all alike."""
         self._rank = rank
-        self._rows: dict[NodeId, dict[_Key, _Row]] = {}
+        self._entries: dict[NodeId, dict[_Key, _Entry]] = {}
         self._workers: dict[str, list[tuple[NodeId, _Key]]] = {}  # the workers of each model
         # What `of` returns, until it changes.
-        self._told: dict[NodeId, tuple[int, list[Assignment]]] = {}
+        self._cache: dict[NodeId, tuple[int, list[Assignment]]] = {}
         for model, records in groupby(versions, attrgetter("model")):
             self.changed(model, records)
 
     def changed(self, model: str, versions: Iterable[ModelRecord]) -> None:
         """Record the present versions of the model. The one that serves comes first."""
         now = {
-            (node, (model, record.version)): row
-            for place, record in enumerate(versions)
-            for node, row in _rows(record, self._may_load(record), serves=place == 0).items()
+            (node, (model, record.version)): entry
+            for index, record in enumerate(versions)
+            for node, entry in _entries(record, self._may_load(record), serves=index == 0).items()
         }
         for node, key in self._workers.pop(model, ()):
             if (node, key) not in now:
-                del self._rows[node][key]
-                self._told.pop(node, None)
-        for (node, key), row in now.items():
-            rows = self._rows.setdefault(node, {})
-            was = rows.get(key)
-            rows[key] = row
-            if was is None or was.mark != row.mark:
-                self._told.pop(node, None)
+                del self._entries[node][key]
+                self._cache.pop(node, None)
+        for (node, key), entry in now.items():
+            entries = self._entries.setdefault(node, {})
+            was = entries.get(key)
+            entries[key] = entry
+            if was is None or was.mark != entry.mark:
+                self._cache.pop(node, None)
         if now:
             self._workers[model] = list(now)
 
     def _may_load(self, record: ModelRecord) -> set[NodeId]:
         """The workers that may load this version now."""
-        able = [worker.node for worker in record.workers if worker.state != "failed"]
-        if not able or any(worker.state == "ready" for worker in record.workers):
-            return set(able)
+        nodes = [worker.node for worker in record.workers if worker.state != "failed"]
+        if not nodes or any(worker.state == "ready" for worker in record.workers):
+            return set(nodes)
         if self._rank is None:
-            return {able[0]}
-        ranks = {node: self._rank(node, record.model, record.version) for node in able}
+            return {nodes[0]}
+        ranks = {node: self._rank(node, record.model, record.version) for node in nodes}
         if record.failures and any(rank.has_room for rank in ranks.values()):
-            return {node for node in able if ranks[node].has_room}
+            return {node for node in nodes if ranks[node].has_room}
         key = record.model, record.version
         begun = [
-            node for node in able if (row := self._rows.get(node, {}).get(key)) is not None and row.assignment.load
+            node
+            for node in nodes
+            if (entry := self._entries.get(node, {}).get(key)) is not None and entry.assignment.load
         ]
-        return {begun[0] if begun else min(able, key=lambda node: ranks[node])}
+        return {begun[0] if begun else min(nodes, key=lambda node: ranks[node])}
 
     def of(self, node: NodeId) -> tuple[int, list[Assignment]]:
-        """The models that `node` should hold, by name, after a number that stands for them. The
-        number is the same under every leader."""
-        told = self._told.get(node)
-        if told is None:
-            rows = [row for _, row in sorted(self._rows.get(node, {}).items())]
-            digest = blake3(msgspec.msgpack.encode([row.mark for row in rows])).digest(length=6)
-            told = self._told[node] = (int.from_bytes(digest, "big") + 1, _fitting(rows))
-        return told
+        """A hash of the node's assignments, the same under every leader, and those assignments."""
+        result = self._cache.get(node)
+        if result is None:
+            entries = [entry for _, entry in sorted(self._entries.get(node, {}).items())]
+            digest = blake3(msgspec.msgpack.encode([entry.mark for entry in entries])).digest(length=6)
+            result = self._cache[node] = (int.from_bytes(digest, "big") + 1, _within_limit(entries))
+        return result
 
     def load(self) -> dict[NodeId, int]:
         """How many models each node should hold. Each version counts."""
-        return {node: len(rows) for node, rows in self._rows.items()}
+        return {node: len(entries) for node, entries in self._entries.items()}
 
 
-def _fitting(rows: list[_Row]) -> list[Assignment]:
-    """All assignments. They include their files as far as TOLD_BYTES_MAX allows."""
-    left_bytes = TOLD_BYTES_MAX - sum(row.bare_size for row in rows)
-    told: list[Assignment] = []
-    for row in rows:
-        more_bytes = row.size - row.bare_size
+def _within_limit(entries: list[_Entry]) -> list[Assignment]:
+    """All assignments, with their files as far as ASSIGNMENTS_BYTES_MAX allows."""
+    left_bytes = ASSIGNMENTS_BYTES_MAX - sum(entry.bare_size for entry in entries)
+    result: list[Assignment] = []
+    for entry in entries:
+        more_bytes = entry.size - entry.bare_size
         if more_bytes <= left_bytes:
             left_bytes -= more_bytes
-            told.append(row.assignment)
+            result.append(entry.assignment)
         else:
-            told.append(row.bare)
-    return told
+            result.append(entry.bare)
+    return result
 
 
-def _rows(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool) -> dict[NodeId, _Row]:
+def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool) -> dict[NodeId, _Entry]:
     is_untried = not serves and all(worker.state != "ready" for worker in record.workers)
     assignment = Assignment(
         record.model, record.version, record.runtime, list(record.files), owner=record.owner, is_untried=is_untried
     )
     bare = msgspec.structs.replace(assignment, files=[])
     size, bare_size = len(msgspec.msgpack.encode(assignment)), len(msgspec.msgpack.encode(bare))
-    later, later_bare = (msgspec.structs.replace(one, load=False) for one in (assignment, bare))
+    later, bare_later = (msgspec.structs.replace(one, load=False) for one in (assignment, bare))
 
-    def row(since_ms: int) -> _Row:
-        return _Row(assignment, bare, size, bare_size, (record.model, record.version, since_ms))
+    def entry(since_ms: int) -> _Entry:
+        return _Entry(assignment, bare, size, bare_size, (record.model, record.version, since_ms))
 
-    ready = row(0)
-    rows: dict[NodeId, _Row] = {}
+    ready = entry(0)
+    entries: dict[NodeId, _Entry] = {}
     for worker in record.workers:
         if worker.state == "assigned":
             # The worker must report, so each new assignment gets a mark of its own (`since_ms`).
             # That also holds for a worker that still has the model from before: if it was
             # unassigned and assigned again between two polls, it must report again.
-            rows[worker.node] = row(worker.since_ms)
+            entries[worker.node] = entry(worker.since_ms)
             if worker.node not in may_load:
                 mark = record.model, record.version, -1 - worker.since_ms
-                rows[worker.node] = _Row(later, later_bare, size, bare_size, mark)
+                entries[worker.node] = _Entry(later, bare_later, size, bare_size, mark)
         elif worker.state != "failed":
-            rows[worker.node] = ready
-    return rows
+            entries[worker.node] = ready
+    return entries

@@ -14,9 +14,9 @@ from idunno.scheduler.core.common.messages import Demand
 from idunno.scheduler.core.common.rates import WINDOW_MS
 
 RECENT_MS: Final = 2_500
-"""Two reports, and half a second for their transit."""
-PAST_MS: Final = 30_000
-"""A lull that is shorter costs a model nothing."""
+"""The age up to which a report is current: two intervals, and half a second for transit."""
+HISTORY_MS: Final = 30_000
+"""How long reports are kept. A shorter lull does not scale a model down."""
 
 Key: TypeAlias = tuple[str, int]  # model, version
 
@@ -25,9 +25,9 @@ class Use(NamedTuple):
     """The load of one version on one node."""
 
     busy: float = 0.0  # processes that compute requests now, on average
-    peak: float = 0.0  # the most that this was within PAST_MS
+    peak: float = 0.0  # the maximum of `busy` within HISTORY_MS
     wait_ms: float = 0.0  # of a row in the queue
-    passed: float = 0.0  # rows a second that go to other nodes
+    forwarded: float = 0.0  # rows a second that go to other nodes
     is_steady: bool = False  # it had requests in both of the last two seconds
     processes_max: int = 1  # that would fill the cores
 
@@ -48,17 +48,17 @@ class RecentDemand:
     def __init__(self) -> None:
         self._reports: dict[tuple[Key, NodeId], deque[_Report]] = {}
 
-    def heard(self, node: NodeId, demands: Iterable[Demand], now_ms: int) -> None:
+    def record(self, node: NodeId, demands: Iterable[Demand], now_ms: int) -> None:
         for one in demands:
             rows, busy_us = sum(rows for _, rows in one.computed), sum(us * rows for us, rows in one.computed)
-            reports = self._reports.setdefault(((one.model, one.version), node), deque(maxlen=2 * PAST_MS // 1000))
+            reports = self._reports.setdefault(((one.model, one.version), node), deque(maxlen=2 * HISTORY_MS // 1000))
             reports.append(_Report(now_ms, rows, busy_us, one.waited_us, one.waiting, one.passed, one.processes_max))
 
     def uses(self, now_ms: int) -> dict[Key, dict[NodeId, Use]]:
-        """Also forgets what is older than PAST_MS."""
+        """Also forgets what is older than HISTORY_MS."""
         found: dict[Key, dict[NodeId, Use]] = {}
         for (key, node), reports in list(self._reports.items()):
-            while reports and reports[0].at_ms <= now_ms - PAST_MS:
+            while reports and reports[0].at_ms <= now_ms - HISTORY_MS:
                 reports.popleft()
             if reports:
                 found.setdefault(key, {})[node] = _use(list(reports), now_ms)
@@ -89,7 +89,7 @@ def _use(reports: list[_Report], now_ms: int) -> Use:
         busy=sum(one.busy_us for one in recent) / 2e6,
         peak=max(first + second for first, second in pairwise([0, *(one.busy_us for one in reports)])) / 2e6,
         wait_ms=sum(one.waited_us for one in recent) / 1000 / max(1, passed + sum(one.rows for one in recent)),
-        passed=passed / 2,
+        forwarded=passed / 2,
         is_steady=len(recent) == 2,
         processes_max=reports[-1].processes_max,
     )

@@ -1,5 +1,4 @@
-# Workers that could not set a model up, and when each may
-# try again (core).
+# The backoff of workers that could not set a model up.
 #
 # Rule 1: A worker may have lacked memory, disk or processes only for a while. So it may try again
 #         after a pause, which doubles each time. Each try costs two log entries.
@@ -18,30 +17,30 @@ PAUSE_FIRST_MS: Final = 60_000
 PAUSE_MAX_MS: Final = 3_600_000
 
 
-class _Failed(msgspec.Struct):
+class _Backoff(msgspec.Struct):
     pause_ms: int = 0
-    again_ms: int | None = None  # None: the worker is trying now
+    retry_ms: int | None = None  # None: the worker is trying now
 
 
 class FailedSetups:
     """Times are in ms of one steady clock."""
 
     def __init__(self) -> None:
-        self._failed: dict[str, dict[tuple[int, NodeId], _Failed]] = {}  # by model, then by version
+        self._failed: dict[str, dict[tuple[int, NodeId], _Backoff]] = {}  # by model, then by version
 
     def changed(self, model: str, versions: Iterable[ModelRecord], now_ms: int) -> None:
         """Record the present versions of the model."""
-        old, now = self._failed.pop(model, {}), dict[tuple[int, NodeId], _Failed]()
+        old, now = self._failed.pop(model, {}), dict[tuple[int, NodeId], _Backoff]()
         for key, state in (((one.version, w.node), w.state) for one in versions for w in one.workers):
             known = old.get(key)
             if state == "failed":
-                known = known or _Failed()
-                if known.again_ms is None:
+                known = known or _Backoff()
+                if known.retry_ms is None:
                     known.pause_ms = min(PAUSE_MAX_MS, 2 * known.pause_ms or PAUSE_FIRST_MS)
-                    known.again_ms = now_ms + known.pause_ms
+                    known.retry_ms = now_ms + known.pause_ms
                 now[key] = known
             elif state == "assigned" and known is not None:
-                known.again_ms = None
+                known.retry_ms = None
                 now[key] = known
         if now:
             self._failed[model] = now
@@ -52,7 +51,7 @@ class FailedSetups:
         found: dict[tuple[str, int], set[NodeId]] = {}
         for model, workers in self._failed.items():
             for (version, node), failed in workers.items():
-                if failed.again_ms is not None and now_ms >= failed.again_ms:
+                if failed.retry_ms is not None and now_ms >= failed.retry_ms:
                     found.setdefault((model, version), set()).add(node)
-                    failed.again_ms = now_ms + failed.pause_ms
+                    failed.retry_ms = now_ms + failed.pause_ms
         return found

@@ -1,5 +1,4 @@
-# Decides which workers may load which model. What they
-# keep loaded is decided in placement.py.
+# Decides which workers may load which model. placement.py decides what they keep loaded.
 #
 # Rule 1: All present nodes except the scheduler are eligible. With fewer than FEW_NODES present,
 #         the scheduler is too.
@@ -41,17 +40,16 @@ def eligible(nodes: Iterable[NodeRecord], scheduler: NodeId, setting: str) -> li
     return [*workers, scheduler] if works and scheduler in present else workers
 
 
-def workers_wanted(wanted: int, workers_min: int, workers_max: int, able: int) -> int:
-    """How many workers a model gets if `able` nodes are eligible: the number that was asked for, or
-    else all, within the model's limits."""
-    count = max(wanted or able, workers_min)
+def workers_wanted(wanted: int, workers_min: int, workers_max: int, nodes: int) -> int:
+    """How many workers a model gets: `wanted`, or else all `nodes`, within its limits."""
+    count = max(wanted or nodes, workers_min)
     return max(1, min(count, workers_max) if workers_max else count)
 
 
-def first_workers(wanted: int, able: list[NodeId], load: Mapping[NodeId, int]) -> tuple[NodeId, ...]:
+def first_workers(wanted: int, nodes: list[NodeId], load: Mapping[NodeId, int]) -> tuple[NodeId, ...]:
     """The workers of a new version. Nodes that hold the fewest models come first. There may be
     fewer than `wanted`, or none."""
-    return tuple(sorted(able, key=lambda node: load.get(node, 0))[:wanted])
+    return tuple(sorted(nodes, key=lambda node: load.get(node, 0))[:wanted])
 
 
 def model_load(models: Iterable[ModelRecord]) -> dict[NodeId, int]:
@@ -64,33 +62,31 @@ def model_load(models: Iterable[ModelRecord]) -> dict[NodeId, int]:
     return load
 
 
-def retry(record: ModelRecord, able: list[NodeId], retried: Collection[NodeId]) -> list[Assign | Unassign]:
+def retry(record: ModelRecord, nodes: list[NodeId], retried: Collection[NodeId]) -> list[Assign | Unassign]:
     """Let workers try again to set up a version that has failed, because unfinished jobs need
     it."""
     if any(worker.state != "failed" for worker in record.workers):
         return []
-    nodes = [node for node in able if node in retried] if record.workers else able[:1]
+    nodes = [node for node in nodes if node in retried] if record.workers else nodes[:1]
     why = f"unfinished jobs need version {record.version}, so it is tried again; the last error: "
     return [Assign(record.model, record.version, node, why + "; ".join(record.failures[-1:])) for node in nodes]
 
 
 def unload(record: ModelRecord, why: str) -> list[Assign | Unassign]:
-    """Let no worker hold this version any more."""
+    """Unassign the version from all workers."""
     return [Unassign(record.model, record.version, worker.node, why) for worker in record.workers]
 
 
 class _Workers(msgspec.Struct):
-    """A model's workers, sorted by what can be done with them."""
-
     active: list[WorkerRecord]  # eligible, assigned or ready
-    leaving: list[WorkerRecord]  # present, but not eligible any more
+    draining: list[WorkerRecord]  # present, but not eligible any more
     absent: list[WorkerRecord]
     failed: list[WorkerRecord]  # eligible, but could not set the model up
 
 
 def changes(
     record: ModelRecord,
-    able: list[NodeId],
+    nodes: list[NodeId],
     present: set[NodeId],
     load: Mapping[NodeId, int],
     name: Callable[[NodeId], str],
@@ -101,19 +97,19 @@ def changes(
     """The changes to make now to the workers that hold the model, with reasons; [] when all is well
     or nothing can be done.
 
-    `able`: the eligible nodes (`eligible`). `present`: all present nodes.
+    `nodes`: the eligible nodes (`eligible`). `present`: all present nodes.
     `load`: the number of models on each node. `name`: returns a node's name, for the reasons.
     `retried`: workers that failed to set the model up and may try again.
     `paused`: nodes that get no work. `moves_from`: the first to go if there are too many.
     """
     if record.state == "failed":
         return []
-    workers = _sort(record, able, present, paused)
-    wanted = workers_wanted(record.workers_wanted, record.workers_min, record.workers_max, len(able))
+    workers = _classify(record, nodes, present, paused)
+    wanted = workers_wanted(record.workers_wanted, record.workers_min, record.workers_max, len(nodes))
     known = {worker.node for worker in record.workers if worker.node in present}
     absent = {worker.node for worker in workers.absent}
     taken = {*known, *absent, *paused}
-    fresh = [node for node in first_workers(len(able), able, load) if node not in taken]
+    unused = [node for node in first_workers(len(nodes), nodes, load) if node not in taken]
     commands: list[Assign | Unassign] = []
 
     def assign(node: NodeId, why: str) -> None:
@@ -123,17 +119,17 @@ def changes(
         commands.append(Unassign(record.model, record.version, worker.node, why))
 
     have = len(workers.active)
-    places = workers_wanted(record.workers_wanted, record.workers_min, record.workers_max, len(able) + len(absent))
+    places = workers_wanted(record.workers_wanted, record.workers_min, record.workers_max, len(nodes) + len(absent))
     for worker in workers.absent:
-        if have < wanted and fresh:
-            node = fresh.pop(0)
+        if have < wanted and unused:
+            node = unused.pop(0)
             assign(node, f"{name(node)} replaces {name(worker.node)}, which is away")
             unassign(worker, f"it is away, and is replaced by {name(node)}")
             have += 1
         elif have >= places or (record.state == "undeployed" and have > 0):
             unassign(worker, f"it is away, and {have} of {places} workers are there without it")
-    while have < wanted and fresh:
-        node = fresh.pop(0)
+    while have < wanted and unused:
+        node = unused.pop(0)
         assign(node, f"{have} of {wanted} workers are there, and {name(node)} has {load.get(node, 0)} models")
         have += 1
     for worker in workers.failed:
@@ -145,34 +141,34 @@ def changes(
                 f"it is tried again, because only {have} of {wanted} workers are there; its last error: {worker.error}",
             )
             have += 1
-    if have == 0 and not workers.leaving and workers.failed:
+    if have == 0 and not workers.draining and workers.failed:
         again = min(workers.failed, key=lambda worker: (worker.since_ms, worker.node))
         assign(again.node, f"it is tried again, because no other worker is left; its last error: {again.error}")
     ready = sum(1 for worker in workers.active if worker.state == "ready")
     works = any(worker.state == "ready" and worker.node not in paused for worker in workers.active)
     if works and ready >= min(wanted, have):
-        for worker in workers.leaving:
+        for worker in workers.draining:
             unassign(worker, f"{name(worker.node)} is the scheduler now, and {ready} workers are ready without it")
     if ready == have > wanted:
-        first_to_go = sorted(
+        removal_order = sorted(
             workers.active, key=lambda one: (one.node not in paused, one.node != moves_from, -load.get(one.node, 0))
         )
-        for worker in first_to_go[: have - wanted]:
+        for worker in removal_order[: have - wanted]:
             unassign(worker, f"{wanted} workers are wanted, and {have - 1} are ready without {name(worker.node)}")
     return commands
 
 
-def _sort(record: ModelRecord, able: list[NodeId], present: set[NodeId], paused: Collection[NodeId]) -> _Workers:
-    sorted_ = _Workers([], [], [], [])
+def _classify(record: ModelRecord, nodes: list[NodeId], present: set[NodeId], paused: Collection[NodeId]) -> _Workers:
+    groups = _Workers([], [], [], [])
     for worker in record.workers:
         if worker.node not in present:
             if worker.state != "failed":
-                sorted_.absent.append(worker)
+                groups.absent.append(worker)
         elif worker.state == "failed":
-            if worker.node in able and worker.node not in paused:
-                sorted_.failed.append(worker)
-        elif worker.node in able:
-            sorted_.active.append(worker)
+            if worker.node in nodes and worker.node not in paused:
+                groups.failed.append(worker)
+        elif worker.node in nodes:
+            groups.active.append(worker)
         else:
-            sorted_.leaving.append(worker)
-    return sorted_
+            groups.draining.append(worker)
+    return groups

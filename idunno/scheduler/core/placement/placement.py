@@ -1,21 +1,18 @@
-# Decides which worker keeps which model loaded, with how many
-# processes, and which model moves to another worker. `place` is a function of state and time alone.
+# The autoscaling policy: how many processes of which model each worker keeps loaded, and which
+# model moves to another worker. `place` is a pure function of state and time.
 #
-# Rule 1: A version is kept on as many workers as its minimum says, and on one while it has
-#         requests.
-# Rule 2: Where its processes are busy and requests wait, it gets more of them, up to twice as many.
-#         If the cores or the memory there are used up, it gets another worker.
-# Rule 3: It gives back what it would not have needed at any time in the last half minute. Between
-#         growing (HOT) and shrinking (AIM) lies a dead band, so constant load changes nothing.
-# Rule 4: Where memory is short, a model takes a process from another only if it still has no more
-#         of them per weight afterwards, or had none. Each such step helps the one that has least,
-#         so steps never go round. Jobs count with the processes for which there is room. Idle
-#         models give way to all. Nobody goes below its minimum.
-# Rule 5: A model that may have only some of the workers moves from one that it shares to an idle
-#         one.
-# Rule 6: A version grows only when the statistics show its last change, and nothing is taken from
-#         it within a window after one, or ten loading times. A new scheduler only restores minimums
-#         during its first window.
+# Rule 1: A version is kept on its minimum number of workers, and on one while it has requests.
+# Rule 2: Where its processes are busy and requests wait, their number grows, at most to double. If
+#         the cores or the memory there are used up, it gets another worker.
+# Rule 3: It releases what it would not have needed at any time in the last 30 s. Between HIGH_LOAD
+#         and TARGET_LOAD lies a dead band, so constant load changes nothing.
+# Rule 4: Where memory is short, a model takes a process from another only if it had none, or still
+#         has no more per weight afterwards. Each step helps the model that has least, so there are
+#         no cycles. Jobs count with the processes that fit. Idle models yield to all. No model goes
+#         below its minimum.
+# Rule 5: A model that is limited to some workers moves from a shared worker to an idle one.
+# Rule 6: A version grows only once the statistics reflect its last change, and loses nothing within
+#         a window or ten load times of it. In its first window, a scheduler only restores minimums.
 from __future__ import annotations
 
 import math
@@ -27,19 +24,19 @@ import msgspec
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.rates import WINDOW_MS
 from idunno.scheduler.core.placement.demand import RECENT_MS, Key, Use
-from idunno.scheduler.core.placement.load_costs import STAY_LOADS, in_words
+from idunno.scheduler.core.placement.load_costs import RESIDENCY_LOADS, format_size
 
-HOT: Final = 0.7
-"""The fraction of time that a process is busy. Above this, queues grow fast."""
-AIM: Final = 0.5
-COOL: Final = 0.35
+HIGH_LOAD: Final = 0.7
+"""The utilization of a process above which a version grows, because queues then grow fast."""
+TARGET_LOAD: Final = 0.5
+LOW_LOAD: Final = 0.35
 """While a version has a worker below this, one more would get no requests either."""
 WAIT_MS: Final = 2.0
-"""A shorter wait in the queue only makes batches larger, and those cost less for each row."""
-WORK_S: Final = 1.0
-"""Less work is done before another model could be loaded for it."""
+"""The least queue wait that causes growth: a shorter one only makes batches larger and cheaper."""
+BACKLOG_MIN_S: Final = 1.0
+"""A smaller job backlog is done before another model could be loaded for it."""
 
-MORE_MEMORY: Final = "more memory (model_memory in node.toml) or another worker"
+MEMORY_HINT: Final = "more memory (model_memory in node.toml) or another worker"
 
 _UNUSED: Final = Use()
 
@@ -59,13 +56,13 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
     need: int  # bytes of one process
     load_ms: int = 0
     weight: float = 1.0
-    least: int = 0  # workers
-    work_s: float = 0.0  # of jobs, waiting
+    workers_min: int = 0
+    work_s: float = 0.0  # the backlog of its jobs
     use: Mapping[NodeId, Use] = {}  # by requests
     kept: Mapping[NodeId, int] = {}  # processes
     changed_ms: int | None = None
-    gave_way_ms: Mapping[NodeId, int] = {}  # when it last did so to another version
-    others: Set[NodeId] = frozenset()  # the workers to which it may move
+    yielded_ms: Mapping[NodeId, int] = {}  # when it last yielded to another version
+    move_targets: Set[NodeId] = frozenset()
 
     @property
     def has_requests(self) -> bool:
@@ -73,15 +70,15 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_work(self) -> bool:
-        return self.work_s >= WORK_S
+        return self.work_s >= BACKLOG_MIN_S
 
-    def settles(self, now_ms: int) -> bool:
+    def is_settling(self, now_ms: int) -> bool:
         """Whether the statistics do not show its last change yet."""
         return self.changed_ms is not None and now_ms < self.changed_ms + self.load_ms + RECENT_MS
 
-    def stays(self, now_ms: int) -> bool:
+    def in_cooldown(self, now_ms: int) -> bool:
         """Whether its last change was too recent to take anything from it."""
-        return self.changed_ms is not None and now_ms < self.changed_ms + max(WINDOW_MS, STAY_LOADS * self.load_ms)
+        return self.changed_ms is not None and now_ms < self.changed_ms + max(WINDOW_MS, RESIDENCY_LOADS * self.load_ms)
 
 
 class State(msgspec.Struct, frozen=True):
@@ -95,7 +92,7 @@ class Keep(msgspec.Struct, frozen=True):
     node: NodeId
     processes: int  # 0: it may be unloaded there
     why: str
-    gives_way: bool = False
+    yields: bool = False
 
 
 class Move(msgspec.Struct, frozen=True):
@@ -105,18 +102,17 @@ class Move(msgspec.Struct, frozen=True):
     why: str
 
 
-class Lack(msgspec.Struct, frozen=True):
-    """A version needs more, and there is none."""
+class Shortage(msgspec.Struct, frozen=True):
+    """A version needs more capacity than is available."""
 
     key: Key
     why: str
 
 
-Change: TypeAlias = Keep | Move | Lack
+Change: TypeAlias = Keep | Move | Shortage
 
 
 def place(state: State, now_ms: int) -> list[Change]:
-    """What is to change now."""
     plan = _Plan(state, now_ms)
     for version in state.versions:
         plan.drop_lost(version)
@@ -126,9 +122,9 @@ def place(state: State, now_ms: int) -> list[Change]:
     if now_ms >= state.began_ms + WINDOW_MS:
         for version in neediest_first:
             for rule in (plan.add_processes, plan.add_worker, plan.make_room_for_jobs, plan.move, plan.shrink):
-                if version.key not in plan.changed and not version.settles(now_ms):
+                if version.key not in plan.changed and not version.is_settling(now_ms):
                     rule(version)
-    return [*plan.keeps.values(), *plan.others]
+    return [*plan.keeps.values(), *plan.changes]
 
 
 class _Plan:
@@ -137,17 +133,17 @@ class _Plan:
     def __init__(self, state: State, now_ms: int) -> None:
         self._workers, self._now_ms = state.workers, now_ms
         self.keeps: dict[tuple[Key, NodeId], Keep] = {}
-        self.others: list[Move | Lack] = []
+        self.changes: list[Move | Shortage] = []
         self.changed: set[Key] = set()
         self._grown: set[Key] = set()
         self._kept = {one.key: dict(one.kept) for one in state.versions}
         self._room = {node: worker.memory for node, worker in state.workers.items()}  # beside what is kept
-        self._on: dict[NodeId, list[Version]] = {node: [] for node in state.workers}
+        self._active_on: dict[NodeId, list[Version]] = {node: [] for node in state.workers}
         for version in state.versions:
             for node in version.holders:
                 self._room[node] -= version.need * version.kept.get(node, 0)
                 if version.has_work or node in version.kept or node in version.use:
-                    self._on[node].append(version)
+                    self._active_on[node].append(version)
 
     # -- the rules ---------------------------------------------------------------------------------
 
@@ -158,28 +154,29 @@ class _Plan:
 
     def restore_minimum(self, version: Version) -> None:
         kept = self._kept[version.key]
-        for node in self._candidates(version) if len(kept) < version.least else ():
-            if len(kept) < version.least and version.need <= self._room[node]:
-                self._keep(version, node, 1, f"it is to be loaded on at least {version.least} workers")
-        if len(kept) < min(version.least, len(version.holders)):
-            why = f"only {len(kept)} of {version.least} workers have {in_words(version.need)} beside what others keep"
-            self.others.append(Lack(version.key, f"{why}, so it is loaded on demand; {MORE_MEMORY} would help"))
+        for node in self._candidates(version) if len(kept) < version.workers_min else ():
+            if len(kept) < version.workers_min and version.need <= self._room[node]:
+                self._keep(version, node, 1, f"it is to be loaded on at least {version.workers_min} workers")
+        if len(kept) < min(version.workers_min, len(version.holders)):
+            why = f"only {len(kept)} of {version.workers_min} workers have {format_size(version.need)} beside what others keep"
+            self.changes.append(Shortage(version.key, f"{why}, so it is loaded on demand; {MEMORY_HINT} would help"))
 
     def add_processes(self, version: Version) -> None:
         kept = self._kept[version.key]
-        for node in self._hot(version):
+        for node in self._overloaded(version):
             use, have = version.use[node], kept.get(node, 1)
-            left = self._workers[node].slots - round(sum(self._uses(one, node) for one in self._beside(version, node)))
-            wanted = min(2 * have, use.processes_max, math.ceil(use.busy / AIM), max(left, self._share(version, node)))
+            used = round(sum(self._cores_needed(one, node) for one in self._others_on(version, node)))
+            slots = max(self._workers[node].slots - used, self._slot_share(version, node))
+            wanted = min(2 * have, use.processes_max, math.ceil(use.busy / TARGET_LOAD), slots)
             while kept.get(node, 0) < wanted and self._claim(version, node):
-                self._keep(version, node, kept.get(node, 0) + 1, _load(use, have))
+                self._keep(version, node, kept.get(node, 0) + 1, _describe_load(use, have))
 
     def add_worker(self, version: Version) -> None:
-        kept, hot = self._kept[version.key], self._hot(version)
+        kept, hot = self._kept[version.key], self._overloaded(version)
         if not kept and version.has_requests:
             why = "it receives requests continuously"
-        elif hot and all(version.use.get(node, _UNUSED).busy >= COOL * count for node, count in kept.items()):
-            why = f"on {self._workers[hot[0]].name} {_load(version.use[hot[0]], kept.get(hot[0], 1))}"
+        elif hot and all(version.use.get(node, _UNUSED).busy >= LOW_LOAD * count for node, count in kept.items()):
+            why = f"on {self._workers[hot[0]].name} {_describe_load(version.use[hot[0]], kept.get(hot[0], 1))}"
         else:
             return
         candidates = self._candidates(version)
@@ -188,52 +185,51 @@ class _Plan:
                 self._keep(version, node, 1, why)
                 return
         if hot:
-            limit = ", or a deploy that allows it more workers" if version.others else ""
-            remedy = MORE_MEMORY if candidates else "another worker"
-            self.others.append(Lack(version.key, f"{why}; {remedy} would help{limit}"))
+            limit = ", or a deploy that allows it more workers" if version.move_targets else ""
+            remedy = MEMORY_HINT if candidates else "another worker"
+            self.changes.append(Shortage(version.key, f"{why}; {remedy} would help{limit}"))
 
     def make_room_for_jobs(self, version: Version) -> None:
         for node in sorted(version.holders) if version.has_work else ():
-            if not self._fitting(version, node, self._room[node]) and self._claim(version, node, for_jobs=True):
+            if not self._processes_fit(version, node, self._room[node]) and self._claim(version, node, for_jobs=True):
                 self.changed.add(version.key)
                 return
 
     def move(self, version: Version) -> None:
-        if not version.others or version.stays(self._now_ms):
+        if not version.move_targets or version.in_cooldown(self._now_ms):
             return
-        shared = sorted(version.holders) if version.work_s * 1000 >= WINDOW_MS else self._hot(version)
-        idle = [node for node in sorted(version.others) if version.need <= self._room[node] and not self._at_work(node)]
+        shared = sorted(version.holders) if version.work_s * 1000 >= WINDOW_MS else self._overloaded(version)
+        idle = sorted(n for n in version.move_targets if version.need <= self._room[n] and not self._busy_on(n))
         for source in shared if idle else ():
-            beside = [one.key[0] for one in self._at_work(source) if one is not version and one.key not in self.changed]
+            beside = [one.key[0] for one in self._busy_on(source) if one is not version and one.key not in self.changed]
             if beside:
                 why = f"it shares {self._workers[source].name} with {beside[0]}, and {self._workers[idle[0]].name} is idle"
-                self.others.append(Move(version.key, source, idle[0], why))
+                self.changes.append(Move(version.key, source, idle[0], why))
                 self.changed.add(version.key)
-                self._on[source] = [one for one in self._on[source] if one is not version]
-                self._on[idle[0]].append(msgspec.structs.replace(version, work_s=math.inf))
+                self._active_on[source] = [one for one in self._active_on[source] if one is not version]
+                self._active_on[idle[0]].append(msgspec.structs.replace(version, work_s=math.inf))
                 return
 
     def shrink(self, version: Version) -> None:
-        if version.stays(self._now_ms):
+        if version.in_cooldown(self._now_ms):
             return
         kept = self._kept[version.key]
         for node, have in sorted(kept.items()):
             peak = version.use.get(node, _UNUSED).peak
-            if (enough := max(1, math.ceil(peak / AIM))) < have:
+            if (enough := max(1, math.ceil(peak / TARGET_LOAD))) < have:
                 self._keep(version, node, enough, f"at most {peak:.1f} of its {have} processes were busy lately")
-            elif have > self._share(version, node) and (other := self._short_of_cores(version, node)):
-                self._keep(
-                    version, node, have - 1, f"{other.key[0]} needs its share of the cores there", gives_way=True
-                )
-        if version.key not in self.changed and len(kept) > version.least:
+            elif have > self._slot_share(version, node) and (other := self._short_of_cores(version, node)):
+                self._keep(version, node, have - 1, f"{other.key[0]} needs its share of the cores there", yields=True)
+        if version.key not in self.changed and len(kept) > version.workers_min:
             node = min(kept, key=lambda node: (version.use.get(node, _UNUSED).peak, node))
             peak = sum(use.peak for use in version.use.values())
-            if peak <= AIM * (sum(kept.values()) - kept[node]) and not version.use.get(node, _UNUSED).peak >= HOT:
+            is_overloaded = version.use.get(node, _UNUSED).peak >= HIGH_LOAD
+            if peak <= TARGET_LOAD * (sum(kept.values()) - kept[node]) and not is_overloaded:
                 self._keep(version, node, 0, f"at most {peak:.1f} of its processes were busy lately")
 
     # -- steps -------------------------------------------------------------------------------------
 
-    def _keep(self, version: Version, node: NodeId, processes: int, why: str, *, gives_way: bool = False) -> None:
+    def _keep(self, version: Version, node: NodeId, processes: int, why: str, *, yields: bool = False) -> None:
         kept = self._kept[version.key]
         more = processes - kept.pop(node, 0)
         self._room[node] -= version.need * more
@@ -241,108 +237,108 @@ class _Plan:
             self._grown.add(version.key)
         if processes:
             kept[node] = processes
-        self.keeps[version.key, node] = Keep(version.key, node, processes, why, gives_way)
+        self.keeps[version.key, node] = Keep(version.key, node, processes, why, yields)
         self.changed.add(version.key)
 
-    def _hot(self, version: Version) -> list[NodeId]:
-        """The workers on which its processes are not enough."""
+    def _overloaded(self, version: Version) -> list[NodeId]:
+        """The workers on which the version has too few processes."""
         kept = self._kept[version.key]
         return [
             node
             for node, use in sorted(version.use.items())
             if node in version.holders
-            and use.busy >= HOT * kept.get(node, 1)
-            and (use.wait_ms >= WAIT_MS or use.passed > 0)
+            and use.busy >= HIGH_LOAD * kept.get(node, 1)
+            and (use.wait_ms >= WAIT_MS or use.forwarded > 0)
         ]
 
     def _candidates(self, version: Version) -> list[NodeId]:
-        """The workers that may keep it, too: first where it computes, then where its requests come
-        in."""
+        """More workers that may keep the version: first where it computes, then where requests
+        arrive."""
 
         def rank(node: NodeId) -> tuple[float, float, bool, int, NodeId]:
             use, is_loaded = version.use.get(node, _UNUSED), version.key in self._workers[node].loaded
-            return -use.busy, -use.passed, not is_loaded, -self._room[node], node
+            return -use.busy, -use.forwarded, not is_loaded, -self._room[node], node
 
         return sorted(version.holders - self._kept[version.key].keys(), key=rank)
 
-    def _at_work(self, node: NodeId) -> list[Version]:
-        return [one for one in self._on[node] if one.has_work or one.use.get(node, _UNUSED).busy >= COOL]
+    def _busy_on(self, node: NodeId) -> list[Version]:
+        return [one for one in self._active_on[node] if one.has_work or one.use.get(node, _UNUSED).busy >= LOW_LOAD]
 
-    def _beside(self, version: Version, node: NodeId) -> list[Version]:
-        return [one for one in self._on[node] if one is not version]
+    def _others_on(self, version: Version, node: NodeId) -> list[Version]:
+        return [one for one in self._active_on[node] if one is not version]
 
     # -- cores -------------------------------------------------------------------------------------
 
-    def _share(self, version: Version, node: NodeId) -> int:
-        """Its part of the worker's slots, by weight among the versions that have requests there."""
-        others = sum(one.weight for one in self._beside(version, node) if node in one.use)
+    def _slot_share(self, version: Version, node: NodeId) -> int:
+        """The version's share of the slots, by weight among the versions with requests there."""
+        others = sum(one.weight for one in self._others_on(version, node) if node in one.use)
         return max(1, math.floor(self._workers[node].slots * version.weight / (version.weight + others)))
 
-    def _lasting(self, version: Version) -> int:
-        """Its processes, without those that it will have to give up for the cores of others."""
+    def _stable_processes(self, version: Version) -> int:
+        """The version's processes, less those that it will have to yield for lack of cores."""
         return sum(
-            min(count, self._share(version, node)) if self._short_of_cores(version, node) else count
+            min(count, self._slot_share(version, node)) if self._short_of_cores(version, node) else count
             for node, count in self._kept[version.key].items()
             if node in self._workers
         )
 
-    def _uses(self, version: Version, node: NodeId) -> float:
-        """The cores that its requests may soon take there."""
-        is_new = version.key in self._grown or version.settles(self._now_ms)
+    def _cores_needed(self, version: Version, node: NodeId) -> float:
+        """The cores that the version's requests may soon use on the node."""
+        is_new = version.key in self._grown or version.is_settling(self._now_ms)
         return max(version.use.get(node, _UNUSED).peak, self._kept[version.key].get(node, 0) if is_new else 0)
 
     def _short_of_cores(self, version: Version, node: NodeId) -> Version | None:
         """Another version whose requests wait within its share, because the worker's cores are used
         up."""
-        if sum(one.use.get(node, _UNUSED).busy for one in self._on[node]) < self._workers[node].slots + 1:
+        if sum(one.use.get(node, _UNUSED).busy for one in self._active_on[node]) < self._workers[node].slots + 1:
             return None
-        short = (one for one in self._beside(version, node) if node in self._hot(one))
-        return next((one for one in short if self._kept[one.key].get(node, 1) <= self._share(one, node)), None)
+        short = (one for one in self._others_on(version, node) if node in self._overloaded(one))
+        return next((one for one in short if self._kept[one.key].get(node, 1) <= self._slot_share(one, node)), None)
 
     # -- memory ------------------------------------------------------------------------------------
 
     def _claim(self, version: Version, node: NodeId, *, for_jobs: bool = False) -> bool:
-        """Whether the version may have one process more there. If so, others have given up its
-        memory."""
-        if self._now_ms < version.gave_way_ms.get(node, -WINDOW_MS) + WINDOW_MS:
+        """Find memory for one more process, from other versions if need be. Returns success."""
+        if self._now_ms < version.yielded_ms.get(node, -WINDOW_MS) + WINDOW_MS:
             return False
-        have = self._for_jobs(version) if for_jobs else sum(self._kept[version.key].values())
+        have = self._job_processes(version) if for_jobs else sum(self._kept[version.key].values())
 
         def comes_before(other: Version, keeps: int) -> bool:
             return keeps > 0 and (not have or (have + 1) / version.weight <= keeps / other.weight)
 
-        room, giving = self._room[node], list[tuple[Version, int]]()
-        for one in sorted(self._beside(version, node), key=lambda one: (one.has_requests, one.key)):
+        room, donors = self._room[node], list[tuple[Version, int]]()
+        for one in sorted(self._others_on(version, node), key=lambda one: (one.has_requests, one.key)):
             kept = self._kept[one.key]
-            spare = kept.get(node, 0) - (len(kept) <= one.least)
+            spare = kept.get(node, 0) - (len(kept) <= one.workers_min)
             count = min(spare, math.ceil((version.need - room) / max(1, one.need)))
-            if count <= 0 or one.key in self._grown or one.stays(self._now_ms):
+            if count <= 0 or one.key in self._grown or one.in_cooldown(self._now_ms):
                 continue
-            if not one.has_requests or comes_before(one, self._lasting(one) - count):
-                giving.append((one, count))
+            if not one.has_requests or comes_before(one, self._stable_processes(one) - count):
+                donors.append((one, count))
                 room += one.need * count
         if room < version.need:
             return False
-        for one in (one for one in self._beside(version, node) if one.has_work and not for_jobs):
-            loses = self._fitting(one, node, self._room[node]) - self._fitting(one, node, room - version.need)
-            if loses > 0 and not comes_before(one, self._for_jobs(one) - loses):
+        for one in (one for one in self._others_on(version, node) if one.has_work and not for_jobs):
+            before = self._processes_fit(one, node, self._room[node])
+            loses = before - self._processes_fit(one, node, room - version.need)
+            if loses > 0 and not comes_before(one, self._job_processes(one) - loses):
                 return False
-        for one, count in giving:
+        for one, count in donors:
             kept = self._kept[one.key]
             state = f"has {sum(kept.values())} processes" if one.has_requests else "is idle"
             why = f"it {state}, and {version.key[0]} with {have} needs the memory"
-            self._keep(one, node, kept[node] - count, why, gives_way=True)
+            self._keep(one, node, kept[node] - count, why, yields=True)
         return True
 
-    def _fitting(self, version: Version, node: NodeId, room: int) -> int:
-        """How many processes its tasks can have there, with so much room beside what is kept."""
+    def _processes_fit(self, version: Version, node: NodeId, room: int) -> int:
+        """How many processes the version's tasks can have, given `room` beside the kept ones."""
         return min(
             self._workers[node].slots, self._kept[version.key].get(node, 0) + max(0, room) // max(1, version.need)
         )
 
-    def _for_jobs(self, version: Version) -> int:
-        return sum(self._fitting(version, node, self._room[node]) for node in version.holders)
+    def _job_processes(self, version: Version) -> int:
+        return sum(self._processes_fit(version, node, self._room[node]) for node in version.holders)
 
 
-def _load(use: Use, processes: int) -> str:
+def _describe_load(use: Use, processes: int) -> str:
     return f"requests wait {use.wait_ms:.0f} ms, and {min(use.busy, processes):.1f} of {processes} processes are busy"

@@ -7,7 +7,7 @@ import pytest
 
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import Held, LoadedModel
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, Polled, PollResult
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult
 from tests.unit.scheduler.core.support import World, drops, ends, leases
 
 QUERY_US = 50_000  # a task has ten queries
@@ -34,7 +34,7 @@ class Copies(World):
 
     def hears(self, node: str, *held: Held, loaded: bool = True, query_us: int = QUERY_US) -> list[Output]:
         models = (LoadedModel("m", 1, 1, 1, query_us),) if loaded else ()
-        polled = Polled(NodeId(node), node, 1, 1, 1, (("m", 1),), held, models)
+        polled = PollInput(NodeId(node), node, 1, 1, 1, (("m", 1),), held, models)
         return self.dispatch.poll(polled, self.now_ms)
 
 
@@ -132,7 +132,7 @@ def test_a_cancelled_job_ends_on_both() -> None:
 )
 def test_a_task_behind_a_slow_one_goes_to_an_idle_worker(queued_ms, helper, is_taken_back) -> None:
     world = Copies(computed_ms=100)
-    world.dispatch.poll_over(NodeId("n2"))
+    world.dispatch.close_poll(NodeId("n2"))
     world.job("k", 2 if helper == "busy" else 1)
     assert [lease.head.job for lease in world.says("n1", world.held(100))] == ["k"]
     world.says("n2", *(lease.held for lease in world.says("n2", loaded=helper != "asleep")), loaded=helper != "asleep")
@@ -195,7 +195,7 @@ class Workers(World):
         else:
             times = [(0, 0), (9_000, 0), (9_000, 0), (0, 9_000)]
             items = tuple(Held("j", task, attempt, *self.rng.choice(times)) for task, attempt in held.items())
-            polled = Polled(NodeId(node), node, 1, 1, 1, (("m", 1),), items, (LoadedModel("m", 1, 1, 1, QUERY_US),))
+            polled = PollInput(NodeId(node), node, 1, 1, 1, (("m", 1),), items, (LoadedModel("m", 1, 1, 1, QUERY_US),))
             self.take(self.dispatch.poll(polled, self.now_ms))
 
     def check(self) -> None:

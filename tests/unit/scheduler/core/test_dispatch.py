@@ -8,7 +8,7 @@ from idunno.base.errors import Conflict
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import Held
 from idunno.scheduler.core.dispatch.dispatch import GRACE_MS, LEASES_MAX, SILENT_MS
-from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, Polled, PollResult
+from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from tests.unit.scheduler.core.support import World, drops, ends, leases
 
@@ -28,7 +28,7 @@ def test_a_worker_gets_only_models_it_has_ready_with_the_version_it_has() -> Non
     assert world.poll("n1", models="m") == []
     world.ready.serving = 7
     assert world.poll("n1", models="other") == []
-    [answer] = world.dispatch.poll(Polled(NodeId("n2"), "n2", 1, 1, 1, (("other", 7),), ()), 0)
+    [answer] = world.dispatch.poll(PollInput(NodeId("n2"), "n2", 1, 1, 1, (("other", 7),), ()), 0)
     assert isinstance(answer, PollResult)
     assert [version for _, version in answer.leases] == [7]
 
@@ -40,7 +40,7 @@ def test_jobs_of_two_versions_share_the_models_turns_and_each_worker_gets_what_i
         world.dispatch.open(JobHead(job, "m", client, order, 10, version), old=False)
 
     def poll(node: str, *versions: int) -> list[tuple[str, int]]:
-        polled = Polled(NodeId(node), node, 1, 4, 4, tuple(("m", version) for version in versions), ())
+        polled = PollInput(NodeId(node), node, 1, 4, 4, tuple(("m", version) for version in versions), ())
         return [
             (lease.head.job, version)
             for answer in world.dispatch.poll(polled, 0)
@@ -59,9 +59,9 @@ def test_the_last_attempt_waits_only_for_a_worker_that_has_the_jobs_version() ->
     world.ready.set("old", range(1))
     world.ready.ended["old", 0] = 2
     world.ready.failed["old", 0] = frozenset({NodeId("n1")})
-    world.dispatch.poll(Polled(NodeId("n2"), "n2", 1, 1, 1, (("m", 2),), ()), 0)
+    world.dispatch.poll(PollInput(NodeId("n2"), "n2", 1, 1, 1, (("m", 2),), ()), 0)
     world.dispatch.open(JobHead("old", "m", "ann", 0, 10, 1), old=False)
-    [answer] = world.dispatch.poll(Polled(NodeId("n1"), "n1", 1, 1, 1, (("m", 1), ("m", 2)), ()), 0)
+    [answer] = world.dispatch.poll(PollInput(NodeId("n1"), "n1", 1, 1, 1, (("m", 1), ("m", 2)), ()), 0)
     assert isinstance(answer, PollResult)
     assert [version for _, version in answer.leases] == [1]
 
@@ -176,7 +176,7 @@ def test_what_comes_back_is_handed_out_first_and_then_the_lowest_that_is_ready()
                 ready.discard(task)
                 back.discard(task)
                 if task in out:
-                    world.dispatch.poll_over(out.pop(task).node)
+                    world.dispatch.close_poll(out.pop(task).node)
             queues = world.dispatch.queues
             assert queues.ready_of_job("j") == queues.ready_of_model("m") == len(ready)
             assert bool(queues) == bool(ready)
@@ -372,7 +372,7 @@ def test_the_grace_ends_when_the_last_awaited_worker_has_failed() -> None:
     world = World("n1", "n2")
     world.job("j", 1, old=True)
     world.poll("n1")
-    assert [lease.task for lease in leases(world.dispatch.not_awaited(NodeId("n2"), 5), "n1")] == [0]
+    assert [lease.task for lease in leases(world.dispatch.stop_awaiting(NodeId("n2"), 5), "n1")] == [0]
 
 
 def test_work_that_came_after_the_new_leader_does_not_wait_for_the_grace() -> None:

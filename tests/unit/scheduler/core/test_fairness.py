@@ -11,7 +11,7 @@ from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import Held
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import FairClock
-from idunno.scheduler.core.dispatch.leases import Lease, Polled, PollResult
+from idunno.scheduler.core.dispatch.leases import Lease, PollInput, PollResult
 from idunno.scheduler.core.dispatch.queues import JobHead
 from tests.support.seeds import seeds
 from tests.unit.scheduler.ready import Readies
@@ -51,7 +51,7 @@ class Bench:
                 dispatch.completed(lease.head.job, lease.task, now_us // 1000)
                 self.done.append((now_us, lease.head.model, lease.queries))
             node = NodeId(f"n{worker}")
-            answers = dispatch.poll(Polled(node, node, 1, 1, 1, ready, ()), now_us // 1000)
+            answers = dispatch.poll(PollInput(node, node, 1, 1, 1, ready, ()), now_us // 1000)
             assert len(answers) == 1, "a worker stays idle while there is work"
             answer = answers[0]
             assert isinstance(answer, PollResult)
@@ -109,12 +109,12 @@ def test_fairness_by_tasks_would_be_caught() -> None:
 
 def test_an_idle_model_comes_back_at_the_present_not_with_saved_credit() -> None:
     clock: FairClock[str] = FairClock()
-    clock.wake("a")
-    clock.wake("b")
-    clock.rest("b")
+    clock.activate("a")
+    clock.activate("b")
+    clock.deactivate("b")
     for _ in range(1_000):
         clock.charge("a", 10)
-    clock.wake("b")
+    clock.activate("b")
     turns = []
     for _ in range(10):
         first = clock.order()[0]
@@ -125,8 +125,8 @@ def test_an_idle_model_comes_back_at_the_present_not_with_saved_credit() -> None
 
 def test_a_model_that_could_not_be_served_catches_up_two_tasks_and_no_more() -> None:
     clock: FairClock[str] = FairClock()
-    clock.wake("blocked")
-    clock.wake("served")
+    clock.activate("blocked")
+    clock.activate("served")
     for _ in range(1_000):
         clock.charge("served", 10)
         clock.order()
@@ -141,11 +141,11 @@ def test_a_model_that_could_not_be_served_catches_up_two_tasks_and_no_more() -> 
 
 def test_what_was_served_beyond_the_share_is_remembered_over_a_pause() -> None:
     clock: FairClock[str] = FairClock()
-    clock.wake("a")
-    clock.wake("b")
+    clock.activate("a")
+    clock.activate("b")
     clock.charge("a", 100)
-    clock.rest("a")
-    clock.wake("a")
+    clock.deactivate("a")
+    clock.activate("a")
     assert clock.order() == ["b", "a"]
     assert clock.time("a") == 100
 
@@ -153,9 +153,9 @@ def test_what_was_served_beyond_the_share_is_remembered_over_a_pause() -> None:
 def test_what_is_remembered_of_idle_keys_is_bounded() -> None:
     clock: FairClock[str] = FairClock()
     for i in range(5_000):
-        clock.wake(f"c{i}")
+        clock.activate(f"c{i}")
         clock.charge(f"c{i}", 1)
-        clock.rest(f"c{i}")
+        clock.deactivate(f"c{i}")
     assert len(clock._shares) <= 300
 
 
@@ -169,7 +169,7 @@ def test_a_flood_by_one_client_delays_another_by_one_task() -> None:
     dispatch.open(JobHead("small", "m", "ann", 99, 32), old=False)
     jobs, held = [], list[Held]()
     for turn in range(6):
-        [answer] = dispatch.poll(Polled(NodeId("n1"), "n1", 1, 1, 1, (("m", 1),), tuple(held)), turn)
+        [answer] = dispatch.poll(PollInput(NodeId("n1"), "n1", 1, 1, 1, (("m", 1),), tuple(held)), turn)
         assert isinstance(answer, PollResult)
         lease = answer.leases[0][0]
         jobs.append(lease.head.job)

@@ -15,7 +15,7 @@ from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.health import PAUSE_FIRST_MS, PAUSE_MAX_MS, STRIKES, Health
-from idunno.scheduler.core.dispatch.leases import Lease, Output, Polled, PollResult
+from idunno.scheduler.core.dispatch.leases import Lease, Output, PollInput, PollResult
 from idunno.scheduler.core.dispatch.queues import PATIENCE_MS, JobHead
 from tests.support.seeds import examples
 from tests.unit.scheduler.ready import Readies
@@ -25,11 +25,11 @@ ALL = {"m": {A, B, C}, "n": {A, B, C}, "o": {A, B, C}}
 
 
 def fails(health: Health, task: int, *on: NodeId, model: str = "m", now_ms: int = 0) -> None:
-    health.judge(model, ("j", task), frozenset(on), None, "no memory", now_ms)
+    health.record_attempt(model, ("j", task), frozenset(on), None, "no memory", now_ms)
 
 
 def does(health: Health, node: NodeId, task: int, *failed_on: NodeId, model: str = "m", now_ms: int = 0) -> None:
-    health.judge(model, ("j", task), frozenset(failed_on), node, "", now_ms)
+    health.record_attempt(model, ("j", task), frozenset(failed_on), node, "", now_ms)
 
 
 def excluded(health: Health) -> list[tuple[str, str]]:
@@ -127,14 +127,14 @@ def test_a_new_process_a_new_version_and_a_node_that_left_begin_without_strikes(
     for forget in ("process", "version", "left"):
         health = Health()
         health.model_changed("m", 1)
-        health.polled(A, 1)
+        health.on_poll(A, 1)
         for task in range(STRIKES):
             fails(health, task, A)
         health.model_changed("m", 1)
-        health.polled(A, 1)
+        health.on_poll(A, 1)
         assert excluded(health) == [(A, "m")]
         if forget == "process":
-            health.polled(A, 2)
+            health.on_poll(A, 2)
         elif forget == "version":
             health.model_changed("m", 2)
         else:
@@ -194,14 +194,14 @@ class Toil:
                 self.now_ms = tick_ms
                 assert self.now_ms < began_ms + 3_600_000, "an hour, and it is not over"
                 for name in self.speeds_ms:
-                    self.dispatch.workers[NodeId(name)].heard_ms = self.now_ms
+                    self.dispatch.workers[NodeId(name)].polled_ms = self.now_ms
                 self.take(self.dispatch.tick(self.now_ms) + self.dispatch.wake(self.now_ms))
         return self.now_ms - began_ms
 
     def poll(self, name: str) -> None:
         node = NodeId(name)
         held = tuple(lease.held for *_, of, lease in self.events if of == name and lease is not None)
-        polled = Polled(node, name, 1, 1, int(not held), (("m", 1),), held)
+        polled = PollInput(node, name, 1, 1, int(not held), (("m", 1),), held)
         self.take(self.dispatch.poll(polled, self.now_ms))
 
     def take(self, outputs: list[Output]) -> None:
@@ -227,12 +227,12 @@ class Toil:
                 self.ready.again(job, task, lease.attempt + 1)
             else:
                 self.failed.add((job, task))
-            self.dispatch.verdicts.judge("m", job, task, None, "no memory", self.now_ms)
+            self.dispatch.verdicts.record_attempt("m", job, task, None, "no memory", self.now_ms)
             self.dispatch.reporting(job, task, node)
             self.take(self.dispatch.ended(job, task, lease.attempt + 1, again=again))
         else:
             self.done[job, task], self.done_ms[job, task] = name, self.now_ms
-            self.dispatch.verdicts.judge("m", job, task, node, "", self.now_ms)
+            self.dispatch.verdicts.record_attempt("m", job, task, node, "", self.now_ms)
             self.take(self.dispatch.completed(job, task, self.now_ms))
         self.poll(name)
         self.take(self.dispatch.wake(self.now_ms))

@@ -26,8 +26,8 @@ def test_load_that_changes_is_answered_and_nothing_goes_to_and_fro(seed: int) ->
 @pytest.mark.parametrize(
     ("owner", "name", "mistake", "noticed"),
     [
-        (placement, "AIM", 0.95, "to and fro"),
-        (placement, "HOT", 1.5, " answers "),
+        (placement, "TARGET_LOAD", 0.95, "to and fro"),
+        (placement, "HIGH_LOAD", 1.5, " answers "),
         (placement._Plan, "_claim", lambda *_, **__: True, "more than fits"),
     ],
 )
@@ -96,11 +96,15 @@ def test_minimums_that_do_not_fit_together_are_said() -> None:
 
 
 def limited(name: str, node: NodeId, **more) -> Version:
-    return Version(key=(name, 1), holders={node}, need=MB, others={N0, N1, N2} - {node}, **more)
+    return Version(key=(name, 1), holders={node}, need=MB, move_targets={N0, N1, N2} - {node}, **more)
 
 
 def test_of_two_busy_models_that_share_their_only_worker_one_moves_to_that_of_an_idle_model() -> None:
-    versions = [limited("a", N0, work_s=60.0), limited("b", N0, work_s=60.0), limited("c", N1, least=1, kept={N1: 1})]
+    versions = [
+        limited("a", N0, work_s=60.0),
+        limited("b", N0, work_s=60.0),
+        limited("c", N1, workers_min=1, kept={N1: 1}),
+    ]
     assert place(State(workers(3, 1, 100 * MB), versions, 0), 60_000) == [
         Move(("a", 1), N0, N1, "it shares n0 with b, and n1 is idle")
     ]
@@ -113,6 +117,6 @@ def test_no_model_moves_for_little_work_or_twice_in_a_window(more: dict) -> None
 
 
 def test_a_worker_that_is_paused_keeps_nothing_and_another_takes_its_place() -> None:
-    version = Version(key=("a", 1), holders={N1}, need=MB, least=1, kept={N0: 1})
+    version = Version(key=("a", 1), holders={N1}, need=MB, workers_min=1, kept={N0: 1})
     changes = place(State({N1: workers(2, 1, 100 * MB)[N1]}, [version], 0), 1_000)
     assert [(one.node, one.processes) for one in changes if isinstance(one, Keep)] == [(N0, 0), (N1, 1)]

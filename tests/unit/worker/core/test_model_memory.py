@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import ModelFailed
-from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, stay_ms
+from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, residency_ms
 from idunno.worker.core.model_memory import Key, ModelMemory, Step
 
 GB = 10**9
@@ -85,7 +85,7 @@ def test_who_waits_no_longer_lets_the_others_go_on() -> None:
 
 
 def test_slow_models_do_not_spend_their_turn_on_loading() -> None:
-    assert [stay_ms(load) for load in (1, 100, 1_000, 3_000, 30_000)] == [10, 1_000, 10_000, 10_000, 90_000]
+    assert [residency_ms(load) for load in (1, 100, 1_000, 3_000, 30_000)] == [10, 1_000, 10_000, 10_000, 90_000]
 
 
 def test_spare_processes_go_before_any_model_does() -> None:
