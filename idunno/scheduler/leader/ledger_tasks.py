@@ -4,7 +4,7 @@ from __future__ import annotations
 from idunno.base.errors import NotFound
 from idunno.coordinator.ports import Cluster
 from idunno.scheduler.core.dispatch.health import failed_at
-from idunno.scheduler.core.dispatch.queues import NOWHERE, PLAN, FailedOn
+from idunno.scheduler.core.dispatch.queues import NO_NODES, PLAN, FailedOn
 
 
 class LedgerReady:
@@ -31,13 +31,13 @@ class LedgerReady:
     def failed_on(self, job: str, task: int) -> FailedOn:
         record = self._cluster.machine.ledger.find(job)
         if record is None:
-            return NOWHERE
+            return NO_NODES
         if task == PLAN:
             return failed_at(record.plan_attempts)
         try:
             return failed_at(self._cluster.machine.ledger.task(job, task).attempts)
         except NotFound:
-            return NOWHERE
+            return NO_NODES
 
     def next(self, job: str, after: int) -> int:
         return self._cluster.machine.ledger.next_ready(job, after) if self._is_running(job) else -1
