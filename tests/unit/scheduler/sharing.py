@@ -18,7 +18,7 @@ from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
 from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult
 from idunno.scheduler.core.dispatch.queues import JobHead
 from idunno.worker.core.model_memory import Key, ModelMemory
-from idunno.worker.core.task_stock import AHEAD, HELD_PER_SLOT
+from idunno.worker.core.task_stock import HELD_PER_SLOT, PREFETCH_TASKS
 from tests.unit.scheduler.ready import Readies
 
 WAY_MS = 0.5
@@ -67,7 +67,7 @@ class Worker:
         if not self.alive:
             return
         unfinished = len(self.works)
-        self.offered = max(0, min(self.slots + AHEAD - unfinished, HELD_PER_SLOT * self.slots - unfinished))
+        self.offered = max(0, min(self.slots + PREFETCH_TASKS - unfinished, HELD_PER_SLOT * self.slots - unfinished))
         loaded = tuple(
             LoadedModel(
                 *key,
@@ -89,7 +89,7 @@ class Worker:
             loaded if self.tells else None,
             self.memory.limit,
             self.memory.room(PLENTY),
-            has_spare=unfinished <= self.slots + AHEAD,
+            has_spare=unfinished <= self.slots + PREFETCH_TASKS,
         )
         self.polls += 1
         self.world.later(WAY_MS, lambda number=self.polls: self._arrive(polled, number))

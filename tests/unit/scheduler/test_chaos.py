@@ -109,4 +109,4 @@ async def test_every_query_is_answered_once_whatever_happens(seed: int) -> None:
         leading = world.leader.service.leading() if world.leader is not None else None
         assert leading is not None
         assert leading.dispatch.leases == {}
-        assert leading._ends == {}
+        assert leading._pending_ends == {}

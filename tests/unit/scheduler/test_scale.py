@@ -118,14 +118,14 @@ async def test_a_new_leader_opens_many_jobs_in_slices_and_in_order_and_takes_ove
         add_job(self, *args, **more)
 
     slices: list[int] = []
-    open_some = SchedulerLeader._open_some
+    open_batch = SchedulerLeader._open_old_batch
 
     def sliced(self: SchedulerLeader) -> None:
         before = len(opened)
-        open_some(self)
+        open_batch(self)
         slices.append(len(opened) - before)
 
-    monkeypatch.setattr(SchedulerLeader, "_open_some", sliced)
+    monkeypatch.setattr(SchedulerLeader, "_open_old_batch", sliced)
 
     async with World() as world:
         world.lead(1)
@@ -170,7 +170,7 @@ async def test_a_job_of_a_million_tasks_is_opened_and_closed_without_looking_at_
         assert leading is not None
         [lease] = (await world.poll(2)).leases
         kept = leading.dispatch.queues._jobs["j1"]
-        assert (lease.task, kept.out, kept.back) == (0, {0}, {})
+        assert (lease.task, kept.taken, kept.requeued) == (0, {0}, {})
         assert leading.dispatch.queues.ready_of_job("j1") == 999_999
 
 

@@ -180,7 +180,7 @@ def test_what_comes_back_is_handed_out_first_and_then_the_lowest_that_is_ready()
             queues = world.dispatch.queues
             assert queues.ready_of_job("j") == queues.ready_of_model("m") == len(ready)
             assert bool(queues) == bool(ready)
-        assert len(world.dispatch.queues._jobs["j"].back) <= 40
+        assert len(world.dispatch.queues._jobs["j"].requeued) <= 40
 
 
 # -- what is given back ----------------------------------------------------------------------------
@@ -266,7 +266,7 @@ def test_a_task_whose_answers_get_lost_again_and_again_is_noted_once() -> None:
     for _ in range(100):
         [lease] = world.got("n1")
         assert lease.task == 0
-    assert len(world.dispatch.queues._jobs["j"].back) <= 1
+    assert len(world.dispatch.queues._jobs["j"].requeued) <= 1
 
 
 def test_a_task_whose_end_is_on_its_way_into_the_log_is_not_given_back() -> None:

@@ -61,7 +61,7 @@ def test_a_model_that_loses_what_it_is_owed_while_it_waits_is_noticed(monkeypatc
 
 def test_workers_that_change_models_all_the_time_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(model_turns, "residency_ms", lambda load_ms: 0)
-    monkeypatch.setattr(ModelSwitching, "_clearly", lambda *_: 0.0)
+    monkeypatch.setattr(ModelSwitching, "_clear_lag", lambda *_: 0.0)
     assert any(" loads" in one for one in complaints_of_some())
 
 
@@ -72,7 +72,7 @@ def test_shares_that_count_tasks_instead_of_queries_are_noticed(monkeypatch: pyt
 
 
 def test_workers_that_never_change_models_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ModelSwitching, "_due", lambda *_: iter(()))
+    monkeypatch.setattr(ModelSwitching, "_due_switches", lambda *_: iter(()))
     assert any(" gets 0/s" in one for one in complaints_of_some())
 
 
