@@ -54,4 +54,4 @@ def test_the_memory_in_use_is_that_of_all_processes() -> None:
     turns, node = a_world(1_000).dispatch.switching, NodeId("n0")
     loaded = [LoadedModel("cnn", 1, 100, 1, processes=3), LoadedModel("digits", 1, 50, 1, is_gone=True)]
     turns.on_poll(node, loaded, [], 0, memory=1_000, room=700)
-    assert turns.seen(node).used == 300
+    assert turns.loaded_view(node).used == 300
