@@ -11,10 +11,11 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.harness import Cluster
+from tests.support.seeds import SHARE
 
 pytestmark = pytest.mark.cluster
 
-SIZE = 300 * 1024 * 1024
+SIZE = (300 if SHARE == 1 else 156) * 1024 * 1024
 HELD_MB_MAX = 64
 
 _MEASURE = """
@@ -25,7 +26,7 @@ print(json.dumps({"status": done.returncode, "peak_mb": peak_kb / 1024, "answer"
 """
 
 
-def test_300_mb_are_put_and_got_and_nobody_holds_more_than_64_mb_of_them(tmp_path: Path) -> None:
+def test_a_large_file_is_put_and_got_and_no_process_holds_more_than_64_mb_of_it(tmp_path: Path) -> None:
     rng = random.Random(11)
     digest = hashlib.sha256()
     with open(tmp_path / "large", "wb") as file:

@@ -14,7 +14,8 @@ from tests.simulation.faults import KINDS
 from tests.simulation.scenario import Report
 from tests.support.seeds import SHARE
 
-FRESH = 4 if SHARE == 1 else 1
+FRESH = os.environ.get("IDUNNO_SEEDS", ",,," if SHARE == 1 else "")
+"""The default run is deterministic, so it has none."""
 NODES = 5
 
 
@@ -38,7 +39,7 @@ def test_every_kind_of_fault_and_every_stage() -> None:
         assert all(dose.happened[what] >= 5 for what in COUNTED), dose.happened
 
 
-@pytest.mark.parametrize("seed", os.environ.get("IDUNNO_SEEDS", "," * (FRESH - 1)).split(","))
+@pytest.mark.parametrize("seed", FRESH.split(",") if FRESH else [])
 def test_a_fresh_seed(seed: str) -> None:
     """Other worlds each time; IDUNNO_SEEDS=SEED,... names them instead."""
     seed = seed or str(secrets.randbelow(10**9))

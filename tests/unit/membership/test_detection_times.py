@@ -12,7 +12,7 @@ import pytest
 from idunno.membership.core.clocks import recent_clocks
 from idunno.membership.core.config import SwimConfig
 from idunno.membership.core.messages import State
-from tests.support.seeds import seeds, share
+from tests.support.seeds import SHARE, seeds, share
 from tests.unit.membership.net import SimNet, node_id
 
 
@@ -159,8 +159,9 @@ def test_an_idle_node_sends_the_same_in_a_small_and_in_a_large_cluster_and_littl
         net = SimNet(size, seed=1, settle=False)
         net.know_all()
         net.bytes.clear()
-        net.run(20_000)
-        sent.append(sum(net.bytes.values()) / size / 20)
+        seconds = 20 if SHARE == 1 else 8
+        net.run(1000 * seconds)
+        sent.append(sum(net.bytes.values()) / size / seconds)
     assert sent[0] <= 1_200
     assert sent[1] <= 2 * sent[0]
 

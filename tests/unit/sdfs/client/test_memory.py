@@ -1,4 +1,4 @@
-# A 300 MB file passes through client and nodes in pieces: bytes are counted, on disks that make
+# A large file passes through client and nodes in pieces: bytes are counted, on disks that make
 # them up and throw them away.
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from idunno.base.disk import Also, Buffer
 from idunno.base.ids import BlockId
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.block_id import block_id
+from tests.support.seeds import SHARE
 from tests.unit.sdfs.world import MB, ToldDisk, ToldFile, World
 
 pytestmark = pytest.mark.virtual_time
 
-BLOCKS = 38
-"""304 MB."""
+BLOCKS = 38 if SHARE == 1 else 16
+"""304 MB, or twice the bound below."""
 NODE_BYTES_MAX = 20 * MB
 """Three blocks under way, each with the stream's credit in and a write buffer, and as much to
 spare."""
@@ -64,7 +65,7 @@ class ThinDisk(ToldDisk):
 
 
 @pytest.mark.slow
-async def test_300_mb_pass_through_in_pieces() -> None:
+async def test_a_large_file_passes_through_in_pieces() -> None:
     async with World(5, disk=ThinDisk) as world:
         peak = 0
 
