@@ -11,6 +11,7 @@ import asyncio
 import logging
 import random
 import time
+from collections import deque
 from collections.abc import Callable, Hashable
 from typing import Any, Final
 
@@ -21,7 +22,7 @@ from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.runs import Applications, Run
 from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache
-from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, History
+from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, Entry, History
 from idunno.gateway.inference.core.packing import packer
 from idunno.gateway.inference.core.request import Backend, Body, ModelRoute, Outputs, PackedRows, deadline_s
 from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, Counts, RequestStats
@@ -265,13 +266,15 @@ class ClientRequest(StreamedRequest):
         return self.send_chunk(value)
 
     def done(self, outputs: Outputs) -> None:
-        endpoint, content, now, self.operation = self.endpoint, self.content, self.service.clock(), None
-        self.number = self.number or self.service.history.next_number()
+        service, endpoint, content, self.operation = self.service, self.endpoint, self.content, None
+        history, now = service.history, service.clock()
+        order = history.number = history.number + 1
+        self.number = self.number or order  # a stream got its number at its start
         rows = len(outputs.values) or (content.rows if type(content) is PackedRows else 1)
         endpoint.stats.add(rows, self.started, now, self.trip)
         endpoint.breaker.record_success()
         self.respond(outputs)
-        self._add_to_history(outputs.version, 200, "", rows, now)
+        self._add_to_history(history.succeeded, order, outputs.version, 200, "", rows, now)
 
     def failed(self, error: IdunnoError) -> None:
         self.operation = None
@@ -282,13 +285,17 @@ class ClientRequest(StreamedRequest):
             error = again
         # Once a chunk is sent, the model has worked, and the failure may be the client's.
         endpoint, now, has_streamed = self.endpoint, self.service.clock(), bool(self.number)
-        self.number = self.number or self.service.history.next_number()
+        history = self.service.history
+        order = history.next_number()
+        self.number = self.number or order
         endpoint.stats.add_failure(now - self.started, error.code)
         if not has_streamed and endpoint.breaker.record_failure(error, now - self.started, now):
             log.warning("model keeps failing: circuit breaker open", extra={"model": self.model, "code": error.code})
         self.refuse(error)
         text = without_lines(str(error))[:ERROR_CHARACTERS_MAX]
-        self._add_to_history(self.version or endpoint.route.version, error.http_status, text, 0, now)
+        self._add_to_history(
+            history.failed, order, self.version or endpoint.route.version, error.http_status, text, 0, now
+        )
 
     def _resubmit(self) -> bool:
         """Raises IdunnoError."""
@@ -301,14 +308,14 @@ class ClientRequest(StreamedRequest):
             self.service.submit(self)
         return content is not None
 
-    def _add_to_history(self, version: int, status: int, error: str, rows: int, now: float) -> None:
-        history, written = self.service.history, self.service.clock()
-        # Readers of the history need ascending numbers, and a stream got its own at its start.
-        order = self.number if self.number == history.number else history.next_number()
+    def _add_to_history(
+        self, entries: deque[Entry], order: int, version: int, status: int, error: str, rows: int, now: float
+    ) -> None:
+        """`order` ascends with the ends of requests, as readers of the history need it."""
         entry = (
             order, self.model, version, self.caller, status, error, rows,
-            self.began, self.started, self.trip, now, written, self.number,
+            self.began, self.started, self.trip, now, self.service.clock(), self.number,
         )  # fmt: skip
-        (history.succeeded if status == 200 else history.failed).append(entry)
+        entries.append(entry)
         if self.traceparent:
-            history.trace(entry, self.traceparent)
+            self.service.history.trace(entry, self.traceparent)

@@ -30,13 +30,15 @@ class HttpPrediction(ClientRequest):
         request: Request,
         endpoint: ModelEndpoint,
         content: PackedRows | Body,
-        *,
         version: int = 0,
         values: bool = True,
     ) -> None:
         self.request, connection = request, request.connection
         caller, traceparent = request.user or connection.client, request.headers.get(b"traceparent")
-        super().__init__(service, endpoint, content, connection, caller, request.began, traceparent, version, values)
+        began = request.began
+        ClientRequest.__init__(
+            self, service, endpoint, content, connection, caller, began, traceparent, version, values
+        )
 
     def submit(self, streaming: Streaming = "no") -> None:
         request = self.request

@@ -109,7 +109,7 @@ class OipRoutes:
         endpoint = self._service.endpoint(model, number)
         if endpoint.route.signature_pending:
             return wait_for_signature(request, lambda _: self.submit(kind, request, model, version, json_size))
-        tensors = kind(self._service, request, endpoint, _UNREAD, version=number, values=False)
+        tensors = kind(self._service, request, endpoint, _UNREAD, number, False)  # keywords would cost a dict
         tensors.json_size = json_size
         try:
             content = tensors.repack(endpoint)
