@@ -23,6 +23,8 @@ from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, looks_like_json
 from idunno.inputs.tables.records import Records, head_of_text
+from idunno.models.options import NO_OPTIONS, Options
+from idunno.models.plans import Plan
 from idunno.models.signature import IMAGE, JSON, Signature, takes_files
 
 _LEGACY_READERS: Final[dict[str, Callable[[str], Reader]]] = {
@@ -55,7 +57,15 @@ class _Input(NamedTuple):
     depth: int = 0  # layers of compression around `file`
 
 
-def open_source(path: str, kind: str, *, rules: str = "", signature: Signature | None = None) -> Reader:
+def open_source(
+    path: str,
+    kind: str,
+    *,
+    rules: str = "",
+    signature: Signature | None = None,
+    options: Options = NO_OPTIONS,
+    plan: Plan | None = None,
+) -> Reader:
     """`rules`: from the job's plan. "" selects the first release's, which need no signature.
 
     Raises InvalidArgument for a file that cannot be read, and for one that the model cannot use.

@@ -44,6 +44,8 @@ class Count(msgspec.Struct, frozen=True, tag="count"):
     path: str
     kind: str
     rules: str = ""  # the rules for reading the input; "": the first release's
+    options: bytes = b""  # the job's
+    may_plan: bool = False  # the job's tasks will get the plan of the response
 
 
 class Run(msgspec.Struct, frozen=True, tag="run"):
@@ -57,6 +59,8 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     inline: int = 0  # an output of at most this many bytes comes in the response, and no file is made
     more: list[tuple[int, int]] = []  # short tasks of the same input, to be run along with this one
     only_timed: bool = False  # the outputs are discarded, so the day's sample must not have these rows
+    options: bytes = b""
+    plan: bytes = b""  # as Counted returned it
 
 
 class Stop(msgspec.Struct, frozen=True, tag="stop"):
@@ -80,6 +84,9 @@ class Counted(msgspec.Struct, frozen=True, tag="counted"):
     queries: int
     rules: str = ""  # the complete rules, by which all tasks of the job are read
     note: str = ""  # tells the user how the input was read
+    plan: bytes = b""  # models/plans.py
+    whole_rows: int = 0  # as in PlanDone
+    signature: Signature | None = None  # set if the job's rows settled whether the model's rows may be batched
 
 
 class Ran(msgspec.Struct, frozen=True, tag="ran"):

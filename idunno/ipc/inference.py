@@ -37,6 +37,8 @@ class RowsRequest(msgspec.Struct, frozen=True, gc=False, tag="rows"):
     """The time until the deadline."""
     apart: bool = False
     """Whether the sender can read separate outputs for each request. Earlier releases cannot."""
+    options: bytes = b""
+    """Of all requests of the batch (models/options.py)."""
 
 
 class BodyRequest(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
@@ -50,6 +52,7 @@ class BodyRequest(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
     tensors: bool
     left_s: float
     apart: bool = False
+    options: bytes = b""
 
 
 Step: TypeAlias = Literal["open", "try", "next", "close"]

@@ -20,6 +20,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.toml_writer import toml_value
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import (
+    DATETIME,
     IMAGE,
     RESAMPLES,
     STD,
@@ -52,7 +53,16 @@ CHOICES: Final[dict[str, tuple[str, ...]]] = {
     "layout": ("CHW", "HWC", "HW", "flat"),
 }
 EXPECTED: Final = {
-    "batch": "true: rows are independent, so that requests may share a call; false: one row a call",
+    "batch": (
+        'true: rows are independent, so that requests may share a call; false: one row a call; "request": each '
+        "request or job is one call"
+    ),
+    "accelerate": "true or false: whether a scikit-learn or boosted model may be compiled (default true)",
+    "parameters": 'a list of strings: the arguments of predict that callers may pass, as in parameters = ["top_k"]',
+    "dates": (
+        'the date columns of a DataFrame: a list, as in dates = ["signup"], or each with its format, as in '
+        'dates = { signup = "%d/%m/%Y" }'
+    ),
     "timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long one call may take (default {CALL_S:g})",
     "load_timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long loading may take (default {LOAD_S:g})",
     "labels": 'a list of strings, or the name of a text file in the model\'s folder, such as "labels.txt"',
@@ -104,6 +114,8 @@ SYNONYMS: Final = {
     "datatype": "type",
     "response_timeout": "timeout",
     "startup_timeout": "load_timeout",
+    "params": "parameters",
+    "parse_dates": "dates",
 }
 """What other tools call these keys."""
 
@@ -114,6 +126,9 @@ _IMAGE_KEYS: Final = tuple(_STANDARD_NAMES.get(field, field) for field in ImageP
 _IMAGE_TYPES: Final = get_type_hints(ImagePreprocessing)
 _TOP_KEYS: Final = (
     "batch",
+    "accelerate",
+    "parameters",
+    "dates",
     "timeout",
     "load_timeout",
     "labels",
@@ -167,10 +182,13 @@ def read(content: bytes) -> Parts:
         labels_file=_file_name(labels, "labels") if isinstance(labels, str) else "",
         example="" if example is None else _file_name(example, "example"),
         top_k=_read_value(table, "top_k", _Natural, ""),
-        batch=_read_value(table, "batch", bool, ""),
+        batch="request" if table.get("batch") == "request" else _read_value(table, "batch", bool, ""),
         missing=_read_value(table, "missing", str, ""),
         timeout_s=_read_value(table, "timeout", _Seconds, ""),
         load_timeout_s=_read_value(table, "load_timeout", _Seconds, ""),
+        parameters=_read_value(table, "parameters", tuple[str, ...], "") or (),
+        dates=_read_dates(table),
+        accelerate=_read_value(table, "accelerate", bool, "") is not False,
     )
 
 
@@ -198,9 +216,17 @@ def write(signature: Signature) -> str:
     if signature.batched is False and not signature.whole:
         lines.append(f"batch = false{why}")
     elif signature.sources.get("batch") == NAME:
-        lines.append("batch = true  # rows are independent, so that requests may share a call")
+        together = "batch = true  # rows are independent, so that requests may share a call"
+        lines.append('batch = "request"  # each request or job is one call' if signature.whole else together)
     else:
         lines.append("# batch = true  # true: requests may share a call; false: one row a call")
+    if not signature.accelerate:
+        lines.append("accelerate = false  # the model's own library runs every call")
+    if signature.sources.get("parameters") == NAME:
+        lines.append(_format_list("parameters", [one.name for one in signature.parameters]))
+    if signature.sources.get("dates") == NAME:
+        dates = (one for one in signature.schema if one.type == DATETIME)
+        lines += [f"dates.{toml_value(one.name)} = {toml_value(one.format)}" for one in dates]
     for key, seconds, default_s, what in (
         ("timeout", signature.timeout_s, CALL_S, "one call"),
         ("load_timeout", signature.load_timeout_s, LOAD_S, "loading"),
@@ -300,6 +326,17 @@ def _read_spec(table: Mapping[str, Any], allowed: tuple[str, ...], where: str) -
         type=_read_value(table, "type", str, where) or "",
         shape=None if shape is None else tuple(n if n > 0 else None for n in shape),
     )
+
+
+def _read_dates(table: Mapping[str, Any]) -> dict[str, str]:
+    dates = _read_value(table, "dates", list[str] | dict[str, str], "") or {}
+    formats: dict[str, str] = dates if isinstance(dates, dict) else dict.fromkeys(dates, "")
+    for name, format_ in formats.items():
+        if format_ and "%" not in format_:
+            raise InvalidArgument(
+                f'{NAME}: dates.{name} is {_format_value(format_)}: expected a format of strptime, such as "%d/%m/%Y"'
+            )
+    return formats
 
 
 def _read_image(table: Any) -> dict[str, Any]:

@@ -3,7 +3,7 @@
 # Rule 1: what a source omits is None or empty here, and another source supplies it.
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -30,7 +30,10 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     labels_file: str = ""  # in the model's folder, one label a line
     example: str = ""  # in the model's folder: an input on which a new version must succeed
     top_k: int | None = None
-    batch: bool | None = None  # whether rows may be batched
+    batch: bool | Literal["request"] | None = None  # whether rows may be batched
     missing: str | None = None  # the marker for a missing string, for all text inputs
     timeout_s: float | None = None  # for one call
     load_timeout_s: float | None = None
+    parameters: tuple[str, ...] = ()  # the names of arguments that callers may pass
+    dates: dict[str, str] = {}  # each date column's format; "": it is inferred
+    accelerate: bool = True

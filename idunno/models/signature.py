@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import math
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -29,6 +29,7 @@ JSON: Final = "json"
 """The type of a sole input, or of an output, that holds any JSON value for each row."""
 BYTES: Final = "bytes"
 """The type of a sole input that holds a whole file for each row."""
+DATETIME: Final = "datetime"
 BY_CLASS: Final = "seq(map("
 """The type prefix of an output with a number per class, such as scikit-learn's probabilities."""
 TOKENS: Final = "input_ids"
@@ -106,6 +107,24 @@ class ImagePreprocessing(msgspec.Struct, AsDataclass, frozen=True, omit_defaults
         return self.deviation
 
 
+class Parameter(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
+    """A value that a caller may pass to the model beside its rows."""
+
+    name: str
+    type: str = ""  # "": any JSON value
+    default: Any = None
+
+
+class Column(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
+    """The type of a DataFrame's column."""
+
+    name: str
+    type: str  # bool | int32 | int64 | float32 | float64 | TEXT | DATETIME | BYTES; JSON: cells of any kind
+    format: str = ""  # of a DATETIME in text, as for strptime; "": it is inferred once for an input
+    naive: bool = False  # a DATETIME with a time zone is converted to UTC, and loses its zone
+    nullable: bool = False  # the input has missing values here, which change pandas' type of int64 and bool
+
+
 class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     kind: str  # of the model: onnx, python ...
     inputs: tuple[TensorSpec, ...]
@@ -121,11 +140,16 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     description: str = ""  # from the model's file
     stated_version: str = ""  # the version according to the model's file, such as "1.0"
     merged: bool | None = None  # whether different requests may share a call; None: stored by a release without it
-    whole: bool = False  # a request is never split into several calls; `batched` then applies only to jobs
+    whole: bool = False  # a request is one call, and so is a job unless `batched`
     missing_apart: bool = False  # rows are batched, but each row with a missing value runs alone
     timeout_s: float = 0.0  # for one call, from model.toml; 0: the default
     load_timeout_s: float = 0.0  # for loading, from model.toml; 0: the default
     streams: bool = False  # the model can return the output for one input in chunks
+    parameters: tuple[Parameter, ...] = ()
+    schema: tuple[Column, ...] = ()  # declared columns of a DataFrame; an input may lack some, and have others
+    typed: bool = False  # clients send tables as Arrow; False: stored by a release that sent dates as text
+    accelerate: bool = True  # False: model.toml forbids a compiled form of the model
+    execution: str = ""  # whether a compiled form of the model runs, and why; for users to read
 
     @property
     def image(self) -> ImagePreprocessing | None:
@@ -176,6 +200,12 @@ def batching_reason(signature: Signature) -> str:
     )
 
 
+def rows_interact(signature: Signature) -> bool:
+    """Whether the check has found, or model.toml says, that rows belong together."""
+    is_specified = signature.whole and "batch" in signature.sources
+    return signature.batched is False and (is_specified or signature.why.endswith(INTERACT))
+
+
 def batching_note(signature: Signature) -> str:
     """A warning for a caller whose rows the check prevents from being batched, or ""."""
     if signature.batched is False and signature.why.endswith((INTERACT, ALL_RANDOM, FAILS_TOGETHER)):
@@ -204,6 +234,11 @@ def declares_tensors(kind: str) -> bool:
 def takes_raw(signature: Signature) -> bool:
     """Whether the model takes each row unconverted, as a JSON value or a file, not as tensors."""
     return any(spec.type in (JSON, BYTES) for spec in signature.inputs)
+
+
+def takes_frame(signature: Signature) -> bool:
+    """Whether the model takes a DataFrame whose column types come from the input or `schema`."""
+    return signature.inputs[0].type == JSON and signature.inputs[0].meaning == "columns"
 
 
 def takes_files(signature: Signature | None) -> bool:

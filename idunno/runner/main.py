@@ -21,29 +21,19 @@ import time
 import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from operator import attrgetter
+from functools import partial
 from typing import Any, Final
 
-import msgspec
-
-from idunno.base.errors import Cancelled, DiskFailed, IdunnoError, InvalidArgument, ModelFailed
-from idunno.base.latency import TimingTotal
+from idunno.base.errors import DiskFailed, IdunnoError, ModelFailed
 from idunno.base.malloc import give_back_free_memory
-from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
+from idunno.base.text import one_line
 from idunno.features.drift.runner import Sampler
-from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Reader, RowId
-from idunno.inputs.formats import open_source
-from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc import control
 from idunno.ipc.activity import Activity
-from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.control import (
-    SOURCES_MAX,
     Count,
-    Counted,
     Load,
     Loaded,
-    Ran,
     Ready,
     Refused,
     Request,
@@ -55,15 +45,12 @@ from idunno.ipc.control import (
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.sample_page import SamplePage
 from idunno.models.kinds import import_object, kind
-from idunno.models.signature import rules_of
-from idunno.runner import merging
 from idunno.runner.agent_pipe import AgentPipe
-from idunno.runner.interface.model import Model, Rejected, RowOutput, Watcher, sample_indices
+from idunno.runner.interface.model import Model, Watcher
+from idunno.runner.jobs.tasks import Tasks
+from idunno.runner.jobs.time_slicer import TimeSlicer
 from idunno.runner.predictor.model import load_model
 from idunno.runner.requests import RequestHandler
-from idunno.runner.tally import Tally, has_no_errors
-from idunno.runner.task_output import TaskOutput
-from idunno.runner.time_slicer import TimeSlicer
 from idunno.sandbox.child.launcher import PACKAGES
 
 NICE: Final = 5
@@ -79,25 +66,9 @@ LINGER_S: Final = 0.001
 request of a single client would wait for a chunk of the task."""
 
 
-_OUTPUT: Final = attrgetter("output")
-
-
-class _OutputLine(msgspec.Struct, frozen=True, gc=False):
-    query: RowId
-    output: object
-
-
-class _ErrorLine(msgspec.Struct, frozen=True, gc=False):
-    query: RowId
-    error: str
-
-
 class ModelRunner:
-    """The process's state: a model and the inputs read last. `handle` serves one request.
-
-    `pause` is called before each chunk of a task, and returns whether the task must end.
-    `in_thread` runs slow work that does not need the model.
-    """
+    """The process's state: a model and its tasks. `handle` serves one request of the agent. The
+    arguments are those of Tasks."""
 
     def __init__(
         self,
@@ -105,14 +76,10 @@ class ModelRunner:
         slicer: TimeSlicer | None = None,
         in_thread: Callable[[Callable[[], Any]], Any] = lambda work: work(),
     ) -> None:
-        self._pause, self._slicer, self._in_thread = pause, slicer or TimeSlicer(), in_thread
+        self._new_tasks = partial(Tasks, pause=pause, slicer=slicer or TimeSlicer(), in_thread=in_thread)
         self._model: Model | None = None
-        self._agents_verdict: bool | None = None  # Signature.batched, as the agent knows it
-        self._is_job_checked = True  # whether the job that is being planned has been checked
+        self._tasks: Tasks | None = None
         self.watcher: Watcher | None = None
-        self._chunk_size = ChunkSize()
-        self._sources: dict[tuple[str, str, str], Reader] = {}
-        self._json = msgspec.json.Encoder()
 
     def handle(self, request: Request) -> Response:
         try:
@@ -122,20 +89,17 @@ class ModelRunner:
                         request.runtime, request.folder, request.threads, request.signature, prove=request.prove
                     )
                     model.watcher = self.watcher
-                    self._model, self._chunk_size = model, ChunkSize()
-                    self._agents_verdict = (request.signature or model.signature).batched
+                    if self._tasks is not None:
+                        self._tasks.close()
+                    self._model, self._tasks = model, self._new_tasks(model)
                     return Loaded(model.summary, model.signature)
                 case Settle():
                     model = self.model()
                     model.settle(request.signature)
-                    self._agents_verdict = request.signature.batched
                     return Loaded(model.summary, model.signature)
-                case Count():
-                    return self._count(request)
-                case Run():
-                    ran = self._run(request)
-                    more = self._run_more(request) if request.more and ran.content else []
-                    return msgspec.structs.replace(ran, more=more) if more else ran
+                case Count() | Run():
+                    assert self._tasks is not None, "a request before a model was loaded"
+                    return self._tasks.plan(request) if isinstance(request, Count) else self._tasks.run(request)
                 case Stop():
                     raise AssertionError("a stop has no response")
         except IdunnoError as error:
@@ -154,134 +118,10 @@ class ModelRunner:
         gc.collect(0)  # garbage of failed requests
         give_back_free_memory()
 
-    def _open_source(self, path: str, kind: str, rules: str) -> Reader:
-        key = (path, kind, rules)
-        source = self._sources.pop(key, None)
-        if source is None:
-            while len(self._sources) >= SOURCES_MAX:
-                oldest = next(iter(self._sources))
-                self._sources.pop(oldest).close()
-            signature = self.model().signature
-            source = self._in_thread(lambda: open_source(path, kind, rules=rules, signature=signature))
-        self._sources[key] = source  # least recently used first
-        return source
-
     def model(self) -> Model:
         if self._model is None:
             raise AssertionError("a request before a model was loaded")
         return self._model
-
-    def _count(self, request: Count) -> Counted:
-        rules = rules_of(self.model().signature) if request.rules else ""
-        source = self._open_source(request.path, request.kind, rules)
-        count: int = self._in_thread(source.count)
-        self._is_job_checked = not rules  # the first release's readers give other rows
-        if not rules or not count:
-            return Counted(count, rules)
-        model = self.model()
-        first = min(count, HEAD_ROWS, model.rows_max)
-
-        def head() -> Chunk:
-            chunk: Chunk = self._in_thread(lambda: source.read(0, first, Budget()))
-            return chunk
-
-        notes = (source.note, model.note(head))
-        return Counted(count, rules, one_line("; ".join(filter(None, notes)), characters_max=NOTE_CHARACTERS_MAX))
-
-    def _check_rules(self, rules: str) -> None:
-        """Raises InvalidArgument if the input signature differs from the one the job began with."""
-        if rules and rules != rules_of(self.model().signature):
-            raise InvalidArgument("the model's input signature changed while the job was running: submit the job again")
-
-    def _run(self, task: Run) -> Ran:
-        model = self.model()
-        self._check_rules(task.rules)
-        source = self._open_source(task.path, task.kind, task.rules)
-        if not 0 <= task.first < task.last:
-            raise InvalidArgument(f"a task has at least one row, not [{task.first}, {task.last})")
-        if task.only_timed and task.last > 1 and model.signature.batched is None and not self._is_job_checked:
-            self._check_sample(model, source)
-        tally = Tally()
-        budget, timing = Budget(), TimingTotal()
-        with TaskOutput(task.out_path, task.inline) as out:
-            first = task.first
-            while first < task.last:
-                if self._pause():
-                    raise Cancelled("the task was cancelled")
-                started = time.perf_counter_ns()
-                rows = model.rows_max if task.only_timed else self._chunk_rows(model)  # time exactly one call
-                last = min([first + rows, task.last, *(i for i in task.bad if i > first)])
-                known_error = task.bad.get(first)
-                chunk = source.read(first, last if known_error is None else first + 1, budget)
-                if not chunk.ids:
-                    raise InvalidArgument(f"the input ends before row {first} of the task")
-                outputs: list[RowOutput | Bad] = [Rejected(known_error, known_error)] if known_error is not None else []
-                outputs = outputs or self._predict(model, chunk, task)
-                tally.add(first, outputs)
-                each_us = (time.perf_counter_ns() - started) // 1000 // len(outputs)
-                timing.measure(each_us, len(outputs))
-                first += len(outputs)
-                for block in self._encode(chunk, outputs):
-                    out.write(block)
-                took_s = (time.perf_counter_ns() - started) / 1e9
-                self._slicer.on_chunk(took_s, time.monotonic())
-                if known_error is None:
-                    self._chunk_size.took(len(outputs), took_s)
-        tally.check()
-        new = model.signature if model.signature.batched is not self._agents_verdict else None
-        self._agents_verdict = model.signature.batched
-        return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.out_of_memory, out.content)
-
-    def _check_sample(self, model: Model, source: Reader) -> None:
-        """Run the batch-invariance check on rows sampled from a new job's whole input."""
-        self._is_job_checked, budget = True, Budget()
-        indices = sample_indices(source.count())[: model.rows_max]
-        found = self._in_thread(lambda: [feeds(source.read(i, i + 1, budget), model.signature)[0] for i in indices])
-        sample: merging.Groups = [(group, group.indices) for groups in found for group in groups]
-        for group, _ in merging.merge([sample], model.signature)[:1]:
-            model.check(group, add_missing=True)
-
-    def _predict(self, model: Model, chunk: Chunk, task: Run) -> list[RowOutput | Bad]:
-        model.watcher = None if task.only_timed else self.watcher
-        try:
-            return model.predict(chunk, task.rules)
-        finally:
-            model.watcher = self.watcher
-
-    def _run_more(self, task: Run) -> list[Ran]:
-        outputs: list[Ran] = []
-        for first, last in task.more:
-            # Without a path, an output that is not inline is an OSError.
-            part = msgspec.structs.replace(task, first=first, last=last, out_path="", more=[])
-            try:
-                outputs.append(self._run(part))
-            except (IdunnoError, OSError, MemoryError):  # it is run again alone, and reports its error then
-                break
-        return outputs
-
-    def _chunk_rows(self, model: Model) -> int:
-        """How many rows to read and run next."""
-        if model.signature.batched is None:  # more rows make the check more reliable
-            return model.rows_max
-        batch, seconds = model.signature.batch or 1, self._slicer.chunk_s(time.monotonic())
-        return min(model.rows_max, -(-self._chunk_size.rows(seconds) // batch) * batch)
-
-    def _encode(self, chunk: Chunk, outputs: list[RowOutput | Bad]) -> Iterator[bytes]:
-        """The outputs as blocks of JSON lines. NaN and infinities become null."""
-        for i in range(0, len(outputs), 1024):
-            ids, part = chunk.ids[i : i + 1024], outputs[i : i + 1024]
-            lines: list[_OutputLine | _ErrorLine]
-            if has_no_errors(part):
-                lines = list(map(_OutputLine, ids, map(_OUTPUT, part)))
-            else:
-                lines = [
-                    _ErrorLine(name, output.error) if isinstance(output, Bad) else _OutputLine(name, output.output)
-                    for name, output in zip(ids, part, strict=True)
-                ]
-            try:
-                yield self._json.encode_lines(lines)
-            except (TypeError, ValueError, UnicodeEncodeError, RecursionError) as error:
-                raise ModelFailed(f"an output cannot be written as JSON: {error}") from error
 
 
 class ServeLoop:

@@ -54,12 +54,16 @@ from idunno.ipc.inference import (
     encode,
 )
 from idunno.ipc.packets import Bytes, Packets, close_all
+from idunno.models import options, parameters
+from idunno.models.options import Options
 from idunno.models.signature import TEXT, Signature, batching_note, rules_of
-from idunno.runner import merging, tensors
-from idunno.runner.interface.model import Model, RowOutput
-from idunno.runner.merging import Groups
+from idunno.runner import tensors
+from idunno.runner.batching import merging
+from idunno.runner.batching.merging import Groups
+from idunno.runner.interface.model import Model, Resized, RowOutput
+from idunno.runner.interface.outputs import json_rows
+from idunno.runner.jobs.time_slicer import CHUNK_S
 from idunno.runner.streams import Streams
-from idunno.runner.time_slicer import CHUNK_S
 
 BYTES_MAX: Final = 64 * 1024 * 1024
 """The size limit of one request after decompression."""
@@ -161,11 +165,9 @@ class RequestHandler:
         stored, model.before_call = model.signature, self._before_call
         before = model.signature = self._verdict[1] if self._verdict and self._verdict[0] is stored else stored
         try:
-            if isinstance(message, RowsRequest):
-                batch = self._unpack_rows(message, data, model)
-            else:
-                batch = _parse_bodies(message, data, model)
-            outputs, parts = self._run_model(message, model, batch)
+            batch = self._read_batch(message, data, model)
+            is_apart = model.signature.whole and (message.apart or not message.tensors or len(batch.rows) == 1)
+            outputs, parts = (self._run_apart if is_apart else self._run_model)(message, model, batch)
             if not model.signature.merged and not model.signature.whole:
                 _warn_unbatched(model, batch)
         finally:
@@ -185,7 +187,7 @@ class RequestHandler:
         model, notes, chunk = self._model(), dict[int, str](), None
         try:
             if request.step in ("open", "try"):
-                batch = _parse_bodies(request, data, model)
+                batch = self._read_batch(request, data, model)
                 if batch.errors:
                     raise batch.errors[0]
                 if model.signature.streams and batch.rows == [1]:
@@ -221,6 +223,26 @@ class RequestHandler:
             raise DeadlineExceeded("the request timed out before the model finished")
         self._activity.begin(now_s)  # the model's timeout is for each call
 
+    def _run_apart(self, message: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
+        """Run each request as a batch of its own, since it may get any number of outputs."""
+        outputs, parts, first = list[Output](), list[bytes](), 0
+        for request, count in enumerate(list(batch.rows)):
+            groups = [(group, [i - first for i in at]) for group, at in batch.groups if first <= at[0] < first + count]
+            alone, first = Batch([count], list(groups), {}), first + count
+            if request in batch.errors:
+                continue
+            try:
+                some, data = self._run_model(message, model, alone)
+            except Resized as resized:
+                some, data = _encode_resized(resized, model.signature, alone, as_tensors=message.tensors)
+                batch.rows[request] = resized.count
+                batch.notes[request] = "; ".join(filter(None, (batch.notes.get(request), str(resized))))
+            if alone.errors:
+                batch.errors[request] = alone.errors[0]
+            else:
+                outputs, parts = outputs + some, parts + data
+        return outputs, parts
+
     def _run_model(self, message: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
         try:
             if message.tensors:
@@ -231,6 +253,18 @@ class RequestHandler:
             for request in range(len(batch.rows)):
                 batch.errors.setdefault(request, from_code(error.code, str(error)))
             return [], []
+
+    def _read_batch(self, message: BatchRequest, data: memoryview, model: Model) -> Batch:
+        """The batch's rows. It gives the model the batch's parameters."""
+        try:
+            chosen = options.decode(message.options)
+            model.params = parameters.bind(model.signature.parameters, chosen.params)
+        except InvalidArgument as error:
+            count = len(message.rows if isinstance(message, RowsRequest) else message.sizes)
+            return Batch([0] * count, [], dict.fromkeys(range(count), InvalidArgument(str(error))))
+        if isinstance(message, RowsRequest):
+            return self._unpack_rows(message, data, model)
+        return _parse_bodies(message, data, model, chosen)
 
     def _unpack_rows(self, message: RowsRequest, data: memoryview, model: Model) -> Batch:
         signature = model.signature
@@ -362,6 +396,22 @@ class RequestHandler:
                 first = last
 
 
+def _encode_resized(
+    resized: Resized, signature: Signature, batch: Batch, *, as_tensors: bool
+) -> tuple[list[Output], list[bytes]]:
+    """The response to the only request of `batch`, or its error."""
+    if resized.count > ROWS_MAX or len(batch.groups) > 1:
+        batch.errors[0] = TooLarge(f"{resized}, which is more than a response can have: {SIZE_HINT}")
+        return [], []
+    if not as_tensors:
+        return [], [msgspec.json.Encoder().encode_lines(json_rows(resized.columns))]
+    names, columns = [spec.name for spec in signature.outputs], resized.columns
+    if set(names) != set(columns):
+        columns = dict.fromkeys(names, columns.get("", json_rows(columns)))
+    encoded = [tensors.encode_output(name, columns[name]) for name in names]
+    return [output for output, _ in encoded], [content for _, content in encoded]
+
+
 def _row_outputs(model: Model, batch: Batch, group: Group, indices: Sequence[int]) -> Sequence[RowOutput | Bad]:
     try:
         return model.predict_group(group)
@@ -382,7 +432,7 @@ def _warn_unbatched(model: Model, batch: Batch) -> None:
                 batch.notes[request] = "; ".join(filter(None, (batch.notes.get(request), note)))
 
 
-def _parse_bodies(message: BodyRequest, data: memoryview, model: Model) -> Batch:
+def _parse_bodies(message: BodyRequest, data: memoryview, model: Model, chosen: Options = options.NO_OPTIONS) -> Batch:
     rows: list[int] = []
     parsed: list[Groups] = []
     errors: dict[int, IdunnoError] = {}
@@ -391,7 +441,7 @@ def _parse_bodies(message: BodyRequest, data: memoryview, model: Model) -> Batch
     for request, size in enumerate(message.sizes):
         first = sum(rows)
         try:
-            count, groups, note = _parse_body(data[offset : offset + size], message.kind, model)
+            count, groups, note = _parse_body(data[offset : offset + size], message.kind, model, chosen)
             if note:
                 notes[request] = one_line(note, characters_max=NOTE_CHARACTERS_MAX)
             parsed.append([(group, [first + index for index in group.indices]) for group in groups])
@@ -418,12 +468,13 @@ def _client_error(error: Exception) -> IdunnoError:
     return InternalError(f"idunno failed to read the request ({type(error).__name__} in {where}): please report that")
 
 
-def _parse_body(content: memoryview, kind: str, model: Model) -> tuple[int, list[Group], str]:
+def _parse_body(content: memoryview, kind: str, model: Model, chosen: Options) -> tuple[int, list[Group], str]:
     """The row count, the rows and a warning for the client. Raises IdunnoError, OSError."""
     file = memory_file("request")
     try:
         write(file, 0, [content])
-        source = open_source(f"/proc/self/fd/{file}", kind, rules=rules_of(model.signature), signature=model.signature)
+        path, rules = f"/proc/self/fd/{file}", rules_of(model.signature)
+        source = open_source(path, kind, rules=rules, signature=model.signature, options=chosen)
         try:
             count = source.count()
             if count > ROWS_MAX:

@@ -15,6 +15,7 @@ from idunno.gateway.channels.channel import _split_response
 from idunno.ipc.control import Count, Load, Refused, Run
 from idunno.ipc.inference import BodyRequest
 from idunno.models.kinds import find_model
+from idunno.models.options import Options, encode
 from idunno.runner.main import ModelRunner
 from idunno.runner.requests import RequestHandler
 
@@ -42,14 +43,17 @@ class Served:
             raise ValueError(answer.text)
         return answer
 
-    def __call__(self, content, kind="json"):
+    def __call__(self, content, kind="json", **chosen):
         """For each query its output, or "error: ..."."""
         path = self.work / f"input-{len(os.listdir(self.work))}"
         text = json.dumps(content) if kind == "json" and not isinstance(content, bytes) else content
         path.write_bytes(text if isinstance(text, bytes) else text.encode())
-        counted = self._handle(Count(str(path), kind, "2"))
+        options = encode(Options(**chosen))
+        counted = self._handle(Count(str(path), kind, "2", options, may_plan=True))
         self.note = counted.note
-        self._handle(Run(str(path), kind, 0, counted.queries, f"{path}.out", counted.rules))
+        self._handle(
+            Run(str(path), kind, 0, counted.queries, f"{path}.out", counted.rules, options=options, plan=counted.plan)
+        )
         lines = map(json.loads, Path(f"{path}.out").read_text().splitlines())
         return [line["output"] if "output" in line else f"error: {line['error']}" for line in lines]
 

@@ -15,6 +15,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.names import check_request
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
+JOB_BYTES_MAX: Final = 32 * 1024
 KEY_BYTES_MAX: Final = 64  # a SHA-256 has 32 bytes
 
 
@@ -31,6 +32,12 @@ def _deploy(command: c.Deploy) -> None:
     for file in command.files:
         # The same check as in the workers, which store the file under this path.
         check_file_name(file.path)
+
+
+def _job(command: c.SubmitJob | c.SubmitRequest | c.PlanJob) -> None:
+    size = len(command.plan if isinstance(command, c.PlanJob) else command.options)
+    if size > JOB_BYTES_MAX:
+        raise InvalidArgument(f"the options or the plan of a job have {size} bytes: at most {JOB_BYTES_MAX}")
 
 
 def _node(command: c.BeginPut | c.CompleteTask | c.FailAttempt) -> None:
@@ -55,4 +62,7 @@ _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     c.CompleteTask: _node,
     c.Deploy: _deploy,
     c.FailAttempt: _node,
+    c.PlanJob: _job,
+    c.SubmitJob: _job,
+    c.SubmitRequest: _job,
 }

@@ -295,18 +295,22 @@ def _batch_request(number: int, batch: list[InferenceRequest], now: float) -> tu
         if isinstance(content, StreamStep):
             return _stream_request(number, content, first.pin, left_s), [content.content]
         files = list(map(_FILE, batch))
-        return BodyRequest(number, content.kind, list(map(len, files)), tensors, left_s, True), files
+        return BodyRequest(number, content.kind, list(map(len, files)), tensors, left_s, True, content.options), files
     if len(batch) == 1:
         sizes = list(map(len, content.inputs))
-        return RowsRequest(number, content.digest, [content.rows], sizes, tensors, left_s), content.inputs
+        return RowsRequest(
+            number, content.digest, [content.rows], sizes, tensors, left_s, False, content.options
+        ), content.inputs
     columns = list(zip(*map(_INPUTS, batch), strict=True))
     sizes = [sum(map(len, column)) for column in columns]
-    return RowsRequest(number, content.digest, list(map(_ROWS, batch)), sizes, tensors, left_s, True), sum(columns, ())
+    rows = list(map(_ROWS, batch))
+    return RowsRequest(number, content.digest, rows, sizes, tensors, left_s, True, content.options), sum(columns, ())
 
 
 def _stream_request(number: int, step: StreamStep, pin: Pin | None, left_s: float) -> StreamRequest:
     return StreamRequest(
         *(number, step.kind, [len(step.content)], False, left_s),
+        options=step.options,
         stream=step.stream,
         step=step.step,
         sequence=step.sequence,

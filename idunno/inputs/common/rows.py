@@ -7,13 +7,14 @@
 # Rule 3: an error in the whole input is one InvalidArgument. An invalid row becomes a Bad.
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 import numpy.typing as npt
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.plans import Plan
 
 MEMBER_BYTES_MAX: Final = 64 * 1024 * 1024
 """The size limit of a decompressed member, .jsonl line or .csv record. A 24 Mpx PNG fits."""
@@ -60,8 +61,21 @@ class Chunk:
     (EncodedImage, Bad, or a JSON value) for each id. The iterable can be read only once.
     """
 
-    ids: list[RowId]
+    ids: Sequence[RowId]
     rows: Array | Table | Iterable[object]
+    kept: Any = None  # an Arrow table with the input columns that the results repeat
+
+    @staticmethod
+    def joined(chunks: Sequence[Chunk]) -> Chunk:
+        """The ids and kept columns of consecutive chunks."""
+        head, tail, kept = chunks[0].ids, chunks[-1].ids, None
+        if chunks[0].kept is not None:
+            import pyarrow
+
+            kept = pyarrow.concat_tables([chunk.kept for chunk in chunks], promote_options="permissive")
+        if isinstance(head, range) and isinstance(tail, range):
+            return Chunk(range(head.start, tail.stop), (), kept)
+        return Chunk([name for chunk in chunks for name in chunk.ids], (), kept)
 
 
 class Budget:
@@ -94,3 +108,10 @@ class Reader(Protocol):
         ...
 
     def close(self) -> None: ...
+
+
+@runtime_checkable
+class Planned(Protocol):
+    """A Reader that opens faster with what another one has found in the same input."""
+
+    def plan(self) -> Plan: ...

@@ -5,13 +5,13 @@
 # Rule 2: `load` is given as a string, so that its library is imported only in the model process.
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Literal, TypeAlias
 
-from idunno.models.signature import Signature, TensorSpec
+from idunno.models.signature import Column, Parameter, Signature, TensorSpec
 
 Form: TypeAlias = Literal["array", "arrays", "frame", "texts", "images", "pictures", "bytes", "values"]
 """The type of a batch: a numpy array, a dict of arrays by input name, a pandas DataFrame, or a list
@@ -68,7 +68,7 @@ class Setup:
 class Predictor:
     """The result of `load`: a function, and what its library knows about it."""
 
-    predict: Callable[[Any], Any]
+    predict: Callable[..., Any]
     """Takes a batch, and returns an output for each row: an array, a list, a DataFrame, or a dict
     or tuple of these."""
     form: Form = "array"
@@ -91,10 +91,19 @@ class Predictor:
     counts as knowing that."""
     try_empty: bool = False
     """At deploy, look for bugs by calling a model of JSON values or files with an empty one."""
-    stream: Callable[[Any], Iterator[Any]] | None = None
+    stream: Callable[..., Iterator[Any]] | None = None
     """A generator that takes one item of a batch, and yields its output in chunks."""
     stream_only: bool = False
     """`predict` is never called: a row's output is its collected stream."""
+    parameters: Sequence[Parameter] = ()
+    """What callers may pass. `predict` and `stream` get those that a caller gives as keywords."""
+    schema: Sequence[Column] = ()
+    """For a frame without `inputs`: the columns whose types are known."""
+    fast: Callable[[Mapping[str, Any]], Any] | None = None
+    """Tried before `predict`, with the arrays by input name, which it must not modify. It returns
+    what `predict` would, or None to leave these rows to `predict`."""
+    execution: str = ""
+    """Whether a compiled form of the model runs, and why; for users to read."""
 
 
 @dataclass(frozen=True, slots=True)

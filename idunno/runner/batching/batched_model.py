@@ -21,25 +21,29 @@ from typing import Any, Final, TypeAlias, TypeVar
 import numpy as np
 from msgspec.structs import replace
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.base.text import one_line
-from idunno.inputs.common.rows import Array, Bad
+from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.common.values import type_of
-from idunno.inputs.tensors.feeds import Group
+from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models.model_toml import FILE_BYTES_MAX
-from idunno.models.signature import Signature, TensorSpec
+from idunno.models.signature import Signature, TensorSpec, rows_interact
 from idunno.runner.batching import invariance, missing_values, rejections
 from idunno.runner.batching.comparison import Baseline
 from idunno.runner.interface import outputs
 from idunno.runner.interface.model import (
     CHECK_ROWS,
     CHUNK_BYTES,
+    FOUND_LATE,
     BatchRejected,
+    Resized,
+    Results,
     RowOutput,
     Watcher,
     named_outputs,
     sample_indices,
 )
+from idunno.runner.interface.outputs import Columns
 
 ROWS_MAX: Final = 4_096
 """The limit of rows in one call, however small they are. Each output is briefly a Python value of
@@ -63,6 +67,7 @@ class BatchedModel(ABC):
     signature: Signature
     watcher: Watcher | None = None
     before_call: Callable[[], None] | None = None
+    params: dict[str, Any] = {}  # noqa: RUF012 - replaced, never changed
     _rows_max: int
     _inconclusive_checks = 0
     _axes_to_measure: frozenset[str] = frozenset()
@@ -73,8 +78,8 @@ class BatchedModel(ABC):
         """The outputs of a run, in the signature's order. Raises BatchRejected."""
 
     @abstractmethod
-    def _json_outputs(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[object]:
-        """As `_run`, with a JSON value for each row."""
+    def _columns(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> Columns:
+        """As `_run`, as the columns of each row's JSON value."""
 
     def settle(self, signature: Signature) -> None:
         self.signature = signature if signature.merged is not None else self._with_merging(signature)
@@ -94,19 +99,63 @@ class BatchedModel(ABC):
         names = ", ".join(spec.name for spec in self.signature.outputs)
         return f"{', '.join(map(str, self.signature.inputs))} -> {names}{rows}"
 
+    def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
+        return self._predict_in_order(*feeds(chunk, self.signature), len(chunk.ids))
+
+    def predict_columns(self, chunk: Chunk, rules: str) -> Results:
+        signature = self.signature
+        if not rules or not signature.batched or signature.missing_apart or signature.batch:
+            return Results.of_rows(self.predict(chunk, rules))
+        groups, bad = feeds(chunk, signature)
+        if len(groups) == 1:
+            with suppress(BatchRejected):  # the search for the rows below repeats the error
+                columns = self._columns(groups[0].rows, groups[0].shared, len(groups[0].indices))
+                self._watch(groups[0], columns)
+                return Results(columns, {index: Bad(one_line(one.error)) for index, one in bad.items()})
+        return Results.of_rows(self._predict_in_order(groups, bad, len(chunk.ids)))
+
+    def predict_whole(self, group: Group) -> Columns:
+        try:
+            columns = self._columns(group.rows, group.shared, len(group.indices))
+        except BatchRejected as error:
+            self._check_resized(group, error)
+            raise
+        self._watch(group, columns)
+        return columns
+
+    def _watch(self, group: Group, columns: Columns) -> None:
+        def row(at: int) -> Mapping[str, Any]:
+            (output,) = outputs.json_rows({name: column[at : at + 1] for name, column in columns.items()})
+            return named_outputs(self.signature, RowOutput(output))
+
+        if self.watcher is not None:
+            self.watcher(self.signature, group, row)
+
     def predict_group(self, group: Group, *, is_request: bool = True) -> list[RowOutput | Bad]:
         """The outputs for a group's rows."""
 
         def predict(first: int, last: int) -> list[object]:
             rows = {name: array[first:last] for name, array in group.rows.items()}
-            return self._json_outputs(rows, group.shared, last - first)
+            return outputs.json_rows(self._columns(rows, group.shared, last - first))
 
         def output(results: list[RowOutput | Bad], i: int) -> list[object]:
             return [one.output] if isinstance(one := results[i], RowOutput) else []
 
-        run = self._run_unsplit if is_request and self.signature.whole else self._run_in_calls
-        calls = run(group, lambda first, last: rejections.predict_rows(predict, first, last), output)
-        results = calls[0] if len(calls) == 1 else [one for call in calls for one in call]
+        def bisect(first: int, last: int) -> list[RowOutput | Bad]:
+            results, is_split = rejections.predict_rows(predict, first, last)
+            if is_split and self.signature.whole and not is_request and self._fails_together(group, first, results):
+                raise InvalidArgument(FOUND_LATE)
+            return results
+
+        results: list[RowOutput | Bad] | None = None
+        if is_request and self.signature.whole:
+            try:
+                results = self._run_unsplit(group, lambda *rows: list(map(RowOutput, predict(*rows))), output)
+            except BatchRejected as error:
+                return rejections.blame(predict, len(group.indices), error, search=not rows_interact(self.signature))
+        if results is None:
+            calls = self._run_in_calls(group, bisect, output)
+            results = calls[0] if len(calls) == 1 else [one for call in calls for one in call]
         if self.watcher is not None:
             self.watcher(self.signature, group, lambda row: named_outputs(self.signature, results[row]))
         return results
@@ -125,8 +174,11 @@ class BatchedModel(ABC):
             specs = self.signature.outputs
             return [outputs.by_row(one, spec, ran)[:size] for one, spec in zip(results, specs, strict=True)]
 
-        run = self._run_unsplit if self.signature.whole else self._run_in_calls
-        parts = run(group, call, lambda columns, i: [column[i] for column in columns])
+        def output(columns: list[Array | list[Any]], i: int) -> list[Any]:
+            return [column[i] for column in columns]
+
+        whole = self._run_unsplit(group, call, output) if self.signature.whole else None
+        parts = self._run_in_calls(group, call, output) if whole is None else [whole]
         columns = parts[0]
         if len(parts) > 1:
             columns = [[value for part in column for value in part] for column in zip(*parts, strict=True)]
@@ -174,26 +226,62 @@ class BatchedModel(ABC):
             return
         rows = invariance.take(group.rows, range(min(len(group.indices), CHECK_ROWS)))
         add_missing = add_missing and self.signature.why != invariance.LOAD_CRASHED
-        with suppress(BatchRejected):  # rows that the model rejects alone are ignored
-            arguments = self.signature, self._run, rows, group.shared, time.perf_counter
+        arguments = self.signature, self._run, rows, group.shared, time.perf_counter
+        try:
             self.signature = invariance.check(*arguments, measured=self._axes_to_measure, add_missing=add_missing)
+        except BatchRejected as error:  # it rejects each row alone, which decides nothing unless it forecasts
+            if self.signature.whole and error.has_more_outputs:
+                self.signature = invariance.interacting(self.signature, "the number of outputs")
 
     def has_unbatched_rows(self, group: Group) -> bool:
         batched, missing_apart = self.signature.batched, self.signature.missing_apart
         return not batched or (missing_apart and bool(missing_values.missing_mask(group.rows).any()))
 
-    def _run_unsplit(self, group: Group, call: Call[T], output: RowGetter[T]) -> list[T]:
-        """Run all rows in one call, unless the model turns out to reorder its outputs."""
+    def _run_unsplit(self, group: Group, call: Call[T], output: RowGetter[T]) -> T | None:
+        """Run all rows in one call. None: the model cannot take so many, or it turns out to reorder
+        its outputs. Raises BatchRejected, Resized."""
         count, began_s = len(group.indices), time.perf_counter()
         try:
             result = call(0, count)
-        except BatchRejected:
-            if count == 1 or self.signature.batched:
+        except BatchRejected as error:
+            self._check_resized(group, error)
+            if count == 1 or rows_interact(self.signature) or self._takes_copies(group, 0, count, error) is not False:
                 raise
-            return self._run_in_calls(group, call, output)  # it may take only one row a call
+            return None
         if count > 1 and self._may_check and time.perf_counter() - began_s < SLOW_S:
             self._check_if_distinct(group, {i: output(result, i) for i in sample_indices(count)})
-        return [result] if self.signature.whole else self._run_in_calls(group, call, output)
+        return result if self.signature.whole else None
+
+    def _takes_copies(self, group: Group, row: int, count: int, error: BatchRejected | None = None) -> bool | None:
+        """Whether the model takes `count` copies of a row. If so, the values of a batch made it
+        fail, and not its size. None: it rejects the row alone."""
+        if error is not None and rejections.is_oom(error.reason):
+            return False
+        for size in (1, count):
+            try:
+                self._run(invariance.take(group.rows, [row] * size), group.shared, size)
+            except BatchRejected:
+                return None if size == 1 else False
+        return True
+
+    def _fails_together(self, group: Group, first: int, results: Sequence[RowOutput | Bad]) -> bool:
+        """Whether a rejected batch shows that rows interact, given the results of its parts."""
+        return not any(isinstance(one, Bad) for one in results) and bool(self._takes_copies(group, first, len(results)))
+
+    def _check_resized(self, group: Group, error: BatchRejected) -> None:
+        """Raises Resized if the model is meant to return another number of outputs than it gets
+        rows. Dropping some of the rows is not: nobody could tell which."""
+        if error.columns is None:
+            return
+        is_meant, solo = "batch" in self.signature.sources, error
+        if not is_meant and len(group.indices) > 1:
+            try:
+                self._run(invariance.take(group.rows, [0]), group.shared, 1)
+                return
+            except BatchRejected as alone:
+                solo = alone
+        if is_meant or solo.has_more_outputs:
+            raise Resized(error.columns, len(group.indices))
 
     def _run_in_calls(self, group: Group, call: Call[T], output: RowGetter[T]) -> list[T]:
         """The results for all rows, in as few calls as the signature allows."""

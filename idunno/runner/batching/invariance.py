@@ -152,6 +152,8 @@ def _compare(
     signature = replace(signature, outputs=specs)
     if is_oom(failure):
         return _with_verdict(signature, None, f"{INCONCLUSIVE}: there was no memory for a batch")
+    if failure and signature.whole and _succeeds(run, take(rows, [0] * (count + 1)), shared):
+        return interacting(signature, "the success")  # the rows' values made it fail, not their number
     if failure:
         # Every user can read the verdict, and only `outliers` ensures that the rows are synthetic.
         return _with_verdict(signature, False, failure if outliers else FAILS_TOGETHER)
@@ -170,8 +172,7 @@ def _compare(
             changed = changed or spec.name
             keeps_order = keeps_order and not any(map(baseline.is_reordered_in, (forwards, reverse[::-1])))
     if changed:
-        decided = _with_verdict(signature, False, f"{changed} {OF_A_ROW} {INTERACT}")
-        return replace(decided, whole=signature.whole and keeps_order)
+        return replace(interacting(signature, changed), whole=signature.whole and keeps_order)
     if all(baseline.is_all_random for baseline in baselines):
         return _with_verdict(signature, False, ALL_RANDOM)
     if again:
@@ -180,6 +181,18 @@ def _compare(
         return _with_verdict(signature, None, f"{INCONCLUSIVE}: all outputs so far are equal")
     suffix = RANDOM_SUFFIX if again else ""
     return _with_verdict(signature, True, f"rows have the same outputs alone and together{suffix}")
+
+
+def interacting(signature: Signature, what: str) -> Signature:
+    return _with_verdict(signature, False, f"{what} {OF_A_ROW} {INTERACT}")
+
+
+def _succeeds(run: Run, rows: Arrays, shared: Arrays) -> bool:
+    try:
+        run(rows, shared, len(next(iter(rows.values()))))
+    except ModelFailed:
+        return False
+    return True
 
 
 def take(rows: Arrays, indices: Sequence[int]) -> dict[str, Array]:

@@ -3,13 +3,13 @@
 # Rule 1: a rejected batch is bisected until the model accepts the parts. A row that it rejects
 #         alone gets a row error.
 # Rule 2: an error is a row error only if the model succeeds on other rows. So a task whose rows are
-#         all rejected fails (runner/tally.py), and a large batch of which ALONE_MAX rows are
+#         all rejected fails (runner/jobs/tally.py), and a large batch of which ALONE_MAX rows are
 #         rejected alone is not searched further.
 # Rule 3: running out of memory may be the machine's fault. Such a row is reported to the agent, and
 #         gets its error only if another process runs out of memory too.
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from idunno.base.text import one_line
@@ -22,36 +22,50 @@ OOM_MESSAGES: Final = ("Failed to allocate memory", "bad_alloc", "out of memory"
 """The out-of-memory messages of onnxruntime and others."""
 
 
-def predict_rows(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
-    """The outputs or row errors of the rows [first, last).
+def predict_rows(
+    predict: Callable[[int, int], Sequence[object]], first: int, last: int
+) -> tuple[list[RowOutput | Bad], bool]:
+    """The outputs or row errors of the rows [first, last), and whether they were rejected together
+    although there was memory for them.
 
     `predict` runs a part of them as one batch. Raises BatchRejected if no row seems good.
     """
     try:
-        return list(map(RowOutput, predict(first, last)))
+        return list(map(RowOutput, predict(first, last))), False
     except BatchRejected as error:
-        count = last - first
+        count, has_memory = last - first, not is_oom(error.reason)
         if count == 1:
-            return [_row_error(error)]
+            return [_row_error(error)], False
         if count > ALONE_MAX and all(_is_rejected(predict, first + i * count // ALONE_MAX) for i in range(ALONE_MAX)):
             raise
-    return _bisect(predict, first, last)
+    return list(_bisect(predict, first, last)), has_memory
 
 
-def _bisect(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> list[RowOutput | Bad]:
-    found: list[RowOutput | Bad] = []
+def blame(
+    predict: Callable[[int, int], Sequence[object]], count: int, error: BatchRejected, *, search: bool
+) -> list[RowOutput | Bad]:
+    """Errors for a request whose only call has failed. The first one names a row that fails alone,
+    if there is one. Raises `error` otherwise."""
+    if count == 1:
+        return [_row_error(error)]
+    for row, result in enumerate(_bisect(predict, 0, count) if search else ()):
+        if isinstance(result, Bad):
+            return [*[RowOutput(None)] * row, *[result] * (count - row)]
+    raise error
+
+
+def _bisect(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> Iterator[RowOutput | Bad]:
     parts = [(first, last)]  # the next one is last
     while parts:
         first, last = parts.pop()
         try:
-            found += map(RowOutput, predict(first, last))
+            yield from map(RowOutput, predict(first, last))
         except BatchRejected as error:
             if last - first == 1:
-                found.append(_row_error(error))
+                yield _row_error(error)
             else:
                 middle = (first + last) // 2
                 parts += [(middle, last), (first, middle)]
-    return found
 
 
 def _is_rejected(predict: Callable[[int, int], Sequence[object]], i: int) -> bool:

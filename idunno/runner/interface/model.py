@@ -4,9 +4,9 @@
 # Rule 2: a row that is invalid, or that the model rejects, gets a row error.
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 
@@ -14,6 +14,12 @@ from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.signature import Signature
+from idunno.runner.interface.outputs import Columns
+
+FOUND_LATE: Final = (
+    'the model\'s rows affect each other, which the check before the job did not show: set batch = "request" in '
+    "model.toml to run all rows in one call, or batch = false to run each by itself"
+)
 
 
 class RowOutput(msgspec.Struct, frozen=True, gc=False):
@@ -25,9 +31,31 @@ class RowOutput(msgspec.Struct, frozen=True, gc=False):
 class BatchRejected(ModelFailed):
     """The model rejected a batch of `count` rows, for `reason`."""
 
-    def __init__(self, count: int, reason: str) -> None:
+    def __init__(self, count: int, reason: str, columns: Columns | None = None) -> None:
+        """`columns`: its outputs, if only their number is wrong."""
         super().__init__(f"the model rejected a batch of {count}: {reason}")
-        self.reason = reason
+        self.reason, self.columns = reason, columns
+        self.has_more_outputs = columns is not None and len(next(iter(columns.values()))) > count
+
+
+class Resized(Exception):
+    """A model that gets its rows whole has returned `count` outputs, and so not one for each."""
+
+    def __init__(self, columns: Columns, rows: int) -> None:
+        self.columns, self.count = columns, len(next(iter(columns.values())))
+        super().__init__(f"the model returned {self.count} outputs for {rows} row{'s' * (rows != 1)}")
+
+
+class Results(NamedTuple):
+    """The outcome of a chunk."""
+
+    columns: Columns  # of the rows without an error
+    errors: dict[int, Bad]  # by position
+
+    @staticmethod
+    def of_rows(rows: Sequence[RowOutput | Bad]) -> Results:
+        errors = {position: one for position, one in enumerate(rows) if isinstance(one, Bad)}
+        return Results({"": [one.output for one in rows if not isinstance(one, Bad)]}, errors)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +86,8 @@ class Model(Protocol):
     watcher: Watcher | None
     before_call: Callable[[], None] | None
     """Called before each call of the model. It may raise to end the work."""
+    params: dict[str, Any]
+    """The parameters of the request or job that is being served."""
 
     def settle(self, signature: Signature) -> None:
         """Adopt a stored signature."""
@@ -87,12 +117,20 @@ class Model(Protocol):
         release's. Raises BatchRejected if the model seems to reject all rows."""
         ...
 
+    def predict_columns(self, chunk: Chunk, rules: str) -> Results:
+        """The same, without a Python value for each row where the model returns arrays."""
+        ...
+
+    def predict_whole(self, group: Group) -> Columns:
+        """The outputs of one call with all rows. Raises BatchRejected, Resized."""
+        ...
+
     def predict_group(self, group: Group) -> list[RowOutput | Bad]:
-        """The same for rows that are already converted to inputs."""
+        """As `predict`, for the rows of a request. Raises Resized too."""
         ...
 
     def tensors(self, group: Group) -> list[Array | list[Any]]:
-        """Each output, split by row. Raises ModelFailed if the model rejects any row."""
+        """Each output, split by row. Raises ModelFailed if the model rejects any row; Resized."""
         ...
 
     def stream(self, group: Group) -> Generator[bytes, None, None]:

@@ -5,13 +5,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypeAlias
 
 import numpy as np
 
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Array
 from idunno.models.signature import Signature, TensorSpec, row_size
+
+Column: TypeAlias = Array | list[Any]
+"""An output, with a part for each row."""
+Columns: TypeAlias = dict[str, Column]
+"""By output name. A sole unnamed output is called ""."""
 
 
 def split_rows(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
@@ -41,15 +46,6 @@ def by_row(result: Any, spec: TensorSpec, rows: int) -> Array | list[Any]:
     return split_rows(result, spec, rows)
 
 
-def values(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
-    """The same as JSON values."""
-    if isinstance(result, np.ndarray) and spec.batch_axis == 0 and result.shape[:1] == (rows,):
-        return result.tolist()  # type: ignore[no-any-return] # much faster than row by row
-    if spec.batch_axis is None:
-        return [to_json(result)] * rows
-    return [to_json(part) for part in split_rows(result, spec, rows)]
-
-
 def top_labels(parts: Sequence[Any], spec: TensorSpec, signature: Signature) -> list[Any]:
     """The top labels of an output that has a value for each label, per row or per token."""
     labels, count = signature.labels, signature.top_k
@@ -71,6 +67,21 @@ def top_labels(parts: Sequence[Any], spec: TensorSpec, signature: Signature) -> 
         fits = isinstance(part, np.ndarray) and part.shape[-1:] == (len(labels),)
         results.append(named(part) if fits else to_json(part))
     return results
+
+
+def json_rows(columns: Columns) -> list[Any]:
+    """Each row's JSON value: the sole unnamed output, or an object."""
+    listed = [one.tolist() if isinstance(one, np.ndarray) else _plain(one) for one in columns.values()]
+    if list(columns) == [""]:
+        return listed[0]
+    if len(listed) == 2:  # usually a label and its probabilities; this takes a quarter of the time
+        one, other = columns
+        return [{one: value, other: more} for value, more in zip(*listed, strict=True)]
+    return [dict(zip(columns, row, strict=True)) for row in zip(*listed, strict=True)]
+
+
+def _plain(column: list[Any]) -> list[Any]:
+    return column if set(map(type, column)) <= {str, int, float, bool} else list(map(to_json, column))
 
 
 def to_json(value: Any) -> Any:

@@ -10,7 +10,7 @@ import dataclasses
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -20,11 +20,8 @@ from idunno.inputs.images.decoding import decode
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form
 from idunno.models.signature import JSON, TEXT, TensorSpec
+from idunno.runner.interface.outputs import Column, Columns
 
-Column: TypeAlias = Array | list[Any]
-"""An output, with a part for each row."""
-Columns: TypeAlias = dict[str, Column]
-"""By output name. A sole unnamed output is called ""."""
 CHUNK_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of a stream's chunk as JSON. The process keeps each open stream's last chunk."""
 _QUOTED: Final = re.compile(r"""(?<!\w)(['"])(.{1,1000}?)\1(?!\w)""")
@@ -33,6 +30,13 @@ _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 class InvalidOutput(Exception):
     """The function did not return an output for each row."""
+
+
+class WrongCount(InvalidOutput):
+    def __init__(self, found: int, count: int, where: str) -> None:
+        got = "1 row" if count == 1 else f"{count} rows"
+        super().__init__(f"predict returned {found} outputs{where}, but got {got}: it must return one for each")
+        self.found = found
 
 
 class MissingOutput(InvalidOutput):
@@ -135,10 +139,13 @@ def _column(part: Any, count: int, where: str) -> Column:
             return [_json_value(part)]
         raise InvalidOutput(f"predict returned one {type(part).__name__}{where}, but got {count} rows")
     if len(part) != count:
-        got = "1 row" if count == 1 else f"{count} rows"
-        raise InvalidOutput(f"predict returned {len(part)} outputs{where}, but got {got}: it must return one for each")
+        raise WrongCount(len(part), count, where)
     if isinstance(part, np.ndarray) and part.dtype.kind in "biuf":
         return part.copy()  # the function may reuse its array
+    if isinstance(part, np.ndarray) and part.ndim == 1 and part.dtype.kind in "OU":
+        part = part.tolist()
+    if set(map(type, part)) == {str} and "".join(set(part)).isascii():  # labels, in a tenth of the time
+        return list(part)
     return list(map(_json_value, part))
 
 

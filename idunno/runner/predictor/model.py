@@ -15,6 +15,7 @@ import os
 import time
 import traceback
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from copy import deepcopy
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,7 +23,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
-from idunno.inputs.common.rows import Array, Bad, Chunk
+from idunno.inputs.common.rows import Array, Chunk
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models import model_toml
 from idunno.models.kinds import entry_of, import_object, kind
@@ -32,13 +33,13 @@ from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import BatchedModel, metadata_files, rows_max
 from idunno.runner.batching.watchdog import Watchdog
 from idunno.runner.interface import outputs
-from idunno.runner.interface.model import BatchRejected, Model, RowOutput
+from idunno.runner.interface.model import BatchRejected, Model
+from idunno.runner.interface.outputs import Column, Columns
 from idunno.runner.interface.signature import validate_labels
 from idunno.runner.predictor import code_errors
 from idunno.runner.predictor.batches import (
-    Column,
-    Columns,
     InvalidOutput,
+    WrongCount,
     as_tensor,
     batch_of,
     chunk_json,
@@ -123,14 +124,14 @@ class PredictorModel(BatchedModel):
     def rows_max(self) -> int:
         return min(self._rows_max, UNCHECKED_ROWS_MAX) if self.signature.batched is None else self._rows_max
 
-    def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
-        return self._predict_in_order(*feeds(chunk, self.signature), len(chunk.ids))
-
     def stream(self, group: Group) -> Generator[bytes, None, None]:
         form, stream = self._predictor.form, self._predictor.stream
         assert stream is not None, "the signature says that the model streams"
         try:
-            chunks = stream(items_of(form, batch_of(form, self.signature.inputs, group.rows | group.shared))[0])
+            chunks = stream(
+                items_of(form, batch_of(form, self.signature.inputs, group.rows | group.shared))[0],
+                **deepcopy(self.params),
+            )
             try:
                 for chunk in chunks:
                     yield chunk_json(chunk)
@@ -162,25 +163,36 @@ class PredictorModel(BatchedModel):
         """Raises BatchRejected."""
         given = self._prepare_inputs(rows, shared, count)
         try:
-            batch = batch_of(self._predictor.form, self.signature.inputs, given)
-            if self._predictor.stream_only:
-                result: Any = list(map(self._collect_stream, items_of(self._predictor.form, batch)))
-            else:
-                result = self._predictor.predict(batch)
+            result = self._predict(given)
             if all(spec.batch_axis is None for spec in self.signature.inputs):
                 result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
-            return columns_of(result, self.signature.batch or count)
+            try:
+                return columns_of(result, self.signature.batch or count)
+            except WrongCount as error:
+                if not self.signature.whole or not error.found:
+                    raise
+                wrong = BatchRejected(count, str(error), columns_of(result, error.found))
         except (Exception, SystemExit) as error:
             if self._predictor.stream_only and isinstance(error, DeadlineExceeded):  # from `before_call`
                 raise
             text = reason(error, self._folder)
             column = column_quoted_in(str(error), self.signature.inputs, given)
             raise BatchRejected(count, f"column {column}: {text}" if column else text) from error
+        raise wrong
+
+    def _predict(self, given: Mapping[str, Array]) -> Any:
+        predictor = self._predictor
+        if predictor.fast is not None and not self.params and (result := predictor.fast(given)) is not None:
+            return result
+        batch = batch_of(predictor.form, self.signature.inputs, given)
+        if predictor.stream_only:
+            return list(map(self._collect_stream, items_of(predictor.form, batch)))
+        return predictor.predict(batch, **deepcopy(self.params)) if self.params else predictor.predict(batch)
 
     def _collect_stream(self, item: object) -> object:
         """The whole output of a stream: its strings joined, or else the list of its chunks."""
         assert self._predictor.stream is not None
-        found, chunks = [], self._predictor.stream(item)
+        found, chunks = [], self._predictor.stream(item, **deepcopy(self.params))
         try:
             for chunk in chunks:
                 found.append(chunk)
@@ -204,16 +216,14 @@ class PredictorModel(BatchedModel):
             raise BatchRejected(count, f"predict returned {found}, but the model's outputs are {', '.join(names)}")
         return [_by_row(columns)]
 
-    def _json_outputs(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[object]:
-        columns = self._call(rows, shared, count)
-        return list(_by_row({name: self._values(column[:count]) for name, column in columns.items()}))
+    def _columns(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> Columns:
+        return {name: self._labelled(column[:count]) for name, column in self._call(rows, shared, count).items()}
 
-    def _values(self, column: Column) -> list[Any]:
-        """As JSON values, with labels if they are wanted."""
-        if self.signature.top_k:
-            tensor = as_tensor(column)
-            return outputs.top_labels(list(tensor), spec_of("", tensor, fixed=True), self.signature)
-        return column.tolist() if isinstance(column, np.ndarray) else list(map(outputs.to_json, column))
+    def _labelled(self, column: Column) -> Column:
+        if not self.signature.top_k:
+            return column
+        tensor = as_tensor(column)
+        return outputs.top_labels(list(tensor), spec_of("", tensor, fixed=True), self.signature)
 
     def _check_synthetic(self, declared: Signature) -> Signature:
         """The signature after the check on synthetic rows, with the outputs that they produced."""

@@ -14,9 +14,21 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
+from idunno.models.columns import listed
 from idunno.models.kinds.interface import IMAGE_FORMS, Predictor
 from idunno.models.parts import Parts, TensorSpecParts
-from idunno.models.signature import BYTES, DEFAULT, IMAGE, JSON, TEXT, Signature, TensorSpec
+from idunno.models.signature import (
+    BYTES,
+    DATETIME,
+    DEFAULT,
+    IMAGE,
+    JSON,
+    TEXT,
+    Column,
+    Signature,
+    TensorSpec,
+    takes_frame,
+)
 from idunno.runner.interface.axes import Length
 from idunno.runner.interface.signature import MODEL, TYPES, signature_of
 
@@ -58,14 +70,30 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
     sources = made.sources | {"inputs": model_toml.NAME if settings.inputs else MODEL if predictor.inputs else DEFAULT}
     if labels and not settings.labels:
         sources["labels"] = MODEL
+    sources |= {key: model_toml.NAME for key in ("parameters", "dates") if getattr(settings, key)}
     if whole:
         sources[IMAGE] = "the model gets them whole, upright and in RGB"
     outputs = tuple(replace(ANY_OUTPUT, name=part.name) for part in settings.outputs) or (ANY_OUTPUT,)
     made = replace(made, inputs=tuple(specs if whole else inputs), outputs=outputs, sources=sources)
-    made = replace(made, stated_version=predictor.stated_version)
+    made = replace(made, stated_version=predictor.stated_version, execution=predictor.execution)
+    made = replace(made, parameters=tuple(predictor.parameters), schema=_schema(predictor, made, settings))
     if predictor.one_at_a_time:
         return replace(made, batched=False, why=predictor.one_at_a_time)
     return made
+
+
+def _schema(predictor: Predictor, signature: Signature, settings: Parts) -> tuple[Column, ...]:
+    """The library's columns, with the dates of model.toml. Raises InvalidArgument."""
+    if settings.dates and not takes_frame(signature):
+        raise InvalidArgument(f"{model_toml.NAME}: dates are for a model that takes a DataFrame with untyped columns")
+    columns, names = {one.name: one for one in predictor.schema}, signature.inputs[0].columns
+    for name, format_ in settings.dates.items():
+        if names and name not in names:
+            raise InvalidArgument(
+                f"{model_toml.NAME}: dates names {name}, but the model's columns are {listed(names, 9)}"
+            )
+        columns[name] = replace(columns.get(name, Column(name, DATETIME)), type=DATETIME, format=format_)
+    return tuple(columns.values())
 
 
 def _inputs(predictor: Predictor, settings: Parts) -> list[TensorSpec]:

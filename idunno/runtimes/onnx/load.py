@@ -125,18 +125,11 @@ class OnnxModel(BatchedModel):
 
     # -- running -----------------------------------------------------------------------------------
 
-    def _json_outputs(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[object]:
-        results = self._run(rows, shared, count)
-        ran = self.signature.batch or count
-        specs = self.signature.outputs
-        each = outputs.values if not self.signature.top_k else self._top_labels
-        listed = [each(result, spec, ran)[:count] for result, spec in zip(results, specs, strict=True)]
-        if len(listed) == 1:
-            return listed[0]
-        if len(listed) == 2:  # usually a label and its probabilities; this takes a quarter of the time
-            (one, other), (values, others) = self._names, listed
-            return [{one: value, other: more} for value, more in zip(values, others, strict=True)]
-        return [dict(zip(self._names, together, strict=True)) for together in zip(*listed, strict=True)]
+    def _columns(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> outputs.Columns:
+        results, specs = self._run(rows, shared, count), self.signature.outputs
+        ran, names = self.signature.batch or count, self._names if len(specs) > 1 else [""]
+        each = self._top_labels if self.signature.top_k else outputs.by_row
+        return {name: each(one, spec, ran)[:count] for name, one, spec in zip(names, results, specs, strict=True)}
 
     def _top_labels(self, result: Any, spec: TensorSpec, rows: int) -> list[Any]:
         return outputs.top_labels(outputs.split_rows(result, spec, rows), spec, self.signature)

@@ -176,6 +176,7 @@ class Submit(msgspec.Struct, frozen=True):
     input_version: int
     input_kind: str
     batch_size: int = 0
+    options: bytes = b""  # models/options.py
 
 
 class TaskCounts(msgspec.Struct, AsDataclass, frozen=True):

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument, NotLeader, PermissionDenied
+from idunno.base.errors import Conflict, InvalidArgument, NotLeader, PermissionDenied
 from idunno.base.ids import begun_by
 from idunno.coordinator.ports import Cluster, at_leader
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -22,6 +22,7 @@ from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest
+from idunno.models import options
 from idunno.scheduler.api.calls import (
     CANCEL,
     FORGET,
@@ -116,6 +117,7 @@ class JobCalls:
             input_version=request.input_version,
             input_kind=request.input_kind,
             batch_size=request.batch_size,
+            options=supported_options(machine, request.options),
         )
         await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
         return await self._read(call, request.job)
@@ -215,6 +217,17 @@ class JobCalls:
         if leading is None:
             raise NotLeader("this node is not the scheduler")
         return leading
+
+
+def supported_options(machine: ClusterStateMachine, encoded: bytes) -> bytes:
+    """Nodes of earlier releases cannot read a command with options. Raises Conflict if the job
+    needs them, InvalidArgument."""
+    chosen = options.decode(encoded)
+    if machine.roster.machine_version >= 6:
+        return encoded
+    if msgspec.structs.replace(chosen, columnar=False) != options.NO_OPTIONS:
+        raise Conflict("parameters and chosen columns need state machine version 6: `idunno upgrade` raises it")
+    return b""
 
 
 def visible(machine: ClusterStateMachine, job: str, actor: Actor) -> JobRecord:

@@ -96,6 +96,8 @@ class WorkerCalls:
             command = msgspec.structs.replace(command, rules=request.rules, note=request.note, call_us=cost.call_us)
         leading.dispatch.reporting(request.job, PLAN, request.node)
         try:
+            if machine.roster.machine_version >= 6:
+                command = _with_plan(command, request, given)
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         except PERMANENT_ERRORS as error:
             await self._cluster.propose(
@@ -213,3 +215,22 @@ class WorkerCalls:
         """The report was written, or its proposal failed. In both cases the ledger decides."""
         if self._leading() is leading:
             leading.reported(job, task, node)
+
+
+def _with_plan(command: PlanJob, report: PlanDone, batch_size: int) -> PlanJob:
+    """Rows that belong together are one task, unless a user has chosen a batch size. Raises
+    InvalidArgument if they are too many for one call."""
+    if not report.whole_rows:
+        return msgspec.structs.replace(command, plan=report.plan)
+    size = min(batch_size or report.queries, report.queries)
+    if size > report.whole_rows:
+        raise InvalidArgument(
+            f"the model's rows affect each other, so it must get all {size:,} in one call, but the limit for this table "
+            f"is {report.whole_rows:,}: split the input where rows do not belong together, or allow consecutive "
+            "pieces with --batch-size"
+        )
+    pieces = (
+        f"the model's rows affect each other, and it gets them in pieces of {size:,}" if size < report.queries else ""
+    )
+    note = "; ".join(filter(None, (pieces, command.note)))
+    return msgspec.structs.replace(command, plan=report.plan, whole=True, task_queries=size, note=note)

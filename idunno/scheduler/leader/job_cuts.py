@@ -59,10 +59,10 @@ class JobCuts:
         self._results.pop(job, None)
 
     def _may_be_cut(self, record: JobRecord) -> bool:
-        if record.state != "running" or record.batch_size or not record.kept_ms or self._dispatch.recovering:
+        if record.state != "running" or record.batch_size or record.whole or not record.kept_ms:
             return False
         model = self._cluster.machine.registry.find(record.model)
-        return model is not None and not model.batch_size
+        return model is not None and not model.batch_size and not self._dispatch.recovering
 
     def _cut(self, record: JobRecord, size_now: int, cost: Cost) -> None:
         dispatch = self._dispatch

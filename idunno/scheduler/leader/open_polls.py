@@ -151,4 +151,7 @@ class OpenPolls:
             input_version=record.input_version,
             rules=record.rules,
             poison=self._dispatch.poison.of(record.job, lease.task),
+            options=record.options,
+            plan=record.plan,
+            may_plan=machine.roster.machine_version >= 6,
         )

@@ -124,7 +124,9 @@ class Runner(Protocol):
         """Give the process the signature that was decided elsewhere."""
         ...
 
-    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
+    async def count(
+        self, path: str, kind: str, *, timeout_s: float, rules: str = "", options: bytes = b"", may_plan: bool = False
+    ) -> Counted:
         """Count the rows of the input."""
         ...
 
@@ -142,6 +144,8 @@ class Runner(Protocol):
         inline: int = 0,
         more: Sequence[tuple[int, int]] = (),
         only_timed: bool = False,
+        options: bytes = b"",
+        plan: bytes = b"",
     ) -> Ran:
         """Run the model on rows [first, last) and write JSON lines to `out_path`; rows in `bad` get
         the errors given there. An output of at most `inline` bytes is returned instead. For `more`
@@ -282,9 +286,14 @@ class ChildRunner:
         self._publish(loaded.signature)
         return loaded
 
-    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
+    async def count(
+        self, path: str, kind: str, *, timeout_s: float, rules: str = "", options: bytes = b"", may_plan: bool = False
+    ) -> Counted:
         path = await self._files.share_input(path) if self.alive else path
-        return await self._call(Count(path, kind, rules), Counted, "count the rows", timeout_s)
+        counted = await self._call(Count(path, kind, rules, options, may_plan), Counted, "count the rows", timeout_s)
+        if counted.signature is not None:
+            self._publish(counted.signature)
+        return counted
 
     async def run(
         self,
@@ -300,9 +309,13 @@ class ChildRunner:
         inline: int = 0,
         more: Sequence[tuple[int, int]] = (),
         only_timed: bool = False,
+        options: bytes = b"",
+        plan: bytes = b"",
     ) -> Ran:
         path = await self._files.share_input(path) if self.alive else path
-        request = Run(path, kind, first, last, self._files.output, rules, bad or {}, inline, list(more), only_timed)
+        request = Run(
+            path, kind, first, last, self._files.output, rules, bad or {}, inline, list(more), only_timed, options, plan
+        )
         ran = await self._call(request, Ran, "finish a task", timeout_s)
         if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
             await self._fail_protocol(f"it reported an output of {ran.size} bytes, but did not write it")

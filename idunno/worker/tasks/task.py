@@ -24,11 +24,11 @@ from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import DiskFailed, Exhausted, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotReady
 from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
-from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
+from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
 from idunno.ipc.control import Counted, Ran
-from idunno.models.signature import batching_note
+from idunno.models import plans
 from idunno.scheduler.core.common.messages import (
     ATTEMPT_FAILED,
     PLAN_DONE,
@@ -207,7 +207,16 @@ class RunningTask:
             self._step("stored")
             host = self._host()
             cost = host.cost.estimate if host is not None else Cost()
-            return PlanDone(context.me, lease.job, outcome.queries, outcome.rules, outcome.note, *cost), b""
+            return PlanDone(
+                context.me,
+                lease.job,
+                outcome.queries,
+                outcome.rules,
+                outcome.note,
+                *cost,
+                outcome.plan,
+                outcome.whole_rows,
+            ), b""
         done = await self._store(outcome)
         self._step("stored")
         return done
@@ -246,11 +255,18 @@ class RunningTask:
         done = False
         try:
             if lease.task == PLAN:
-                counted = await runner.count(path, lease.input_kind, timeout_s=limit_s, rules=lease.rules)
-                await self._time_rows(host, runner, path, counted)
-                if counted.queries > 1 and host.signature is not None and (note := batching_note(host.signature)):
-                    note = "; ".join(filter(None, (counted.note, note)))
-                    counted = msgspec.structs.replace(counted, note=one_line(note, characters_max=NOTE_CHARACTERS_MAX))
+                counted = await runner.count(
+                    path,
+                    lease.input_kind,
+                    timeout_s=limit_s,
+                    rules=lease.rules,
+                    options=lease.options,
+                    may_plan=lease.may_plan,
+                )
+                if counted.signature is not None:
+                    await host.store_batching(counted.signature, runner)
+                if not counted.whole_rows:
+                    await self._time_rows(host, runner, path, counted)
                 outcome: Ran | Counted = counted
             else:
                 outcome = await self._run_rows(host, processes)
@@ -265,6 +281,8 @@ class RunningTask:
 
     async def _run_rows(self, host: ModelHost, processes: Processes) -> Ran:
         lease = self.lease
+        if plans.decode(lease.plan).one_call:  # no row can be blamed, and its time predicts no other task's
+            return await processes.run(lease.first, lease.last, {})
         ran = await run_task(processes, lease.first, lease.last, lease.poison)
         new, runner = ran.signature, processes.runner
         if new is not None and runner is not None and not await host.store_batching(new, runner):
@@ -300,7 +318,16 @@ class RunningTask:
 
         async def run(queries: int, *, is_repeat: bool = False) -> Timing:
             ran = await runner.run(
-                path, lease.input_kind, 0, queries, out, timeout_s=limit_s, rules=counted.rules, only_timed=True
+                path,
+                lease.input_kind,
+                0,
+                queries,
+                out,
+                timeout_s=limit_s,
+                rules=counted.rules,
+                only_timed=True,
+                options=lease.options,
+                plan=counted.plan,
             )
             if ran.signature is not None:
                 await host.store_batching(ran.signature, runner)
@@ -328,6 +355,8 @@ class RunningTask:
                 bad=bad,
                 inline=INLINE_BYTES_MAX,
                 more=[(other.lease.first, other.lease.last) for other in others],
+                options=lease.options,
+                plan=lease.plan,
             )
             for other, result in zip(others, ran.more, strict=False):
                 other.take_result(result)

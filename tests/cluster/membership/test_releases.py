@@ -21,9 +21,9 @@ from tests.cluster.harness import TOP, Cluster, CommandFailed, until
 
 pytestmark = pytest.mark.cluster
 
-LAST_COMMIT_BEFORE = "c815427f5685be0697e7c8296fee7fe71d971ee2"
-"""The last one on main of machine version 4."""
-assert STATE_MACHINE_VERSION == 5, "a new machine version: LAST_COMMIT_BEFORE is another one now"
+LAST_COMMIT_BEFORE = "e675e57c7e2f4de23a0581745331157483576274"
+"""The last one on main of machine version 5."""
+assert STATE_MACHINE_VERSION == 6, "a new machine version: LAST_COMMIT_BEFORE is another one now"
 
 
 def git(*words: str) -> bytes:

@@ -45,7 +45,8 @@ FILES = {
 }
 
 TOP = {
-    "batch": ["true", "false"],
+    "batch": ["true", "false", '"request"'],
+    "accelerate": ["true", "false"],
     "labels": ['["x", "y", "z"]', '"l.txt"'],
     "top_k": ["0", "2"],
     "timeout": ["60", "0.5"],
@@ -95,7 +96,8 @@ def same(signature: Signature) -> Any:
 
 
 def test_every_key_is_tried() -> None:
-    assert {*TOP, *PORT, "inputs", "outputs", "image"} == set(model_toml._TOP_KEYS) - {"example"}  # no contract has it
+    for_code = {"example", "parameters", "dates"}
+    assert {*TOP, *PORT, "inputs", "outputs", "image"} == set(model_toml._TOP_KEYS) - for_code
     assert {*PORT, "name"} == set(model_toml._INPUT_KEYS)
     assert set(IMAGES) == set(model_toml._IMAGE_KEYS)
 

@@ -121,7 +121,7 @@ def test_arrays_by_name(serve):
 def test_a_model_whose_rows_change_each_other_gets_one_at_a_time(serve, annotation):
     model = serve(f"def predict(batch: {annotation}):\n    return np.array(batch) - np.mean(batch, axis=0) + batch")
     assert model([[1, 2], [3, 5]]) == [[1, 2], [3, 5]]
-    assert model.signature.batched is False
+    assert "by itself" in model.note
 
 
 def test_a_bad_row_costs_only_its_own_answer_though_the_model_changes_its_batch(serve):

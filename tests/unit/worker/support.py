@@ -145,7 +145,7 @@ class FakeRunner:
         self.world.settled.append(signature)
         return Loaded("x -> y", signature)
 
-    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
+    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "", **job: object) -> Counted:
         if self.world.count_error is not None:
             raise self.world.count_error
         return Counted(len(await asyncio.to_thread(Path(path).read_bytes)), rules and "2:digest")
@@ -164,6 +164,7 @@ class FakeRunner:
         inline: int = 0,
         only_timed: bool = False,
         more: Sequence[tuple[int, int]] = (),
+        **job: object,
     ) -> Ran:
         self.world.running.append((first, last))
         self.world.runners.append(self)

@@ -332,6 +332,7 @@ class SubmitJob(Record, frozen=True, tag="submit-job"):
     input_version: int
     input_kind: str
     batch_size: int = 0  # 0: use the model's batch size
+    options: bytes = b""  # as in JobRecord; only from state machine version 6 on
 
 
 class SubmitRequest(Record, frozen=True, tag="submit-request"):
@@ -342,6 +343,7 @@ class SubmitRequest(Record, frozen=True, tag="submit-request"):
     input_version: int
     input_kind: str
     digest: str  # the input's digest, which a retry must repeat
+    options: bytes = b""
 
 
 class PlanJob(Record, frozen=True, tag="plan-job"):
@@ -353,6 +355,8 @@ class PlanJob(Record, frozen=True, tag="plan-job"):
     rules: str = ""  # as in JobRecord; only from state machine version 5 on
     note: str = ""
     call_us: int = 0
+    plan: bytes = b""  # as in JobRecord; only from state machine version 6 on
+    whole: bool = False
 
 
 class CutJob(Record, frozen=True, tag="cut-job"):

@@ -16,7 +16,7 @@ from idunno.base.ids import BlockId, NodeId
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
-STATE_MACHINE_VERSION: Final = 5
+STATE_MACHINE_VERSION: Final = 6
 """The newest state machine version that this release knows. Which log entries are allowed depends
 on the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes
 know the next one."""
@@ -267,3 +267,7 @@ class JobRecord(Record, frozen=True):
     # These two are written from state machine version 5 on.
     call_us: int = 0  # what a call of the model costs without any row, as measured at planning
     cuts: tuple[Cut, ...] = ()  # repartitionings after the initial plan
+    # These three are written from state machine version 6 on.
+    options: bytes = b""  # models/options.py
+    plan: bytes = b""  # models/plans.py; only until the job has finished
+    whole: bool = False  # the rows of a task belong together, so the job is never repartitioned

@@ -315,6 +315,7 @@ class Ledger:
                     state="planning",
                     submitted_ms=now_ms,
                     kept_ms=kept_ms,
+                    options=command.options,
                 )
             ),
             self._captures,
@@ -329,7 +330,7 @@ class Ledger:
         old = self.find(command.job)
         if old is None:
             return None
-        if (old.client, old.digest) != (client, command.digest):
+        if (old.client, old.digest, old.options) != (client, command.digest, command.options):
             raise Conflict(f"this key was used for another request, job {command.job}: a new request needs a new key")
         return JobResult(old.job, old.state, changed=False)
 
@@ -363,6 +364,7 @@ class Ledger:
             queries=1,
             kept_ms=REQUEST_KEPT_MS,
             digest=command.digest,
+            options=command.options,
             number=self.job(last).number + 1 if last is not None else 0,
         )
         entry = self._jobs[command.job] = JobEntry(JobState(record), self._captures)
@@ -404,6 +406,8 @@ class Ledger:
             rules=command.rules[:RULES_CHARACTERS_MAX],
             note=command.note[:NOTE_CHARACTERS_MAX],
             call_us=max(0, command.call_us),
+            plan=command.plan,
+            whole=command.whole,
         )
         entry.plan(command.task_queries)
         self._totals.add(entry, 1)  # while the job was in planning, it had nothing to count
@@ -556,7 +560,7 @@ class Ledger:
         self._finish(entry, "failed", reason, now_ms)
 
     def _finish(self, entry: JobEntry, state: str, reason: str, now_ms: int) -> None:
-        entry.record = msgspec.structs.replace(entry.record, state=state, reason=reason, finished_ms=now_ms)
+        entry.record = msgspec.structs.replace(entry.record, state=state, reason=reason, finished_ms=now_ms, plan=b"")
         if entry.record.digest:
             del self._open_requests[entry.record.model][entry.record.job]
             if not self._open_requests[entry.record.model]:

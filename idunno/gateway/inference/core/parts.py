@@ -90,7 +90,7 @@ def _split_rows(content: PackedRows, rows: int) -> Iterator[PackedRows]:
     for first in range(0, content.rows, rows):
         last = min(first + rows, content.rows)
         parts = tuple(data[first * size : last * size] for data, size in zip(content.inputs, sizes, strict=True))
-        yield PackedRows(parts, last - first, content.digest)
+        yield PackedRows(parts, last - first, content.digest, content.options)
 
 
 def _merge_outputs(results: Sequence[Outputs]) -> Outputs:

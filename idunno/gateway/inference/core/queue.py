@@ -5,7 +5,7 @@
 # Rule 2: clients are served round robin, so that one with many requests does not delay the others.
 #         A request of many rows is split into parts, and others come in between.
 # Rule 3: requests that can share a batch share a subqueue: rows packed by the same signature, or
-#         files of one kind, with the same form of output.
+#         files of one kind, with the same options and form of output.
 # Rule 4: what comes from another node is already a batch, and is sent on unchanged.
 # Rule 5: a request from a process that died or hangs is retried first, and alone.
 # Rule 6: requests that may not share a call are sent one by one, so that none waits for another's
@@ -34,7 +34,7 @@ SUBQUEUES_KEPT: Final = 16
 RELAYED: Final = "relayed"
 STREAMS: Final = "streams"
 
-Key: TypeAlias = tuple[bool, str]
+Key: TypeAlias = tuple[bool, str, bytes]
 
 
 class Subqueue:
@@ -69,12 +69,13 @@ class Queue:
         """Raises Exhausted."""
         content = request.content
         if isinstance(content, PackedRows):
-            key, rows = (request.values, content.digest), content.rows
+            key, rows = (request.values, content.digest, content.options), content.rows
         elif isinstance(content, StreamStep):
-            key, rows = (True, STREAMS), 1
+            key, rows = (True, STREAMS, b""), 1
+        elif isinstance(content, Body):
+            key, rows = (request.values, f"file {content.kind}", content.options), 1
         else:
-            rows = _rows(request)
-            key = request.values, f"file {content.kind}" if isinstance(content, Body) else RELAYED
+            key, rows = (request.values, RELAYED, b""), _rows(request)
         if self._rows + rows > WAITING_MAX:
             raise Exhausted(f"{self._rows} rows wait for model {request.model} already: try again later")
         self._rows += rows

@@ -39,6 +39,8 @@ class Body(msgspec.Struct, frozen=True, gc=False):
     kind: str = ""
     """A hint, as the kinds of job inputs: "json", "jsonl", "csv", "npy", "image" ...; the first
     bytes decide. "": unknown."""
+    options: bytes = b""
+    """Encoded (models/options.py)."""
 
 
 class StreamStep(Body, frozen=True, gc=False, kw_only=True):
@@ -58,6 +60,7 @@ class PackedRows(msgspec.Struct, frozen=True, gc=False):
     rows: int
     digest: str
     """`ModelRoute.digest` of the signature that they were packed by."""
+    options: bytes = b""
 
 
 class Relayed(msgspec.Struct, frozen=True, gc=False):
@@ -209,9 +212,9 @@ def digest(request: InferenceRequest, version: int) -> bytes:
     """Equal for equal requests to one version of a model."""
     content, parts = request.content, tuple[bytes | memoryview, ...]()
     if isinstance(content, PackedRows):
-        kind, parts = content.digest, content.inputs
+        kind, parts = content.digest, (*content.inputs, content.options)
     elif isinstance(content, Body):
-        kind, parts = f"file {content.kind}", (content.content,)
+        kind, parts = f"file {content.kind}", (content.content, content.options)
     else:
         kind, parts = "relayed", (content.data,)
     prefix = f"{request.model}\0{version}\0{request.values}\0{kind}\0{list(map(len, parts))}"

@@ -115,7 +115,9 @@ class Stream:
 
     def _send(self, kind: Step, body: Body = Body(b"")) -> None:  # noqa: B008 - it is immutable
         keep_s = 2 * self._step_timeout_s + PAUSE_S  # the trips of this chunk and of the next step
-        content = StreamStep(body.content, body.kind, stream=self._id, step=kind, sequence=self.chunks, keep_s=keep_s)
+        content = StreamStep(
+            body.content, body.kind, body.options, stream=self._id, step=kind, sequence=self.chunks, keep_s=keep_s
+        )
         step = self._pending = StepRequest(
             self, content, self._streams.clock() + self._step_timeout_s, self._version, self._pin
         )

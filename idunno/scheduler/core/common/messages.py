@@ -29,6 +29,9 @@ class Lease(msgspec.Struct, frozen=True):
     rules: str = ""  # the rules for parsing the input; "": those of the first release
     # Rows that failed alone on another worker: each is run alone first (poison_rows.py).
     poison: list[int] = msgspec.field(default=[], name="deadly")
+    options: bytes = b""  # models/options.py
+    plan: bytes = b""  # models/plans.py
+    may_plan: bool = False  # the cluster can store the `plan` and `whole_rows` of a PlanDone
 
 
 class Assignment(msgspec.Struct, frozen=True):
@@ -119,6 +122,8 @@ class PlanDone(msgspec.Struct, frozen=True):
     note: str = ""  # as in JobInfo
     query_us: int = 0  # as in task_size.Cost
     call_us: int = 0
+    plan: bytes = b""
+    whole_rows: int = 0  # the job's rows belong together, and one call takes at most so many; 0: they do not
 
 
 class TaskDone(msgspec.Struct, frozen=True):

@@ -4,15 +4,10 @@
 #         whole if the model rejects all its rows.
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping
 
 from idunno.inputs.common.rows import Bad
-from idunno.runner.interface.model import BatchRejected, Rejected, RowOutput
-
-
-def has_no_errors(results: Sequence[RowOutput | Bad]) -> bool:
-    """Whether no row has an error. The loop runs in C, because there are millions of rows."""
-    return set(map(type, results)) <= {RowOutput}
+from idunno.runner.interface.model import BatchRejected, Rejected
 
 
 class Tally:
@@ -21,18 +16,14 @@ class Tally:
         self.out_of_memory: list[int] = []  # row numbers
         self._rejected, self._first_reason = 0, ""
 
-    def add(self, first: int, results: Sequence[RowOutput | Bad]) -> None:
-        """`first`: the number of the first row."""
-        if has_no_errors(results):
-            self.done += len(results)
-            return
-        bad = [(row, result) for row, result in enumerate(results, first) if isinstance(result, Bad)]
-        self.done, self.errors = self.done + len(results) - len(bad), self.errors + len(bad)
-        for row, result in bad:
+    def add(self, first: int, count: int, errors: Mapping[int, Bad]) -> None:
+        """Count the rows from number `first` on. `errors`: by position among them."""
+        self.done, self.errors = self.done + count - len(errors), self.errors + len(errors)
+        for position, result in sorted(errors.items()):
             if isinstance(result, Rejected):
                 self._rejected, self._first_reason = self._rejected + 1, self._first_reason or result.reason
                 if result.lacks_memory:
-                    self.out_of_memory.append(row)
+                    self.out_of_memory.append(first + position)
 
     def check(self) -> None:
         """Raises BatchRejected if the model rejected rows, and succeeded on none."""

@@ -1,0 +1,49 @@
+# What a caller chooses for one request or job, beside its input.
+#
+# Rule 1: options travel encoded, and equal options have equal bytes. So they can be part of a cache
+#         key, or of the key by which requests share a batch, without being decoded.
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument, TooLarge
+
+BYTES_MAX: Final = 16 * 1024
+"""Each batch and each lease carries them."""
+
+
+class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    params: dict[str, Any] = {}  # for the model: see Signature.parameters
+    column: str = ""  # the input column that a text model gets
+    # The rest applies only to jobs.
+    keep: tuple[str, ...] = ()  # the input columns that the results repeat
+    keep_all: bool = False
+    columnar: bool = False  # results are stored as columns (results.py), not as JSON Lines
+
+    @property
+    def keeps_columns(self) -> bool:
+        return self.keep_all or bool(self.keep)
+
+
+NO_OPTIONS: Final = Options()
+
+
+def encode(options: Options) -> bytes:
+    """Empty for the defaults. Raises InvalidArgument, TooLarge."""
+    try:
+        content = b"" if options == NO_OPTIONS else msgspec.json.encode(options, order="sorted")
+    except (TypeError, ValueError, RecursionError) as error:
+        raise InvalidArgument(f"parameters must be JSON values: {error}") from error
+    if len(content) > BYTES_MAX:
+        raise TooLarge(f"parameters and column names take {len(content)} bytes; the limit is {BYTES_MAX}")
+    return content
+
+
+def decode(content: bytes) -> Options:
+    """Raises InvalidArgument."""
+    try:
+        return msgspec.json.decode(content, type=Options) if content else NO_OPTIONS
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidArgument(f"the options are not valid: {error}") from error

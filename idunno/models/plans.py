@@ -1,0 +1,67 @@
+# What planning finds out about a job's input, so that all its tasks read and run it alike.
+#
+# Rule 1: a model's process writes a plan, so the node trusts none of it.
+# Rule 2: a task can do without `index` and `schema`: it then finds them in the whole input.
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.signature import Column
+
+BYTES_MAX: Final = 32 * 1024
+"""The state machine keeps a plan until its job has finished, and each lease carries it."""
+
+
+class Index(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The parts of a file that can be read without the others."""
+
+    rows: list[int]
+    """The first row of each part, and then the row count."""
+    offsets: list[int]
+    """Where each part begins, and where the last one ends. Empty: parts are not byte ranges."""
+    shared: list[tuple[int, int]] = []
+    """The byte ranges that every reader needs, such as a header."""
+
+    def parts(self, first: int, last: int) -> range:
+        """The parts with the rows [first, last)."""
+        return range(bisect_right(self.rows, first) - 1, min(bisect_left(self.rows, last), len(self.rows) - 1))
+
+    def ranges(self, first: int, last: int) -> list[tuple[int, int]] | None:
+        """The bytes that these rows need. None: all."""
+        parts = self.parts(first, last)
+        if len(self.offsets) != len(self.rows) or parts.start < 0 or not parts:
+            return None
+        return [(self.offsets[parts.start], self.offsets[parts.stop]), *self.shared]
+
+
+class Verdict(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How the job's rows are divided into calls. The fields are those of Signature."""
+
+    batched: bool | None
+    whole: bool = False
+    missing_apart: bool = False
+    why: str = ""
+
+
+class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
+    verdict: Verdict | None = None  # None: that of the model's signature
+    one_call: bool = False  # the rows of a task belong together
+    index: Index | None = None
+    schema: tuple[Column, ...] | None = None  # for a DataFrame
+
+
+def encode(plan: Plan) -> bytes:
+    content = msgspec.msgpack.encode(plan)
+    return content if len(content) <= BYTES_MAX else encode(Plan(plan.verdict, plan.one_call))
+
+
+def decode(content: bytes) -> Plan:
+    """Raises InvalidArgument."""
+    try:
+        return msgspec.msgpack.decode(content, type=Plan) if content else Plan()
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise InvalidArgument(f"the job's plan cannot be read: {error}") from error

@@ -1,0 +1,56 @@
+# Encodes the results of a chunk, as JSON Lines or as columns (models/results.py).
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+
+from idunno.base.errors import ModelFailed
+from idunno.inputs.common.rows import RowId
+from idunno.models import results
+from idunno.models.results import Block, OutputColumn
+from idunno.models.signature import JSON
+from idunno.runner.interface.model import Results
+from idunno.runner.interface.outputs import Column, json_rows, to_json
+
+LINES_AT_ONCE: Final = 1024
+"""Each output is briefly a Python value. More of them overflow the CPU cache."""
+
+
+def encode(first: int, ids: Sequence[RowId], found: Results, kept: Any, *, columnar: bool) -> Iterator[bytes]:
+    """`first`: the number of the first row. `kept`: an Arrow table, or None. Raises ModelFailed."""
+    step, good = results.BLOCK_ROWS_MAX if columnar else LINES_AT_ONCE, 0
+    for at in range(0, len(ids), step):
+        some = ids[at : at + step]
+        errors = {row - at: one.error for row, one in found.errors.items() if at <= row < at + step}
+        count = len(some) - len(errors)
+        columns = {name: column[good : good + count] for name, column in found.columns.items()} if count else {}
+        good += count
+        try:
+            if not columnar:
+                yield results.json_lines(some, json_rows(columns), errors)
+                continue
+            outputs = [_output(name, column) for name, column in columns.items()]
+            names = [] if isinstance(some, range) else list(some)
+            table = b"" if kept is None else _stream(kept.slice(at, step))
+            yield results.encode(Block(first + at, len(some), outputs, errors, names, table))
+        except (TypeError, ValueError, UnicodeEncodeError, RecursionError) as error:
+            raise ModelFailed(f"an output cannot be written as JSON: {error}") from error
+
+
+def _output(name: str, column: Column) -> OutputColumn:
+    if isinstance(column, np.ndarray) and column.dtype.name in results.CODES and column.size:
+        data = column.astype(column.dtype.newbyteorder("<"), copy=False).tobytes()
+        return OutputColumn(name, column.dtype.name, list(column.shape[1:]), data)
+    return OutputColumn(name, JSON, [], msgspec.json.encode(column, enc_hook=to_json))
+
+
+def _stream(table: Any) -> bytes:
+    import pyarrow.ipc
+
+    sink = pyarrow.BufferOutputStream()
+    with pyarrow.ipc.new_stream(sink, table.schema) as writer:
+        writer.write_table(table)
+    return bytes(sink.getvalue())

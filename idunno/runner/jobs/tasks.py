@@ -1,0 +1,205 @@
+# Plans jobs and runs their tasks, in the model's process.
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Cancelled, IdunnoError, InvalidArgument
+from idunno.base.latency import TimingTotal
+from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
+from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Planned, Reader
+from idunno.inputs.formats import open_source
+from idunno.inputs.tensors.feeds import feeds
+from idunno.ipc.chunk_size import ChunkSize
+from idunno.ipc.control import SOURCES_MAX, Count, Counted, Ran, Run
+from idunno.models import options, parameters, plans, results
+from idunno.models.plans import Plan
+from idunno.models.signature import Signature, batching_note, row_size, rules_of
+from idunno.runner.batching import merging
+from idunno.runner.interface.model import FOUND_LATE, Model, Rejected, Resized, Results
+from idunno.runner.jobs import encoding, verdicts
+from idunno.runner.jobs.tally import Tally
+from idunno.runner.jobs.task_output import TaskOutput
+from idunno.runner.jobs.time_slicer import TimeSlicer
+
+
+class Tasks:
+    """`pause` is called before each chunk of a task, and returns whether the task must end.
+    `in_thread` runs slow work that does not need the model. Both may serve online requests."""
+
+    def __init__(
+        self,
+        model: Model,
+        pause: Callable[[], bool],
+        slicer: TimeSlicer,
+        in_thread: Callable[[Callable[[], Any]], Any],
+    ) -> None:
+        self._model, self._pause, self._slicer, self._in_thread = model, pause, slicer, in_thread
+        self._chunk_size = ChunkSize()
+        self._sources: dict[tuple[str, str, str, bytes], Reader] = {}
+        self._verdict: tuple[str, Signature] | None = None  # an input, and what its tasks have found
+
+    def close(self) -> None:
+        while self._sources:
+            self._sources.popitem()[1].close()
+
+    def _open(self, request: Count | Run, rules: str, plan: Plan) -> Reader:
+        key = (request.path, request.kind, rules, request.options)
+        source = self._sources.pop(key, None)
+        if source is None:
+            while len(self._sources) >= SOURCES_MAX:
+                self._sources.pop(next(iter(self._sources))).close()
+            signature, chosen = self._model.signature, options.decode(request.options)
+            source = self._in_thread(
+                lambda: open_source(*key[:2], rules=rules, signature=signature, options=chosen, plan=plan)
+            )
+        self._sources[key] = source  # least recently used first
+        return source
+
+    # -- planning ----------------------------------------------------------------------------------
+
+    def plan(self, request: Count) -> Counted:
+        model, stored = self._model, self._model.signature
+        params = parameters.bind(stored.parameters, options.decode(request.options).params)
+        rules = rules_of(stored) if request.rules else ""
+        source = self._open(request, rules, Plan())
+        count: int = self._in_thread(source.count)
+        if not rules or not count:  # the first release's readers give other rows
+            return Counted(count, rules)
+        plan: Plan = self._in_thread(source.plan) if isinstance(source, Planned) else Plan()
+        warning = model.note(lambda: self._in_thread(lambda: source.read(0, self._head_rows(count), Budget())))
+
+        def read(indices: Sequence[int]) -> list[Chunk]:
+            chunks: list[Chunk] = self._in_thread(lambda: [source.read(i, i + 1, Budget()) for i in indices])
+            model.params = params
+            return chunks
+
+        found = verdicts.check_job(model, count, read)
+        is_shared = verdicts.applies_to_version(stored, found) or (not request.may_plan and stored.batched is None)
+        if is_shared and found.batched is not None:
+            model.signature = found
+        plan = verdicts.with_verdict(plan, found) if request.may_plan else Plan()
+        apart = batching_note(found if request.may_plan else model.signature) if count > 1 and not plan.one_call else ""
+        note = one_line("; ".join(filter(None, (source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX)
+        width = len(plan.schema) if plan.schema else sum(row_size(spec) or 1 for spec in stored.inputs)
+        whole_rows = max(1, verdicts.ONE_CALL_CELLS_MAX // width) if plan.one_call else 0
+        new = None if model.signature is stored else model.signature
+        return Counted(count, rules, note, plans.encode(plan), whole_rows, new)
+
+    def _head_rows(self, count: int) -> int:
+        return min(count, HEAD_ROWS, self._model.rows_max)
+
+    # -- tasks -------------------------------------------------------------------------------------
+
+    def run(self, task: Run) -> Ran:
+        ran, more = self._run(task), list[Ran]()
+        for first, last in task.more if ran.content else ():
+            try:  # without a path, an output that is not inline is an OSError
+                more.append(self._run(replace(task, first=first, last=last, out_path="", more=[])))
+            except (IdunnoError, OSError, MemoryError):  # it is run again alone, and reports its error then
+                break
+        return replace(ran, more=more)
+
+    def _run(self, task: Run) -> Ran:
+        stored, plan, chosen = self._model.signature, plans.decode(task.plan), options.decode(task.options)
+        if task.rules and task.rules != rules_of(stored):
+            raise InvalidArgument("the model's input signature changed while the job was running: submit the job again")
+        if not 0 <= task.first < task.last:
+            raise InvalidArgument(f"a task has at least one row, not [{task.first}, {task.last})")
+        source = self._open(task, task.rules, plan)
+        tally, budget, timing, first = Tally(), Budget(), TimingTotal(), task.first
+        with TaskOutput(task.out_path, task.inline) as out:
+            if chosen.columnar:
+                out.write(results.MAGIC)
+            while first < task.last:
+                if self._pause():
+                    raise Cancelled("the task was cancelled")
+                started = time.perf_counter_ns()
+                with self._as_job(task, plan, parameters.bind(stored.parameters, chosen.params)):
+                    predict = self._predict_whole if plan.one_call else self._predict_chunk
+                    count, chunk, found = predict(source, first, task, budget)
+                tally.add(first, count, found.errors)
+                timing.measure((time.perf_counter_ns() - started) // 1000 // count, count)
+                for block in encoding.encode(first, chunk.ids, found, chunk.kept, columnar=chosen.columnar):
+                    out.write(block)
+                took_s = (time.perf_counter_ns() - started) / 1e9
+                self._slicer.on_chunk(took_s, time.monotonic())
+                if first not in task.bad and not plan.one_call:
+                    self._chunk_size.took(count, took_s)
+                first += count
+        tally.check()
+        new = None if self._model.signature is stored else self._model.signature
+        return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.out_of_memory, out.content)
+
+    @contextmanager
+    def _as_job(self, task: Run, plan: Plan, params: dict[str, Any]) -> Iterator[None]:
+        """Give the model the job's verdict and parameters, and keep a verdict that its rows reach.
+        Raises InvalidArgument if that shows too late that they belong together."""
+        model, stored, watcher = self._model, self._model.signature, self._model.watcher
+        is_undecided = plan.verdict is not None and plan.verdict.batched is None
+        known = self._verdict[1] if is_undecided and self._verdict and self._verdict[0] == task.path else stored
+        before = model.signature = verdicts.signature_of_job(known, plan.verdict)
+        model.params, model.watcher = params, None if task.only_timed else watcher
+        try:
+            yield
+        finally:
+            found, model.signature, model.watcher = model.signature, stored, watcher
+        if found.batched is before.batched and found.outputs == before.outputs:
+            return
+        if plan.verdict is None or verdicts.applies_to_version(stored, found):
+            model.signature = found
+        elif verdicts.with_verdict(plan, found).one_call:
+            raise InvalidArgument(FOUND_LATE)
+        else:
+            self._verdict = task.path, found
+
+    def _predict_chunk(self, source: Reader, first: int, task: Run, budget: Budget) -> tuple[int, Chunk, Results]:
+        """The next rows: their count, the chunk and its results."""
+        known_error = task.bad.get(first)
+        rows = self._model.rows_max if task.only_timed else self._chunk_rows()  # time exactly one call
+        last = min([first + rows, task.last, *(i for i in task.bad if i > first)])
+        chunk = _read(source, first, last if known_error is None else first + 1, budget)
+        if known_error is not None:
+            return 1, chunk, Results({}, {0: Rejected(known_error, known_error)})
+        return len(chunk.ids), chunk, self._model.predict_columns(chunk, task.rules)
+
+    def _chunk_rows(self) -> int:
+        """How many rows to read and run next."""
+        model = self._model
+        if model.signature.batched is None:  # more rows make the check more reliable
+            return model.rows_max
+        batch, seconds = model.signature.batch or 1, self._slicer.chunk_s(time.monotonic())
+        return min(model.rows_max, -(-self._chunk_size.rows(seconds) // batch) * batch)
+
+    def _predict_whole(self, source: Reader, first: int, task: Run, budget: Budget) -> tuple[int, Chunk, Results]:
+        """All rows of the task in one call. Raises BatchRejected."""
+        signature, chunks, errors, at = self._model.signature, list[Chunk](), dict[int, Bad](), 0
+        parts: merging.Groups = []
+        while first + at < task.last:
+            chunk = _read(source, first + at, task.last, budget)
+            groups, bad = feeds(chunk, signature)
+            parts += [(group, group.indices) for group in groups]
+            errors |= {at + index: error for index, error in bad.items()}
+            chunks.append(Chunk(chunk.ids, (), chunk.kept))
+            at += len(chunk.ids)
+        whole, merged = Chunk.joined(chunks), merging.merge([parts], signature)
+        if len(merged) > 1:
+            raise InvalidArgument("the model must get all rows in one call, but they have different shapes")
+        try:
+            return at, whole, Results(self._model.predict_whole(merged[0][0]) if merged else {}, errors)
+        except Resized as resized:
+            if errors or whole.kept is not None or (first, at) != (0, source.count()):
+                why = "some rows cannot be read" if errors else "--keep and --batch-size need one for each row"
+                raise InvalidArgument(f"{resized}, and {why}") from resized
+            return at, Chunk(range(resized.count), ()), Results(resized.columns, {})
+
+
+def _read(source: Reader, first: int, last: int, budget: Budget) -> Chunk:
+    chunk = source.read(first, last, budget)
+    if not chunk.ids:
+        raise InvalidArgument(f"the input ends before row {first} of the task")
+    return chunk
