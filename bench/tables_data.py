@@ -2,8 +2,9 @@
 
     python bench/tables_data.py FOLDER [ROWS]
 
-A row has an id, 20 floats and a category. The models are XGBoost and a random forest on the floats, and a pipeline
-of scaler, one-hot encoder and logistic regression on the floats and the category. They do not depend on ROWS.
+A row has an id, 20 floats and a category. The models are XGBoost and a random forest on the
+floats, and a pipeline of scaler, one-hot encoder and logistic regression on the floats and the
+category. They do not depend on ROWS.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def training_set() -> tuple[pd.DataFrame, pd.Series]:
 
 
 def make(folder: Path, rows: int) -> None:
-    """Write the files of MODELS, and `rows` rows as t.csv and t.parquet. No rows: only the models."""
+    """Write the files of MODELS, and `rows` rows as t.csv and t.parquet, unless that is 0."""
     folder.mkdir(parents=True, exist_ok=True)
     features, labels = training_set()
     XGBClassifier(n_estimators=100, max_depth=6).fit(features[NUMBERS], labels).save_model(folder / MODELS["xgb"])
