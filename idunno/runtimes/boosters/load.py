@@ -8,19 +8,21 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+import math
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from itertools import pairwise
+from itertools import pairwise, repeat
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import TEXT, TensorSpec
-from idunno.runtimes.common.categories import Categories
+from idunno.runtimes.common.categories import Categories, category_column
 from idunno.runtimes.common.row_wise import why_independent
-from idunno.runtimes.common.tables import labels_of, number_column, numbers, predict_of
+from idunno.runtimes.common.tables import TablePredictor, labels_of, number_column, numbers, predict_of
 
 
 def load_xgboost(setup: Setup) -> Predictor:
@@ -65,8 +67,10 @@ def of_booster(booster: Any, *, as_estimator: bool = False) -> Predictor:
         return with_inputs(booster, booster.predict)
     import xgboost
 
-    predict = partial(booster.predict, iteration_range=(0, _best_rounds(booster) if as_estimator else 0))
-    return with_inputs(booster, lambda batch: predict(xgboost.DMatrix(batch, enable_categorical=True)))
+    rounds = _best_rounds(booster) if as_estimator else 0
+    predict = partial(booster.predict, iteration_range=(0, rounds))
+    predictor = with_inputs(booster, lambda batch: predict(xgboost.DMatrix(batch, enable_categorical=True)))
+    return replace(predictor, rounds=rounds)
 
 
 def _best_rounds(booster: Any) -> int:
@@ -75,7 +79,7 @@ def _best_rounds(booster: Any) -> int:
     return 0 if is_linear else int(booster.attr("best_iteration") or -1) + 1
 
 
-def with_inputs(booster: Any, call: Callable[[Any], Any]) -> Predictor:
+def with_inputs(booster: Any, call: Callable[[Any], Any]) -> TablePredictor:
     """`call` gets the batch that `booster` takes. Raises ModelFailed."""
     if _is_lightgbm(booster):
         names, width = booster.feature_name(), booster.num_feature()
@@ -88,22 +92,25 @@ def with_inputs(booster: Any, call: Callable[[Any], Any]) -> Predictor:
     if not categories:
         return replace(numbers(call, width, names), independent=why_independent(booster))
     texts = {name for name, known in categories.items() if any(isinstance(one, str) for one in known)}
-    specs = [TensorSpec(name, TEXT, (None,), 0, "text") if name in texts else number_column(name) for name in names]
-    predict = partial(_with_categories, call, categories, not _is_lightgbm(booster))
-    return Predictor(predict, "frame", specs, note=Categories(categories).note, independent=why_independent(booster))
+    specs = [category_column(name, categories[name]) if name in texts else number_column(name) for name in names]
+    known = Categories(categories, dict.fromkeys(categories, math.nan))
+    predict = partial(_with_categories, call, known, not _is_lightgbm(booster))
+    return TablePredictor(
+        predict, "frame", specs, note=known.note, independent=why_independent(booster), categories=known
+    )
 
 
-def _with_categories(
-    call: Callable[[Any], Any], categories: Mapping[str, Sequence[Any]], strict: bool, frame: Any
-) -> Any:
+def _with_categories(call: Callable[[Any], Any], categories: Categories, strict: bool, frame: Any) -> Any:
     """XGBoost is `strict`: it refuses an unknown category. LightGBM treats it as missing."""
     import pandas
 
-    for name, known in categories.items():
+    frame = categories.as_trained(frame)
+    for name, known in categories.known.items():
         places = {one: at for at, one in enumerate(known)}
-        if strict and (unknown := [cell for cell in frame[name].dropna() if cell not in places]):
+        codes = np.fromiter(map(places.get, frame[name].tolist(), repeat(-1)), int, len(frame))
+        if strict and (unknown := frame[name][codes < 0].dropna().tolist()):
             raise ValueError(f"{name} has the category {unknown[0]!r}, which the model does not know")
-        frame[name] = pandas.Categorical.from_codes([places.get(cell, -1) for cell in frame[name]], list(known))
+        frame[name] = pandas.Categorical.from_codes(codes, list(known))
     return call(frame)
 
 

@@ -1,29 +1,62 @@
 # Helpers for tabular models of any library.
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any
+import json
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor
 from idunno.models.signature import TensorSpec
+from idunno.runtimes.common.categories import Categories
+
+CLASSIFIER: Final = {"label": "predict", "probabilities": "predict_proba"}
+"""A classifier's default outputs, with their methods."""
+_MOST_PROBABLE: Final = frozenset(
+    f"sklearn.{name}Classifier" for name in ("DecisionTree", "ExtraTree", "ExtraTrees", "RandomForest")
+)
+"""Their `predict` takes the argmax of `predict_proba`. That of SVC, for one, does not."""
 
 
-def numbers(predict: Callable[[Any], Any], width: int | None, names: Sequence[str] = ()) -> Predictor:
+@dataclass(frozen=True, slots=True)
+class TablePredictor(Predictor):
+    """With what `predict` adds to the library's call, which a compiled form must do too."""
+
+    categories: Categories | None = None
+    rounds: int = 0
+    """The boosting rounds that an XGBoost Booster uses; 0: all."""
+
+
+def numbers(predict: Callable[[Any], Any], width: int | None, names: Sequence[str] = ()) -> TablePredictor:
     """A model of numeric rows. It gets a DataFrame if it has column `names`."""
     spec = TensorSpec("input", "float64", (None, width), 0, columns=tuple(names), loose=width is None)
-    return Predictor(predict, "frame" if names else "array", [spec])
+    return TablePredictor(predict, "frame" if names else "array", [spec])
 
 
 def number_column(name: str) -> TensorSpec:
     return TensorSpec(name, "float64", (None,), 0)
 
 
+def class_of(model: Any) -> str:
+    """Such as "sklearn.Pipeline". A subclass is not its base class."""
+    return f"{type(model).__module__.partition('.')[0]}.{type(model).__name__}"
+
+
+def methods_of(model: Any, api: str) -> Mapping[str, str]:
+    """The estimator's method for each output; "" names the only output."""
+    if not api and hasattr(model, "predict_proba") and labels_of(model):
+        return CLASSIFIER
+    return {"": api or ("predict" if getattr(model, "predict", None) else "transform")}
+
+
 def predict_of(model: Any, api: str) -> Callable[[Any], Any]:
     """The method `api` of an estimator, or its default outputs. Raises ModelFailed."""
-    if not api and hasattr(model, "predict_proba") and labels_of(model):
-        return lambda batch: {"label": model.predict(batch), "probabilities": model.predict_proba(batch)}
-    method = getattr(model, api, None) if api else getattr(model, "predict", None) or getattr(model, "transform", None)
+    methods = methods_of(model, api)
+    if methods is CLASSIFIER:
+        return _classify_once(model)
+    method = getattr(model, methods[""], None)
     if not callable(method):
         raise ModelFailed(
             f"the file holds a {type(model).__name__}, which has no method {api or 'predict'}: name another by --api, or "
@@ -36,3 +69,35 @@ def labels_of(model: Any) -> list[str]:
     """The classes of a classifier with one target, in the order of its probabilities."""
     classes = getattr(model, "classes_", ())
     return list(map(str, classes)) if getattr(classes, "ndim", 0) == 1 else []
+
+
+def _classify_once(model: Any) -> Callable[[Any], Any]:
+    """A classifier's default outputs, without running its transformers or its trees twice."""
+    if class_of(model) == "sklearn.Pipeline":
+        steps = [step for _, step in model.steps[:-1] if step not in (None, "passthrough")]
+        return partial(_after_steps, steps, _classify_once(model.steps[-1][1]))
+    return partial(_classify, model, model.classes_ if _predicts_most_probable(model) else None)
+
+
+def _after_steps(steps: Sequence[Any], call: Callable[[Any], Any], batch: Any) -> Any:
+    for step in steps:
+        batch = step.transform(batch)
+    return call(batch)
+
+
+def _classify(model: Any, classes: Any, batch: Any) -> dict[str, Any]:
+    if classes is None:
+        return {"label": model.predict(batch), "probabilities": model.predict_proba(batch)}
+    probabilities = model.predict_proba(batch)
+    return {"label": classes.take(probabilities.argmax(axis=1)), "probabilities": probabilities}
+
+
+def _predicts_most_probable(model: Any) -> bool:
+    if class_of(model) == "lightgbm.LGBMClassifier":
+        return not callable(model.objective)
+    if class_of(model) == "xgboost.XGBClassifier":
+        targets = json.loads(model.get_booster().save_config())["learner"]["learner_model_param"].get("num_target", "1")
+        return bool(
+            targets == "1" and model.objective == ("multi:softprob" if model.n_classes_ > 2 else "binary:logistic")
+        )
+    return class_of(model) in _MOST_PROBABLE

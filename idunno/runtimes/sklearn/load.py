@@ -19,9 +19,9 @@ from idunno.models.kinds.contents import head
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import JSON, TEXT, TensorSpec
 from idunno.runtimes.boosters import load as boosters
-from idunno.runtimes.common.categories import Categories
+from idunno.runtimes.common.categories import Categories, category_column
 from idunno.runtimes.common.row_wise import why_independent
-from idunno.runtimes.common.tables import labels_of, number_column, numbers, predict_of
+from idunno.runtimes.common.tables import TablePredictor, labels_of, number_column, numbers, predict_of
 from idunno.runtimes.python.load import enter
 
 _NOT_ONLY_NUMBERS: Final = ("Encoder", "Vectorizer", "Hasher", "Transformer", "Imputer")
@@ -84,7 +84,7 @@ def _of_estimator(model: Any, call: Callable[[Any], Any]) -> Predictor:
             return numbers(call, width)
         return Predictor(lambda frame: call(frame.to_numpy(object)), "frame")
     specs, known = _columns(model, names), dict(_known_categories(_steps(model), names))
-    categories = Categories(known)
+    categories = Categories(known, dict(_imputed_markers(_steps(model)[0], names)))
     note = categories.note if known else None
     if specs is None:
         used = [TensorSpec("table", JSON, (None,), 0, "columns", tuple(names))]
@@ -93,7 +93,13 @@ def _of_estimator(model: Any, call: Callable[[Any], Any]) -> Predictor:
     else:
         used = [specs[name] for name in names if name in specs]
     # The columns that the model drops are filled with NaN.
-    return Predictor(lambda rows: call(categories.as_trained(rows).reindex(columns=names)), "frame", used, note=note)
+    return TablePredictor(
+        lambda rows: call(categories.as_trained(rows).reindex(columns=names)),
+        "frame",
+        used,
+        note=note,
+        categories=categories,
+    )
 
 
 def _takes_texts(model: Any) -> bool:
@@ -147,6 +153,15 @@ def _known_categories(steps: Sequence[Any], names: Sequence[str]) -> Iterator[tu
                 yield from _known_categories(_steps(inner), names)
     if others and any(passed):
         yield from _known_categories(others, passed)
+
+
+def _imputed_markers(first: Any, names: Sequence[str]) -> Iterator[tuple[str, Any]]:
+    """The columns whose imputer knows a missing value as None or as a string, and rejects NaN."""
+    if type(first).__name__ == "SimpleImputer" and isinstance(first.missing_values, str | None):
+        yield from ((name, first.missing_values) for name in names if first.statistics_.dtype.kind == "O")
+    for label, part, _ in getattr(first, "transformers_", ()):
+        if taken := [names[at] for at in getattr(first, "_transformer_to_input_indices", {}).get(label, ())]:
+            yield from _imputed_markers(_steps(part)[0], taken)
 
 
 def _estimators(value: Any) -> list[Any]:
@@ -206,7 +221,7 @@ def _category(name: str, known: Any) -> TensorSpec | None:
     words = {word for word in known if isinstance(word, str)}
     if not words or any(not isinstance(word, str) and word == word for word in known):  # only NaN is a missing value
         return None
-    return TensorSpec(name, TEXT, (None,), 0, "text", bare=all(word == word.strip() for word in words))
+    return category_column(name, words)
 
 
 def _takes_numbers(step: Any) -> bool:
