@@ -2,6 +2,8 @@
 #
 # Rule 1: a line names a package, and optionally extras, versions, a marker and hashes. Options,
 #         paths and URLs are refused: only a worker's operator decides where packages come from.
+# Rule 2: the one path that is allowed is that of a wheel in the model's own wheels/.
+# Rule 3: constraints are lines of the same file, because its content alone names an environment.
 from __future__ import annotations
 
 import codecs
@@ -12,15 +14,19 @@ from idunno.base.errors import InvalidArgument
 
 NAME: Final = "requirements.txt"
 WHEELS: Final = "wheels/"
+CONSTRAINT: Final = "constraint: "
+"""Begins a line that limits the versions of a package without installing it."""
 BYTES_MAX: Final = 1_000_000
 """A file with all hashes of 200 packages is a third of this size."""
 _HASH: Final = re.compile(r"\s--hash[= ]\s*(sha\d+:[0-9a-fA-F]+)")
+_WHEEL: Final = re.compile(r"(?:\.[/\\])?wheels[/\\](\w[\w.+!-]*\.whl)", re.ASCII)
 _ARCHIVES: Final = (".whl", ".zip", ".tar", ".tar.gz", ".tgz", ".tar.bz2", ".tbz", ".tar.xz", ".txz", ".txt")
 _INSTEAD: Final = f"`pip wheel -w wheels ...` puts such packages into {WHEELS} beside it; then name them here"
 
 
 def read_requirements(content: bytes) -> list[str]:
-    """The requirements, each as a line for pip. Raises InvalidArgument, which names the line."""
+    """The requirements, each as a line for pip, unless it begins with CONSTRAINT or WHEELS. Raises
+    InvalidArgument, which names the line."""
     found, begun, first = [], "", 1
     for number, line in enumerate([*_text(content).splitlines(), ""], 1):
         first = first if begun else number
@@ -32,6 +38,28 @@ def read_requirements(content: bytes) -> list[str]:
             found.append(_requirement(begun.strip(), first))
         begun = ""
     return found
+
+
+def wheel_of(line: str) -> str:
+    """The name of the file in wheels/ that the line names; "" for other lines."""
+    match = _WHEEL.fullmatch(line)
+    return match[1] if match else ""
+
+
+def split_hashes(line: str) -> tuple[str, list[str]]:
+    """The line without its hashes, and these, such as "sha256:ab"."""
+    return _HASH.sub("", line), _HASH.findall(line)
+
+
+def applies(line: str) -> bool:
+    """Whether the marker of a line from `read_requirements`, if it has one, holds here."""
+    from packaging.markers import Marker
+
+    marker = split_hashes(line)[0].partition(";")[2]
+    try:
+        return not marker or Marker(marker).evaluate({"extra": ""})
+    except (ValueError, KeyError):  # pip reports a marker that cannot be evaluated
+        return True
 
 
 def _text(content: bytes) -> str:
@@ -46,18 +74,23 @@ def _requirement(line: str, number: int) -> str:
     from packaging.requirements import InvalidRequirement, Requirement
 
     where = f"{NAME}, line {number}"
+    if wheel := wheel_of(line):
+        return WHEELS + wheel
+    prefix = CONSTRAINT if line.startswith(CONSTRAINT) else ""
+    line = line.removeprefix(prefix)
     if line.startswith("-"):  # only the option is quoted, because an address may hold a password
         option = re.split(r"[\s=]", line)[0][:40]
         if option in ("-r", "--requirement", "-c", "--constraint"):
-            raise InvalidArgument(f"{where}: {option} is not supported: put the lines of that file here")
+            how = f", each after `{CONSTRAINT.strip()}`" if option in ("-c", "--constraint") else ""
+            raise InvalidArgument(f"{where}: {option} is not supported: put the lines of that file here{how}")
         raise InvalidArgument(f"{where}: {option} is not supported, because workers use their own index; {_INSTEAD}")
-    bare = _HASH.sub("", line)
+    bare, hashes = split_hashes(line)
     package = bare.partition(";")[0].strip()
     if re.search(r"[@/\\]|^\.", package) or package.partition("[")[0].lower().endswith(_ARCHIVES):
         raise InvalidArgument(f"{where}: a path or URL is not supported; {_INSTEAD}")
     try:
         if len(bare) > 1000 or "${" in bare:  # pip would expand the worker's environment variables
             raise InvalidRequirement
-        return " ".join([str(Requirement(bare)), *(f"--hash={one}" for one in _HASH.findall(line))])
+        return " ".join([f"{prefix}{Requirement(bare)}", *(f"--hash={one}" for one in hashes)])
     except (InvalidRequirement, RecursionError):
         raise InvalidArgument(f"{where}: {bare[:80]!r} is not a requirement: write it as in numpy==2.1.3") from None

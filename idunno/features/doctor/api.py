@@ -10,9 +10,9 @@ from idunno.wire.calls import Empty, Method, Role
 
 
 class Finding(msgspec.Struct, AsDataclass, frozen=True):
-    check: (
-        str  # nodes | ports | links | clocks | http | disk space | disk speed | file limits | versions | certificates
-    )
+    check: str
+    """nodes | ports | links | clocks | http | disk space | disk speed | file limits | versions |
+    certificates | sandbox"""
     level: str  # ok | warning | problem
     text: str
     next: str = ""  # what to do

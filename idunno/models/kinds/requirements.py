@@ -5,12 +5,17 @@
 # Rule 2: an empty requirements.txt selects the nodes' own packages, and nothing is added to it.
 from __future__ import annotations
 
+import platform
 import re
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 from typing import Final
 
+from idunno.base.errors import InvalidArgument
+from idunno.models.columns import listed
 from idunno.models.kinds.files import REQUIREMENTS, made_file
 from idunno.models.kinds.interface import ModelFile
+from idunno.models.requirements import CONSTRAINT, applies, read_requirements, wheel_of
 
 _PLAIN_PC: Final = 'platform_machine == "x86_64" and sys_platform == "linux"'
 _OTHER: Final = 'platform_machine != "x86_64" or sys_platform != "linux"'
@@ -29,6 +34,7 @@ def without_gpu(requirement: str) -> list[str]:
 
 
 def name_of(requirement: str) -> str:
+    requirement = wheel_of(requirement).partition("-")[0] or requirement
     return re.sub(r"[_.]", "-", re.split(r"[^\w.-]", requirement, maxsplit=1)[0].lower())
 
 
@@ -37,6 +43,39 @@ def lines_of(content: bytes) -> list[str]:
     text = content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace")
     lines = (re.sub(r"(^|\s)#.*", "", line).strip() for line in re.sub(r"\\\r?\n", " ", text).splitlines())
     return list(filter(None, lines))
+
+
+def lines_in(file: Path) -> list[str]:
+    """The lines of a requirements.txt, with those of a constraints file beside it in place of
+    `-c constraints.txt`, which MLflow writes."""
+    lines = []
+    for line in lines_of(file.read_bytes()):
+        named = re.fullmatch(r"(?:-c\s*|--constraint[\s=]+)(\w[\w.-]*)", line)
+        if named and (constraints := file.with_name(named[1])).is_file():
+            lines += [CONSTRAINT + one for one in lines_of(constraints.read_bytes())]
+        else:
+            lines.append(line)
+    return lines
+
+
+def excluded_by_python(folder: Path) -> str:
+    """A hint for a missing module: the packages that a model requires only for other versions of
+    Python, as a lock file may do on every line; "" if there are none."""
+    try:
+        lines = [
+            line for line in read_requirements((folder / REQUIREMENTS).read_bytes()) if not line.startswith(CONSTRAINT)
+        ]
+    except (FileNotFoundError, InvalidArgument):  # then pip has not run
+        return ""
+    for_python = {name_of(line) for line in lines if re.search(r"python_(full_)?version", line)}
+    names = sorted(for_python - {name_of(line) for line in lines if applies(line)})
+    if not names:
+        return ""
+    python = platform.python_version()
+    return (
+        f"the markers in {REQUIREMENTS} exclude {listed(names)} on this worker, which has Python {python}: "
+        "name the missing package there for that version"
+    )
 
 
 def merged(own: Sequence[str], needed: Iterable[str]) -> list[str]:
@@ -49,7 +88,7 @@ def with_packages(files: Sequence[ModelFile], needed: Sequence[str], without: st
     """The files, with `needed` (what the model's former server provided) added to requirements.txt,
     and the package `without` removed."""
     own = next((file.path for file in files if file.name == REQUIREMENTS), None)
-    lines = [] if own is None else lines_of(own.read_bytes())
+    lines = [] if own is None else lines_in(own)
     if own is not None and not lines:
         return list(files)
     text = "".join(f"{line}\n" for line in merged([line for line in lines if name_of(line) != without], needed))

@@ -34,6 +34,8 @@ PART_S: Final = 1.0
 
 
 def examine(directory: Path, config: NodeConfig) -> Facts:
+    from idunno.sandbox.child.confine import forbids_moves  # it needs ctypes
+
     space = os.statvfs(directory)
     facts = Facts(
         node=config.name,
@@ -45,6 +47,7 @@ def examine(directory: Path, config: NodeConfig) -> Facts:
         files_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
         shortage=shortage(),
         key_faults=list(_key_faults(directory)),
+        sandbox_forbids_moves=config.sandbox and forbids_moves(),
     )
     try:
         facts.sync_ms, facts.write_mb_per_s = _test_disk(directory, is_full=facts.free_bytes < 16 * TEST_BYTES)

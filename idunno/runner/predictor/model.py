@@ -28,6 +28,7 @@ from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models import model_toml
 from idunno.models.kinds import entry_of, import_object, kind
 from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
+from idunno.models.kinds.requirements import excluded_by_python
 from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_raw
 from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import BatchedModel, metadata_files, rows_max
@@ -49,6 +50,7 @@ from idunno.runner.predictor.batches import (
     spec_of,
 )
 from idunno.runner.predictor.signature import ANY_OUTPUT, signature_for
+from idunno.sandbox.child.confine import hint_for
 
 FILES_MAX: Final = 16
 """The limit of images or files in one batch. Their size is unknown."""
@@ -97,7 +99,8 @@ def reason(error: BaseException, folder: Path) -> str:
     text = f"{type(error).__name__}: {error}".removesuffix(": ").replace(f"{folder}/", "")
     frames = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
     locations = [f" ({path.relative_to(folder)} line {line})" for path, line in frames if path.is_relative_to(folder)]
-    hints = [*getattr(error, "__notes__", ()), *filter(None, [HINTS.get(type(error))])]
+    excluded = excluded_by_python(folder) if isinstance(error, ModuleNotFoundError) else ""
+    hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or HINTS.get(type(error)), hint_for(error)])]
     return f"{text}{locations[-1] if locations else ''}{''.join(f': {hint}' for hint in hints)}"
 
 

@@ -12,10 +12,12 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.contents import first, yaml_value
 from idunno.models.kinds.files import REQUIREMENTS, files_in
 from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.requirements import lines_of, merged, pinned
+from idunno.models.kinds.requirements import lines_in, lines_of, merged, pinned, with_packages
 from idunno.models.kinds.unknown import BY_CODE
 
 DESCRIPTION: Final = "MLmodel"
+OLD_MLFLOW: Final = re.compile(r"(wheels/)?mlflow([-_]skinny)?(\[.*\])?( *== *|-)(1|2\.\d|2\.1[0-5])\b")
+"""Before 2.16, MLflow imports pkg_resources without declaring it. setuptools 82 has removed it."""
 
 
 def find(path: Path, api: str) -> Found | None:
@@ -37,17 +39,22 @@ def find(path: Path, api: str) -> Found | None:
         notes.append(
             f"{folder} was pickled by Python {'.'.join(python)}: its own functions run only on nodes with that version"
         )
-    return Found(files_in(folder), requirements=requirements(folder), notes=notes)
+    files, needed = files_in(folder), requirements(folder)
+    if (folder / REQUIREMENTS).is_file() and needed != lines_of((folder / REQUIREMENTS).read_bytes()):
+        files = with_packages(files, needed)
+    return Found(files, requirements=needed, notes=notes)
 
 
 def requirements(folder: Path) -> list[str]:
     """Those of requirements.txt. Folders from before MLflow 1.18 have them only in conda.yaml."""
     if (folder / REQUIREMENTS).is_file():
-        return lines_of((folder / REQUIREMENTS).read_bytes())
-    conda = (folder / "conda.yaml").read_bytes() if (folder / "conda.yaml").is_file() else b""
-    lines = re.findall(r"- +(\S.*)", first(rb"- pip:\s*\n((?: +- .*\n?)+)", conda))
-    version = yaml_value((folder / DESCRIPTION).read_bytes(), "mlflow_version")
-    return merged([line.strip() for line in lines], [pinned("mlflow", version)])
+        lines = lines_in(folder / REQUIREMENTS)
+    else:
+        conda = (folder / "conda.yaml").read_bytes() if (folder / "conda.yaml").is_file() else b""
+        named = re.findall(r"- +(\S.*)", first(rb"- pip:\s*\n((?: +- .*\n?)+)", conda))
+        version = yaml_value((folder / DESCRIPTION).read_bytes(), "mlflow_version")
+        lines = merged([line.strip() for line in named], [pinned("mlflow", version)])
+    return merged(lines, ["setuptools<82"]) if any(map(OLD_MLFLOW.match, lines)) else lines
 
 
 KIND: Final = Kind("mlflow", find, "idunno.runtimes.mlflow.load:load")

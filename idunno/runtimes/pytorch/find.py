@@ -15,6 +15,9 @@ from idunno.models.kinds.unknown import BY_CODE
 SUFFIXES: Final = (".pt2", ".pt", ".pth", ".torchscript", ".jit")
 PROGRAM: Final = r"(.*/)?(models/[^/]+\.json|serialized_exported_program\.json)"
 SCRIPT: Final = r"[^/]+/constants\.pkl"
+CODE: Final = r"[^/]+/code/.*\.py"
+OPERATOR_PACKAGES: Final = ("torchvision", "torchaudio")
+"""Each registers its operators, in a namespace with its name, when it is imported."""
 LARGE: Final = (
     "PyTorch from PyPI brings several GB for GPUs: give the nodes' pip an index of CPU builds, or install "
     "it on the nodes and give the model an empty requirements.txt"
@@ -31,10 +34,16 @@ def find(path: Path, api: str) -> Found | None:
             f"{model} is what torch.save writes, without the model's code: save it with torch.export.save, or {BY_CODE}"
         )
     version = first(rb'"torch_version": *"(.*?)"', b"".join(parts.values()))
-    found = found_file(path, model, [pinned("torch", version)], api)
+    found = found_file(path, model, [pinned("torch", version), *operator_packages(model)], api)
     return (
         found if any(file.name == REQUIREMENTS for file in found.files) else replace(found, notes=[*found.notes, LARGE])
     )
+
+
+def operator_packages(model: Path) -> list[str]:
+    """The packages whose operators the program or script calls."""
+    code = b"".join(members(model, f"{PROGRAM}|{CODE}").values())
+    return [name for name in OPERATOR_PACKAGES if f"ops.{name}.".encode() in code]
 
 
 KIND: Final = Kind("pytorch", find, "idunno.runtimes.pytorch.load:load")

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from importlib import import_module
 from typing import Any
 
 import torch
@@ -14,11 +15,13 @@ from idunno.base.errors import ModelFailed
 from idunno.models.kinds.contents import members
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import TensorSpec
-from idunno.runtimes.pytorch.find import SCRIPT
+from idunno.runtimes.pytorch.find import SCRIPT, operator_packages
 
 
 def load(setup: Setup) -> Predictor:
     torch.set_num_threads(setup.threads)
+    for name in operator_packages(setup.entry):
+        import_module(name)
     if members(setup.entry, SCRIPT):
         return of_script(torch.jit.load(setup.entry, map_location="cpu").eval(), setup.api or "forward")
     if setup.api:

@@ -1,18 +1,21 @@
 # Recognises TensorFlow SavedModels and Keras files.
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
-from idunno.models.kinds.contents import first, members
+from idunno.models.kinds.contents import first, members, pieces
 from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_file, toml_files
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.requirements import pinned, without_gpu
 from idunno.models.kinds.unknown import BY_CODE
 
 GRAPH: Final = "saved_model.pb"
+_HDF5_VERSION: Final = rb"\0{4}[\x05-\x10]\0{7}(\d\.\d+\.\d+)"
+"""The value of the attribute keras_version: a string in HDF5's global heap, after its length."""
 
 
 def find_saved_model(path: Path, api: str) -> Found | None:
@@ -35,11 +38,21 @@ def find_keras(path: Path, api: str) -> Found | None:
         return None
     if model.name.endswith(".weights.h5"):
         raise InvalidArgument(f"{model} holds weights without their model: use model.save('model.keras'), or {BY_CODE}")
-    config = members(model, "metadata.json") if model.suffix.lower() == ".keras" else {}
-    version = first(rb'"keras_version": *"(.*?)"', b"".join(config.values()))
-    if version.startswith("2."):  # then it had the version of TensorFlow
+    version, is_hdf5 = keras_version(model), model.suffix.lower() != ".keras"
+    if not version.startswith("2."):
+        return found_file(path, model, [pinned("keras", "" if is_hdf5 else version), *without_gpu("tensorflow")])
+    if not is_hdf5 and re.match(r"2\.1[0-5]\.", version):  # then it had the version of TensorFlow
         return found_file(path, model, without_gpu(f"tensorflow=={version.rpartition('.')[0]}.*"))
-    return found_file(path, model, [pinned("keras", version), *without_gpu("tensorflow")])
+    # Keras 2 lives on as tf-keras. The TensorFlow that wrote an .h5 file seldom has a wheel for
+    # today's Python.
+    return found_file(path, model, ["tf-keras"])
+
+
+def keras_version(model: Path) -> str:
+    """The release that saved the file; "" if it is unknown."""
+    if model.suffix.lower() == ".keras":
+        return first(rb'"keras_version": *"(.*?)"', b"".join(members(model, "metadata.json").values()))
+    return next(filter(None, (first(_HDF5_VERSION, piece) for piece in pieces(model))), "")
 
 
 SAVED_MODEL: Final = Kind("tensorflow", find_saved_model, "idunno.runtimes.tensorflow.load:load_saved_model")

@@ -1,13 +1,17 @@
 # Loads TensorFlow SavedModels and Keras models.
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
+from importlib import import_module
+from importlib.util import find_spec
 from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import TEXT, TensorSpec
 from idunno.runtimes.python.load import enter
+from idunno.runtimes.tensorflow.find import keras_version
 
 DEFAULT_SIGNATURE: Final = "serving_default"
 
@@ -48,8 +52,11 @@ def _array(tensor: Any) -> Any:
 
 
 def load_keras(setup: Setup) -> Predictor:
-    import keras
-
+    if find_spec("tf_keras") and keras_version(setup.entry).startswith("2."):
+        os.environ["TF_USE_LEGACY_KERAS"] = "1"  # for layers that are built on tensorflow.keras
+        keras = import_module("tf_keras")
+    else:
+        keras = import_module("keras")
     enter(setup.folder)  # for modules with the user's own layers
     model = keras.models.load_model(str(setup.entry), compile=False, safe_mode=False)  # Lambda layers: it is sandboxed
     inputs = getattr(model, "inputs", None)

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 import stat
 import struct
@@ -37,6 +38,20 @@ def why_not() -> str:
     return ""
 
 
+def forbids_moves() -> bool:
+    """Whether a sandboxed process cannot rename or link a file into another folder, even within its
+    own. Landlock 1 (Linux 5.13 to 5.18) has no rule that would allow it."""
+    return not why_not() and _landlock_version() < 2
+
+
+def hint_for(error: BaseException) -> str:
+    """The cause of an error that the sandbox gives a misleading text; else "". TensorFlow raises
+    its own exceptions, which have the text but not the errno."""
+    if os.strerror(errno.EXDEV) in str(error) and forbids_moves():
+        return "before Linux 5.19 the sandbox cannot move files between folders: use shutil.move, or a newer kernel"
+    return ""
+
+
 def confine(*, read: Iterable[str], listed: Iterable[str], write: str, network: bool) -> None:
     """Restrict this process to reading below `read`, listing names below `listed`, and writing
     below `write`. Raises OSError; the process must then end."""
@@ -45,7 +60,8 @@ def confine(*, read: Iterable[str], listed: Iterable[str], write: str, network: 
     _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
     _restrict_files(read, listed, write)
     _drop_capabilities()
-    code = ctypes.create_string_buffer(system_calls.program(os.uname().machine, os.getpid(), network=network))
+    program = system_calls.program(os.uname().machine, os.getpid(), network=network, truncate=_landlock_version() >= 3)
+    code = ctypes.create_string_buffer(program)
     _call("prctl", _PR_SET_SECCOMP, 2, struct.pack("HP", len(code) // 8, ctypes.addressof(code)), 0, 0)
 
 

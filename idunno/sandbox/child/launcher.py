@@ -50,13 +50,15 @@ def launch() -> None:
     sys.path.append(os.path.dirname(package))
     from idunno.base.open_files import lower_limit
     from idunno.ipc.parent import die_with
-    from idunno.sandbox.child import packages
+    from idunno.sandbox.child import packages, stand_ins
     from idunno.sandbox.child.confine import confine
 
     die_with(plan.parent)
     lower_limit()
     for name in SANDBOXED:
         _compile(os.path.join(package, name))
+    if plan.is_confined:
+        stand_ins.install()  # before any module binds the originals
     if plan.environment:
         packages.import_from_node("msgspec", plan.path)  # the protocol must not depend on a model's
     else:
@@ -69,6 +71,7 @@ def launch() -> None:
         confine(read=plan.read, listed=plan.listed, write=plan.write, network=plan.network)
     if plan.environment:
         os.environ[PACKAGES] = plan.environment
+        packages.use_libraries(plan.environment, plan.write)
         packages.use_environment(plan.environment, standard, plan.path)
     importlib.import_module(module).main()
 

@@ -4,13 +4,16 @@
 #         does not depend on what else one worker happens to have.
 # Rule 2: idunno's own code runs in the same process. It borrows from the node's packages what the
 #         environment lacks, and otherwise uses the environment's, such as its numpy.
+# Rule 3: tables must be readable for every model. pyarrow does not declare which numpy and pandas
+#         it needs, so pip may choose one that fails beside them. The node's then takes its place.
 from __future__ import annotations
 
 import importlib
 import os
+import re
 import site
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from typing import Any, Final
 
@@ -30,6 +33,8 @@ LENT: Final = {
 """Modules, and the distributions that they belong to."""
 PLUG_INS: Final = "idunno.kinds"
 """Distributions with such entry points are lent, too."""
+LIBRARIES: Final = ".libraries"
+"""The folder of an environment with what pip would install into the lib/ of a virtual one."""
 
 
 def use_node_packages(path: Sequence[str]) -> None:
@@ -52,17 +57,43 @@ def use_environment(folder: str, standard: Sequence[str], node_path: Sequence[st
     """This runs the .pth files of the environment: sandbox the process first."""
     sys.path[:] = standard
     sys.meta_path.append(_Lender(node_path))
+    if has_unusable_pyarrow(os.listdir(folder)):
+        sys.meta_path.insert(0, _NodeFinder(node_path, ["pyarrow"]))
     site.addsitedir(folder)
 
 
-class _Lender:
-    """The last finder that Python tries."""
+def use_libraries(folder: str, own: str) -> None:
+    """Let the dynamic linker find the environment's shared libraries: sandbox the process first.
 
-    def __init__(self, path: Sequence[str]) -> None:
-        self._path, self._modules = list(path), set(LENT)
+    The linker reads LD_LIBRARY_PATH only at the start, when a wheel's libc.so would run outside the
+    sandbox. So the variable names a folder in `own`, which has been empty until now."""
+    if os.path.isdir(searched := f"{own}/{LIBRARIES}"):
+        os.rmdir(searched)
+        os.symlink(f"{folder}/{LIBRARIES}", searched)
+
+
+def has_unusable_pyarrow(names: Iterable[str]) -> bool:
+    """`names`: those in the folder of an environment."""
+    matches = (re.fullmatch(r"(\w+)-(\d+(\.\d+)*).*\.dist-info", name) for name in names)
+    versions = {match[1]: tuple(map(int, match[2].split("."))) for match in matches if match}
+    if "pyarrow" not in versions:
+        return False
+    has_numpy_1, has_old_pandas = versions.get("numpy", (2,)) < (2,), versions.get("pandas", (3,)) < (2, 2, 2)
+    if versions["pyarrow"] >= (26,):
+        return has_numpy_1 or has_old_pandas
+    return versions["pyarrow"] < (16,) and not has_numpy_1
+
+
+class _NodeFinder:
+    def __init__(self, path: Sequence[str], modules: Iterable[str] = LENT) -> None:
+        self._path, self._modules = list(path), set(modules)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         return PathFinder.find_spec(name, self._path) if name in self._modules else None
+
+
+class _Lender(_NodeFinder):
+    """The last finder that Python tries."""
 
     def find_distributions(self, context: Any) -> Iterator[Any]:
         """For `importlib.metadata`: libraries look up each other's versions, and idunno its

@@ -20,11 +20,12 @@ pidfd_open 434 434, pidfd_getfd 438 438, pidfd_send_signal 424 424, tkill 200 13
 migrate_pages 256 238, move_pages 279 239, fork 57 -1, vfork 58 -1, execve 59 221, execveat 322 281,
 memfd_secret 447 447, shmget 29 194, shmat 30 196, shmctl 31 195, msgget 68 186, msgsnd 69 189, msgrcv 70 188,
 msgctl 71 187, semget 64 190, semop 65 193, semtimedop 220 192, semctl 66 191, mq_open 240 180, mq_unlink 241 181,
-truncate 76 45, chown 92 -1, lchown 94 -1, fchown 93 55, fchownat 260 54, file_setattr 469 469,
+chown 92 -1, lchown 94 -1, fchown 93 55, fchownat 260 54, file_setattr 469 469,
 inotify_add_watch 254 27, fanotify_init 300 262, add_key 248 217, request_key 249 218, keyctl 250 219, syslog 103 116,
 bpf 321 280, perf_event_open 298 241, userfaultfd 323 282, unshare 272 97, setns 308 268, mount 165 40,
 umount2 166 39, pivot_root 155 41, chroot 161 51, open_tree 428 428, move_mount 429 429, fsopen 430 430,
 mount_setattr 442 442, name_to_handle_at 303 264, open_by_handle_at 304 265"""
+_TRUNCATE: Final = "truncate 76 45"
 _NETWORK: Final = "socket 41 198, connect 42 203, bind 49 200"
 _ABSENT: Final = "clone3 435 435, openat2 437 437"
 """Calls with arguments in memory, which a filter cannot read. libc falls back to older calls."""
@@ -51,23 +52,25 @@ Code: TypeAlias = list[tuple[int, int, int, int]]
 """Classic BPF: operation, lines to skip if true, lines to skip if false, constant."""
 
 
-def program(machine: str, pid: int, *, network: bool) -> bytes:
-    """The filter for the process `pid`. With `network` it may open TCP and UDP connections."""
+def program(machine: str, pid: int, *, network: bool, truncate: bool = False) -> bytes:
+    """The filter for the process `pid`. With `network` it may open TCP and UDP connections.
+    `truncate`: Landlock restricts that call, so the filter need not refuse it."""
     column, architecture = MACHINES[machine]
     code: Code = [(_LOAD, 0, 0, 4), (_EQUAL, 1, 0, architecture), *_return(_KILL), (_LOAD, 0, 0, 0)]
     code += [(_AT_LEAST, 0, 1, LAST_CALL + 1), *_return(_ERROR | errno.ENOSYS)]  # those of x32 as well
-    for calls, body in _rules(pid, network=network):
+    for calls, body in _rules(pid, network=network, truncate=truncate):
         for call in calls.split(","):
             if (number := int(call.split()[1 + column])) >= 0:
                 code += [(_EQUAL, 0, len(body), number), *body]
     return b"".join(struct.pack("HBBI", *line) for line in [*code, *_return(_ALLOW)])
 
 
-def _rules(pid: int, *, network: bool) -> list[tuple[str, Code]]:
+def _rules(pid: int, *, network: bool, truncate: bool) -> list[tuple[str, Code]]:
     allow = _return(_ALLOW)
     empties = 0x203, 0x200  # O_RDONLY | O_TRUNC, which Landlock allows before version 3
     return [
         (_REFUSED, _return(_DENY)),
+        (_TRUNCATE, allow if truncate else _return(_DENY)),
         ("socket 41 198", _only(0, (2, 10)) + allow) if network else (_NETWORK, _return(_DENY)),  # AF_INET, AF_INET6
         (_ABSENT, _return(_ERROR | errno.ENOSYS)),
         (_UNSUPPORTED, _return(_ERROR | errno.EOPNOTSUPP)),

@@ -23,6 +23,7 @@ from typing import Final
 
 from idunno.ipc.spawn import INHERITED, VARIABLES
 from idunno.sandbox.child import launcher
+from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.child.readable import holder_of, node_python
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import Limits, PrintMeter, exceeded_limit
@@ -61,8 +62,17 @@ class Pipes(asyncio.subprocess.SubprocessStreamProtocol):
 class Sandbox:
     """One process and its folder. `close` it."""
 
-    def __init__(self, folder: str, transport: asyncio.SubprocessTransport, pipes: Pipes, limits: Limits) -> None:
+    def __init__(
+        self,
+        folder: str,
+        transport: asyncio.SubprocessTransport,
+        pipes: Pipes,
+        limits: Limits,
+        path: Sequence[str] = (),
+    ) -> None:
         self.transport, self.pipes = transport, pipes
+        self.path = path
+        """The folders with its packages."""
         self.given, self.own = f"{folder}/given", f"{folder}/own"  # to read, and to write
         self.kill_reason = ""
         """The limit for which the process was ended, as a sentence."""
@@ -162,7 +172,9 @@ class Sandboxes:
         overrides = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0"}
         sweeps, self._is_swept = not self._is_swept, True
         try:
-            await asyncio.to_thread(_make_folder, folder, sweeps=sweeps)
+            if libraries := await asyncio.to_thread(_make_folder, folder, environment, sweeps=sweeps):
+                inherited_path = self._variables.get("LD_LIBRARY_PATH")
+                overrides["LD_LIBRARY_PATH"] = f"{libraries}:{inherited_path}" if inherited_path else libraries
             transport, pipes = await loop.subprocess_exec(
                 lambda: Pipes(loop),
                 *(sys.executable, "-I", "-S", "-u", launcher.__file__, module, json.dumps(plan), *arguments),
@@ -177,16 +189,21 @@ class Sandboxes:
         except BaseException:
             await asyncio.to_thread(_remove, folder)
             raise
-        return Sandbox(folder, transport, pipes, limits)
+        return Sandbox(folder, transport, pipes, limits, [environment] if environment else self._python.path)
 
 
-def _make_folder(folder: str, *, sweeps: bool) -> None:
-    """`sweeps`: remove what an earlier process of the node has left."""
+def _make_folder(folder: str, environment: str, *, sweeps: bool) -> str:
+    """`sweeps`: remove what an earlier process of the node has left. Returns the empty folder for
+    `packages.use_libraries`; "" if the environment has no shared libraries."""
     for name in ("given", "own"):
         os.makedirs(f"{folder}/{name}", 0o700)
     for left in Path(folder).parent.iterdir() if sweeps else ():
         if not left.name.startswith(_THIS_RUN):
             _remove(str(left))
+    if not environment or not os.path.isdir(f"{environment}/{LIBRARIES}"):
+        return ""
+    os.mkdir(libraries := f"{folder}/own/{LIBRARIES}")
+    return libraries
 
 
 def _remove(folder: str) -> None:

@@ -21,6 +21,9 @@ ONLY_WHEELS: Final = (
     f"only wheels for Python {sys.version_info.major}.{sys.version_info.minor} are installed: specify a version that has "
     "one, or build one with `pip wheel -w wheels NAME` beside requirements.txt"
 )
+LOG_IN: Final = (
+    "put its password into the worker's .netrc, or set pip's keyring-provider and a user name in the index's URL"
+)
 SKIPPED: Final = re.compile(
     r"Could not fetch URL (http\S+): (.*) - skipping|Skipping page (http\S+) because the GET request got (.*?)\. ",
     re.DOTALL,
@@ -63,6 +66,8 @@ def _failed_page(record: logging.LogRecord) -> str:
         return ""
     url, why = filter(None, match.groups())
     why = why.partition(" for url: ")[0]
+    if why.startswith(("401 ", "403 ")):
+        return f"the index refuses the worker at {url} ({why[:100]}): {LOG_IN}"
     if "(Caused by " in why:  # after the retries
         why = why.partition("(Caused by ")[2].removesuffix(")")
     return f"the index does not respond at {url} ({why[-100:]})"

@@ -15,7 +15,7 @@ from idunno.base.errors import InvalidArgument
 
 INDEXES: Final = ("index-url", "extra-index-url")
 WITH_FILES: Final = (*INDEXES, "find-links", "cert", "client-cert", "constraint")
-TAKEN: Final = (*WITH_FILES, "no-index", "trusted-host", "proxy", "timeout", "retries", "pre")
+TAKEN: Final = (*WITH_FILES, "no-index", "trusted-host", "proxy", "timeout", "retries", "pre", "keyring-provider")
 DEFAULTS: Final = {"timeout": "10", "retries": "3"}
 """Less than pip's 15 s and 5: a user waits for a deploy, and other workers try again."""
 PROXIES: Final = ("http_proxy", "https_proxy", "all_proxy", "no_proxy")

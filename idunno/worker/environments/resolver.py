@@ -4,6 +4,8 @@
 # Rule 2: if a model brings wheels, they are tried alone first, without any network.
 # Rule 3: if the index has responded and nothing matches, no other worker tries again. An
 # unreachable index or a full disk may be a problem of this worker only.
+# Rule 4: pip accepts hashes on all lines or on none, and idunno adds lines to some files. Hashes
+#         that pip cannot be given are checked here.
 from __future__ import annotations
 
 import hashlib
@@ -14,9 +16,12 @@ from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.ipc.last_lines import LastLines
+from idunno.models.kinds.requirements import name_of
+from idunno.models.requirements import CONSTRAINT, WHEELS, applies, split_hashes, wheel_of
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.environments.keyring import with_passwords
 from idunno.worker.environments.pip_settings import PipSettings, pip_settings
 from idunno.worker.environments.wheel_lists import Wheel
 from idunno.worker.hosting.model_code import Unresolvable
@@ -38,8 +43,12 @@ class Resolver:
     async def resolve(self, wanted: Sequence[str], pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
         """Leave the wheels in the folder, each under its hash. `pins`: versions that were chosen
         for another platform. Raises ModelFailed with pip's last lines."""
-        await on_disk(lambda: (folder / "wanted.txt").write_text("\n".join(wanted), encoding="utf-8"))
-        await on_disk(lambda: (folder / "pins.txt").write_text("\n".join(pins), encoding="utf-8"))
+        unchecked = await on_disk(lambda: _write_lists(wanted, pins, folder))
+        wheels = await self._find(folder, lines, is_pinned=bool(pins))
+        await on_disk(lambda: _check_hashes(unchecked, wheels, folder))
+        return wheels
+
+    async def _find(self, folder: Path, lines: LastLines, *, is_pinned: bool) -> list[Wheel]:
         brought = str(folder / BROUGHT) if await on_disk((folder / BROUGHT).exists) else ""
         alone = ""
         if brought:
@@ -47,12 +56,12 @@ class Resolver:
                 return await self._download(folder, brought, None, LastLines())
             except ModelFailed as error:
                 alone = str(error).partition(": ")[2]
-        settings = await on_disk(lambda: pip_settings(self._variables))
+        settings = await with_passwords(await on_disk(lambda: pip_settings(self._variables)), self._variables)
         try:
             return await self._download(folder, brought, settings, lines)
         except ModelFailed as error:
             more = f"; with wheels/ alone: {alone}" if alone.partition(" | ")[0] not in str(error) else ""
-            is_final = not pins and lines.newest().startswith(NOTHING_FITS)
+            is_final = not is_pinned and lines.newest().startswith(NOTHING_FITS)
             raise (Unresolvable if is_final else ModelFailed)(f"{error}{more}") from error
 
     async def _download(self, folder: Path, brought: str, index: PipSettings | None, lines: LastLines) -> list[Wheel]:
@@ -72,6 +81,47 @@ class Resolver:
             lines=lines,
         ) as own:
             return await on_disk(lambda: [_moved(path, folder) for path in sorted(Path(own, "wheels").glob("*.whl"))])
+
+
+def _write_lists(wanted: Sequence[str], pins: Sequence[str], folder: Path) -> list[str]:
+    """Write pip's requirements and constraints. Returns the lines whose hashes it does not get."""
+    constraints = [line.removeprefix(CONSTRAINT) for line in wanted if line.startswith(CONSTRAINT)]
+    required = [_located(line, folder) for line in wanted if not line.startswith(CONSTRAINT)]
+    unchecked = list(constraints)
+    if not all(split_hashes(line)[1] for line in required if applies(line)):
+        unchecked += required
+        required = [split_hashes(line)[0] for line in required]
+    (folder / "wanted.txt").write_text("\n".join(required), encoding="utf-8")
+    (folder / "pins.txt").write_text(
+        "\n".join([*pins, *(split_hashes(one)[0] for one in constraints)]), encoding="utf-8"
+    )
+    return unchecked
+
+
+def _located(line: str, folder: Path) -> str:
+    """A wheel that is named by its path must not be replaced by a namesake from an index."""
+    if not (name := wheel_of(line)):
+        return line
+    if not (folder / BROUGHT / name).is_file():
+        raise Unresolvable(f"requirements.txt names {WHEELS}{name}, which is not among the model's files")
+    return (folder / BROUGHT / name).as_uri()
+
+
+def _check_hashes(lines: Sequence[str], wheels: Sequence[Wheel], folder: Path) -> None:
+    by_name = {name_of(wheel.pin): wheel for wheel in wheels}
+    for line in lines:
+        hashes, wheel = {one.lower() for one in split_hashes(line)[1]}, by_name.get(name_of(line))
+        if hashes and wheel is not None and applies(line):
+            algorithms = {one.partition(":")[0] for one in hashes} & hashlib.algorithms_guaranteed
+            if hashes.isdisjoint(_digest(folder / wheel.sha256, name) for name in algorithms):
+                raise ModelFailed(
+                    f"{wheel.file} has the hash sha256:{wheel.sha256}, which requirements.txt does not list"
+                )
+
+
+def _digest(path: Path, algorithm: str) -> str:
+    with open(path, "rb") as file:
+        return f"{algorithm}:{hashlib.file_digest(file, algorithm).hexdigest()}"
 
 
 def _moved(path: Path, folder: Path) -> Wheel:

@@ -1,8 +1,8 @@
 # The sandboxed process that extracts one wheel into `package/`, and compiles it, because model
 # processes cannot store bytecode.
 #
-# Rule 1: only what Python imports is installed. Scripts, headers and other data of a wheel are left
-#         out, because a model starts no programs.
+# Rule 1: only what Python imports is installed, and shared libraries. Scripts, headers and other
+#         data of a wheel are left out, because a model starts no programs.
 from __future__ import annotations
 
 import compileall
@@ -14,6 +14,8 @@ import warnings
 import zipfile
 import zlib
 from typing import Final
+
+from idunno.sandbox.child.packages import LIBRARIES
 
 NICE: Final = 10
 FOLDER: Final = "package"
@@ -32,6 +34,7 @@ def main() -> None:
         with zipfile.ZipFile(wheel) as archive:
             for member in archive.infolist():
                 member.filename = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member.filename)
+                member.filename = re.sub(r"^[^/]+\.data/data/lib(64)?/", f"{LIBRARIES}/", member.filename)
                 if member.filename and not re.match(r"[^/]+\.data/", member.filename):
                     path = archive.extract(member, FOLDER)
                     if member.external_attr >> 16 & 0o100:

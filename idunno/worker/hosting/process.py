@@ -27,6 +27,7 @@ from idunno.ipc.control import Count, Counted, Load, Loaded, Ran, Ready, Refused
 from idunno.ipc.last_lines import LastLines
 from idunno.ipc.spawn import ending
 from idunno.models import model_toml
+from idunno.models.kinds import kind
 from idunno.models.signature import Signature, call_timeout_s
 from idunno.models.timeouts import CALL_S, TIMED_OUT, how_to_raise
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
@@ -272,7 +273,7 @@ class ChildRunner:
     ) -> Loaded:
         self._model, self._on_exit = model, on_exit
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
-        folder = await self._files.share_model(folder) if self.alive else folder
+        folder = await self._files.share_model(folder, runs_code=kind(runtime).runs_code) if self.alive else folder
         loaded = await self._call(Load(folder, runtime, threads, signature, check_batching), Loaded, LOAD, timeout_s)
         self._cpu_use, self._call_s = CpuUse(self.pid), call_timeout_s(loaded.signature)
         if self._channel is not None:

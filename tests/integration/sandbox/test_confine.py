@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -14,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from idunno.sandbox.child import confine, system_calls
+from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -89,6 +91,8 @@ def node(tmp_path, monkeypatch):
             "empty": "os.open(given + '/weights', os.O_RDONLY | os.O_TRUNC)",
             "cut": "os.truncate(given + '/weights', 0)",
             "own link": "os.link(given + '/weights', os.environ['HOME'] + '/weights')",
+            "users": "open('/etc/passwd')",
+            "shared memory": "os.listdir('/dev/shm')",
             "packages": "open(__file__, 'a')",
         }
 
@@ -118,9 +122,45 @@ async def test_what_libraries_do_goes_on_working(tmp_path, node):
         "import asyncio; asyncio.run(asyncio.sleep(0))",
         "import ctypes.util, getpass, mimetypes, platform; ctypes.util.find_library('m'); getpass.getuser(); "
         "mimetypes.guess_type('a.png'); platform.platform(); platform.processor()",
+        "from multiprocessing.pool import ThreadPool; assert ThreadPool(2).map(abs, [-1, -2]) == [1, 2]",
+        "import multiprocessing as m; a, b = m.Lock(), m.get_context('spawn').Lock(); "
+        "assert [a.acquire(), a.acquire(timeout=0.001), b.acquire(False)] == [True, False, True]",
+        "import ctypes.util as u; assert (u.find_library('m'), u.find_library('absent')) == ('libm.so.6', None)",
+        "import pwd; assert pwd.getpwuid(os.getuid()).pw_dir == os.environ['HOME']",
     ]
+    if confine._landlock_version() >= 3:
+        lines.append("open('long', 'w').close(); os.truncate('long', 5); assert os.path.getsize('long') == 5")
     assert await tried(tmp_path, lines) == dict.fromkeys(lines, "done")
     assert (tmp_path / "node" / "weights").stat().st_mode == mode
+
+
+async def test_a_wheels_shared_libraries_are_found_but_never_loaded_before_the_sandbox(tmp_path, node):
+    libraries = Path(environment(tmp_path, ""), LIBRARIES)
+    libraries.mkdir()
+    maps = Path("/proc/self/maps").read_text()
+    shutil.copy(re.search(r"/\S*/libm[.-]\S*", maps)[0], libraries / "libbrought.so.1")
+    (libraries / "libc.so.6").write_text("with this, no process would start")
+    lines = ["import ctypes, ctypes.util; ctypes.CDLL(ctypes.util.find_library('brought') or 'absent').cos"]
+    assert await tried(tmp_path, lines) == dict.fromkeys(lines, "done")
+
+
+async def test_the_nodes_pyarrow_replaces_one_that_cannot_work_and_runs_its_threads(tmp_path, node):
+    packages = Path(environment(tmp_path, ""))
+    (packages / "pyarrow-11.0.0.dist-info").mkdir()
+    (packages / "pyarrow.py").write_text("raise OSError('it was built for numpy 1')")
+    lines = [
+        "import io, pyarrow, pyarrow.csv, pyarrow.parquet as p; pyarrow.set_cpu_count(2); "
+        "p.write_table(pyarrow.csv.read_csv(io.BytesIO(b'a\\n1\\n2')), 't'); "
+        "assert p.ParquetFile('t').read()['a'].to_numpy().sum() == 3"
+    ]
+    assert await tried(tmp_path, lines) == dict.fromkeys(lines, "done")
+
+
+@pytest.mark.parametrize(("version", "is_explained"), [(1, True), (2, False)])
+def test_a_move_that_an_old_kernel_forbids_is_explained(monkeypatch, version, is_explained):
+    monkeypatch.setattr(confine, "_landlock_version", lambda: version)
+    assert ("Linux 5.19" in confine.hint_for(RuntimeError("a/b; Invalid cross-device link"))) == is_explained
+    assert not confine.hint_for(RuntimeError("another"))
 
 
 async def test_a_pth_file_runs_inside_and_the_nodes_other_packages_are_not_there(tmp_path, node):

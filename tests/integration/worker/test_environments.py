@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import hashlib
 import http.server
 import socket
 import threading
@@ -14,16 +15,19 @@ from idunno.ipc.last_lines import LastLines
 from idunno.models.requirements import read_requirements
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.installed import Installed
+from idunno.worker.environments.keyring import with_passwords
 from idunno.worker.environments.pip_settings import pip_settings
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, installed, worker
 from tests.support.samples.wheels import wheel
 
+DATA = ("top-1.0.data/purelib/beside.py", "top-1.0.data/data/lib/libtop.so.1", "top-1.0.data/scripts/top")
+
 
 @pytest.fixture
 def index(tmp_path):
-    wheel(tmp_path / "index" / "top", "top", "1.0", "low<3", more={"top-1.0.data/purelib/beside.py": ""})
+    wheel(tmp_path / "index" / "top", "top", "1.0", "low<3", more=dict.fromkeys(DATA, ""))
     for version in ("2.0", "3.0"):
         wheel(tmp_path / "index" / "low", "low", version)
     handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path / "index")
@@ -38,13 +42,52 @@ async def test_one_worker_resolves_and_others_install_the_same_without_an_index(
     store = Store()
     files = [store.file("requirements.txt", b"top\n")]
     first = await installed(worker(tmp_path / "n1", store, PIP_INDEX_URL=index), files)
-    assert first == ["__pycache__", "beside.py", "low", "low-2.0.dist-info", "top", "top-1.0.dist-info"]
+    assert first == [".libraries", "__pycache__", "beside.py", "low", "low-2.0.dist-info", "top", "top-1.0.dist-info"]
     assert await installed(worker(tmp_path / "n2", store), files) == first
 
     for name in [name for name in store.named if "/wheels/" in name]:
         del store.named[name]
     assert await installed(worker(tmp_path / "n2", store), files) == first  # after a restart it has them
     assert not list((tmp_path / "n2" / "environments" / "work").iterdir())
+
+
+@pytest.mark.slow
+async def test_a_wheel_by_its_path_a_constraint_and_hashes_on_some_lines(tmp_path, index):
+    store, own = Store(), wheel(tmp_path, "top", "1.0", "low", more={"mine.txt": ""})
+    sha512 = hashlib.sha512((tmp_path / "index/low/low-2.0-py3-none-any.whl").read_bytes()).hexdigest()
+    text = f"wheels/{own.name}\nlow --hash=sha512:{sha512}\nconstraint: low<3\nconstraint: absent==1"
+    files = [store.file("requirements.txt", text.encode()), store.file(f"wheels/{own.name}", own.read_bytes())]
+    environments = worker(tmp_path / "n1", store, PIP_INDEX_URL=index)
+    assert await installed(environments, files) == ["low", "low-2.0.dist-info", "mine.txt", "top", "top-1.0.dist-info"]
+    with pytest.raises(Unresolvable, match="not among the model's files"):
+        await installed(environments, files[:1])
+
+
+@pytest.mark.slow
+async def test_a_wrong_hash_is_refused_also_beside_lines_without_one(tmp_path, index):
+    store = Store()
+    files = [store.file("requirements.txt", b"low==2.0 --hash=sha256:ab\ntop")]
+    with pytest.raises(ModelFailed, match=r"low-2\.0.* has the hash sha256:"):
+        await installed(worker(tmp_path, store, PIP_INDEX_URL=index), files)
+    assert not store.named
+
+
+async def test_the_node_asks_the_keyring_for_the_configured_indexes_only_if_told_to(tmp_path):
+    (tmp_path / "keyring").write_text('#!/bin/sh\n[ "$*" = "get a.invalid me@corp" ] && echo "p w@"\n')
+    (tmp_path / "keyring").chmod(0o700)
+    others = "https://you@a.invalid/ https://me%40corp:own@a.invalid/ https://a.invalid/"
+    variables = {"PATH": str(tmp_path), "PIP_CONFIG_FILE": "/dev/null"}
+    variables["PIP_EXTRA_INDEX_URL"] = f"https://me%40corp@a.invalid/simple {others}"
+
+    async def told(**more):
+        return (await with_passwords(pip_settings(variables | more), variables | more)).variables
+
+    assert (await told())["PIP_EXTRA_INDEX_URL"] == variables["PIP_EXTRA_INDEX_URL"]
+    found = await told(PIP_KEYRING_PROVIDER="subprocess")
+    assert found["PIP_EXTRA_INDEX_URL"] == f"https://me%40corp:p%20w%40@a.invalid/simple {others}"
+    assert "PIP_KEYRING_PROVIDER" not in found
+    with pytest.raises(ModelFailed, match="`keyring` cannot be run"):
+        await told(PIP_KEYRING_PROVIDER="subprocess", PATH=str(tmp_path / "absent"))
 
 
 @pytest.mark.slow
@@ -140,6 +183,9 @@ def test_requirements_are_read_as_people_save_them(encoding):
         ("--extra-index-url=https://me:secret@example.invalid", "--extra-index-url is not supported"),
         ("a @ https://me:secret@example.invalid/a.zip", "a path or URL"),
         ("a-1-py3-none-any.whl", "a path or URL"),
+        ("wheels/../a-1-py3-none-any.whl", "a path or URL"),
+        ("constraint: a @ https://me:secret@example.invalid/a.zip", "a path or URL"),
+        ("constraint: --index-url=x", "--index-url is not supported"),
         (".", "a path or URL"),
         ("numpy=1.2", "is not a requirement"),
         ("numpy --global-option=x", "is not a requirement"),

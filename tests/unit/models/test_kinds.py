@@ -15,6 +15,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models import kinds
 from idunno.models.kinds import find_model
+from idunno.runner.predictor.model import reason
 from idunno.scheduler.state.kinds import check_kind
 from tests.models.reader import DOCS
 from tests.support.python_models import serve, write  # noqa: F401
@@ -23,6 +24,7 @@ from tests.support.worker import zipped
 PICKLE = b"\x80\x04\x8c\x10lightgbm.sklearn\x94\x8c\x10_sklearn_version\x94\x8c\x051.3.2\x94"
 MLMODEL = "flavors:\n  python_function:\n    loader_module: mlflow.sklearn\nmlflow_version: 1.9.0\n"
 CONDA = "dependencies:\n- pip\n- pip:\n  - scikit-learn==1.5.0\nname: mlflow-env\n"
+HDF5 = b"\x89HDF\r\n\x1a\nGCOL\1\0\0\0\0\x10\0\0\0\0\0\0\1\0\0\0\0\0\0\0\6\0\0\0\0\0\0\0"
 MANIFEST = json.dumps({"model": {"handler": "image_classifier", "requirementsFile": "r.txt"}}).encode()
 BUNDLE = """\
     version: 0.13.2
@@ -83,7 +85,22 @@ def needs(found):
         ({"m.bst": "tree\nversion=v4\n", "notes.txt": "x"}, "lightgbm", "lightgbm>=4 pandas"),
         ({"m.pt2": zipped({"m/models/model.json": b'{"torch_version": "2.9.1+cu128"}'})}, "pytorch", "torch==2.9.1"),
         ({"2/saved_model.pb": "x"}, "tensorflow", "tensorflow-cpu tensorflow"),
-        ({"MLmodel": MLMODEL, "conda.yaml": CONDA, "model.pkl": PICKLE}, "mlflow", "scikit-learn==1.5.0 mlflow==1.9.0"),
+        (
+            {"m.pt": zipped({"m/constants.pkl": b"", "m/code/a.py": b"ops.torchvision.nms(x)"})},
+            "pytorch",
+            "torch torchvision",
+        ),
+        ({"m.h5": HDF5 + b"2.15.0\0\0"}, "keras", "tf-keras"),
+        ({"m.h5": HDF5 + b"3.10.0\0\0"}, "keras", "keras tensorflow-cpu tensorflow"),
+        ({"m.keras": zipped({"metadata.json": b'{"keras_version": "2.18.0"}'})}, "keras", "tf-keras"),
+        (
+            {"MLmodel": MLMODEL, "conda.yaml": CONDA, "model.pkl": PICKLE},
+            "mlflow",
+            "scikit-learn==1.5.0 mlflow==1.9.0 setuptools<82",
+        ),
+        ({"MLmodel": MLMODEL, "requirements.txt": "mlflow==2.9.2"}, "mlflow", "mlflow==2.9.2 setuptools<82"),
+        ({"MLmodel": MLMODEL, "requirements.txt": "mlflow==2.16.0\n#kept"}, "mlflow", "mlflow==2.16.0 #kept"),
+        ({"MLmodel": MLMODEL, "requirements.txt": ""}, "mlflow", ""),
         ({"model-settings.json": settings("own.Model"), "requirements.txt": "a # b"}, "mlserver", "a mlserver"),
         ({"model-settings.json": settings("own.Model"), "requirements.txt": ""}, "mlserver", ""),
         (
@@ -101,6 +118,17 @@ def needs(found):
 def test_a_folder_says_its_kind_and_its_packages(tmp_path, files, kind, packages):
     found = find_model(write(tmp_path, files))
     assert (found.runtime, needs(found)) == (kind, packages.split())
+
+
+@pytest.mark.parametrize("more", [{}, {"model-settings.json": settings("mlserver_mlflow.MLflowRuntime")}])
+def test_mlflows_constraints_become_lines_of_its_requirements(tmp_path, more):
+    files = {"MLmodel": MLMODEL, "requirements.txt": "a\n-c constraints.txt", "constraints.txt": "b<2  # why"}
+    assert needs(find_model(write(tmp_path, files | more))) == ["a", "constraint: b<2"]
+
+
+def test_a_missing_module_is_explained_by_the_markers_that_excluded_packages(tmp_path):
+    lock = 'a; python_version >= "4"\nb==1; python_version >= "4"\nb==2; python_version < "4"\nc; os_name == "nt"'
+    assert "exclude a on this worker" in reason(ModuleNotFoundError("a"), write(tmp_path, {"requirements.txt": lock}))
 
 
 def test_only_a_bento_in_its_store_takes_models_from_outside_its_folder(tmp_path):

@@ -41,6 +41,7 @@ class Facts(msgspec.Struct, kw_only=True):
     key_faults: list[tuple[str, str]] = []  # what is wrong, and what to do
     http_certificate_days: float | None = None  # until it expires
     http: dict[str, str] = {}  # why each address gives no response; "" if it gives one
+    sandbox_forbids_moves: bool = False
 
 
 class Clock(NamedTuple):
@@ -82,6 +83,7 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
             each(_certificates)
             or _ok("certificates", "they match their keys and the cluster's CA, and keys are private")
         ),
+        *each(_sandbox),
     ]
 
 
@@ -124,6 +126,12 @@ def _files(one: Facts) -> Iterator[Finding]:
         yield Finding("file limits", "problem", one.shortage.partition(";")[0], step, one.node)
     elif one.files_max < FILES_FEW:
         yield Finding("file limits", "warning", f"it may open only {one.files_max:,} files", step, one.node)
+
+
+def _sandbox(one: Facts) -> Iterator[Finding]:
+    if one.sandbox_forbids_moves:
+        text = "on its kernel, models and trainings cannot move files between folders, as saving a SavedModel does"
+        yield Finding("sandbox", "warning", text, "if they need to, install Linux 5.19 or later", one.node)
 
 
 def _versions(machines: Sequence[Facts], machine_version: int) -> Iterator[Finding]:

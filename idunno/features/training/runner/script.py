@@ -10,6 +10,8 @@ import traceback
 from pathlib import Path
 from typing import Final
 
+from idunno.sandbox.child.confine import hint_for
+
 FOLDER: Final = "work"
 COPIED_BYTES_MAX: Final = 256 * 10**6
 """The smallest files are copied, so that the script may change them. The others are links, which it
@@ -40,4 +42,4 @@ def main() -> None:
         while frames is not None and frames.tb_frame.f_code.co_filename != str(path):
             frames = frames.tb_next
         text = "".join(traceback.format_exception(type(error), error, frames))
-        sys.exit(text.replace(f"{path.parent}/", "").rstrip())
+        sys.exit(": ".join(filter(None, [text.replace(f"{path.parent}/", "").rstrip(), hint_for(error)])))

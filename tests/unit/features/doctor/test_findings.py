@@ -19,6 +19,7 @@ from tests.unit.features.doctor.support import WELL, faults
         ({"sync_ms": 200.0}, "disk speed", "warning", "200 ms"),
         ({"write_mb_per_s": 3.0}, "disk speed", "warning", "3.0 MB/s"),
         ({"disk_error": "Read-only file system"}, "disk speed", "problem", "Read-only"),
+        ({"sandbox_forbids_moves": True}, "sandbox", "warning", "cannot move files"),
         ({"files_max": 1024}, "file limits", "warning", "1,024"),
         ({"software": "1.1"}, "versions", "warning", "1.0 runs on n1; 1.1 runs on n2"),
         ({"http_certificate_days": 3.0}, "certificates", "warning", "in 3 days"),
