@@ -3,9 +3,12 @@
 #
 # Rule 1: an exception counts as a bug only if no input could have caused it.
 # Rule 2: the example in model.toml is a real input. Any failure on it counts as a bug.
+# Rule 3: what the sandbox refuses counts as a bug, unless an example shows that real rows avoid it.
 from __future__ import annotations
 
+import errno
 import re
+import socket
 import traceback
 from collections.abc import Callable
 from pathlib import Path
@@ -24,6 +27,9 @@ from idunno.runner.predictor.batches import MissingOutput
 
 EXAMPLE_ROWS: Final = 16
 """How many rows of an example are tried."""
+SANDBOX_HINT: Final = "the sandbox lets a model write only below TMPDIR, and gives it no network and no processes"
+CAUSES_MAX: Final = 16
+"""A chain of exceptions may be a cycle."""
 _CALLS: Final = re.compile(r"unexpected keyword argument|(?<!'NoneType') object is not callable")
 _SHAPE_ERRORS: Final = re.compile(
     r"mismatch in its core dimension|not aligned|could not be broadcast|cannot be multiplied|is expecting \d+ features"
@@ -45,6 +51,22 @@ def is_bug(error: BaseException, signature: Signature) -> bool:
         return False
     is_fixed = all(spec.type != TEXT and row_size(spec) is not None for spec in signature.inputs)
     return isinstance(error, MissingOutput) or (is_fixed and _SHAPE_ERRORS.search(str(error)) is not None)
+
+
+def is_sandbox_refusal(error: BaseException | None) -> bool:
+    """Whether the error is, or wraps, the refusal of a file, a process or the network."""
+    for _ in range(CAUSES_MAX):
+        if error is None:
+            break
+        # A PermissionError that the model raises itself has no errno.
+        is_denied = isinstance(error, PermissionError) and error.errno in (errno.EPERM, errno.EACCES)
+        is_read_only = str(getattr(error, "sqlite_errorname", "")).startswith(("SQLITE_CANTOPEN", "SQLITE_READONLY"))
+        if is_denied or is_read_only or isinstance(error, socket.gaierror):
+            return True
+        # Code that has handled a refusal may then fail for another reason.
+        quoted = error.__context__ if str(error.__context__) in str(error) else None
+        error = error.__cause__ or quoted
+    return False
 
 
 def _is_misspelt(error: AttributeError) -> bool:

@@ -61,7 +61,6 @@ THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_T
 HINTS: Final[dict[type, str]] = {
     ModuleNotFoundError: "name its package in requirements.txt in the model's folder, and deploy the folder",
     FileNotFoundError: "a model sees only its own files; put it into the model's folder, and deploy the folder",
-    PermissionError: "the sandbox lets a model write only below TMPDIR, and gives it no network and no processes",
 }
 COLLECTED_MAX: Final = 1_000_000
 """The limit of chunks collected into one response. An endless stream must not take all memory."""
@@ -100,7 +99,8 @@ def reason(error: BaseException, folder: Path) -> str:
     frames = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
     locations = [f" ({path.relative_to(folder)} line {line})" for path, line in frames if path.is_relative_to(folder)]
     excluded = excluded_by_python(folder) if isinstance(error, ModuleNotFoundError) else ""
-    hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or HINTS.get(type(error)), hint_for(error)])]
+    usual = code_errors.SANDBOX_HINT if code_errors.is_sandbox_refusal(error) else HINTS.get(type(error))
+    hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or usual, hint_for(error)])]
     return f"{text}{locations[-1] if locations else ''}{''.join(f': {hint}' for hint in hints)}"
 
 
@@ -281,6 +281,11 @@ class PredictorModel(BatchedModel):
         causes = [error.__cause__ for error in failures if error.__cause__ is not None]
         if not causes or code_errors.example_of(self._folder) is not None:
             return
+        if stopped := next(filter(code_errors.is_sandbox_refusal, causes), None):
+            raise ModelFailed(
+                f"the sandbox stops it: {reason(stopped, self._folder)} (if real rows avoid that, name a file of them "
+                "as `example` in model.toml)"
+            ) from stopped
         bug = next((cause for cause in causes if code_errors.is_bug(cause, self.signature)), None)
         with self._watchdog():
             if bug is None and code_errors.ignores_input(causes[0], self._predictor.predict):

@@ -96,3 +96,33 @@ def test_an_error_that_quotes_a_value_names_its_column(serve, annotation, toml):
     assert good == 1
     assert "column income: ValueError" in named
     assert "column" not in ambiguous
+
+
+def around_a_refusal(handler):
+    return f"""
+        import socket, sqlite3, urllib.error
+        def predict(batch: list[str]):
+            if batch == ["real"]: return [1]
+            try: raise OSError(1, "Operation not permitted")
+            except OSError as error: {handler}
+    """
+
+
+@pytest.mark.parametrize(
+    "handler",
+    [
+        "raise",
+        "raise RuntimeError('no program') from error",
+        "raise urllib.error.URLError(error)",
+        "raise socket.gaierror(-3, 'Temporary failure in name resolution')",
+        "sqlite3.connect('no/such/folder.db')",
+    ],
+)
+def test_a_model_that_the_sandbox_stops_at_every_synthetic_row_is_refused(serve, handler):
+    with pytest.raises(ValueError, match=r"the sandbox stops it: .*no network and no processes.*`example`"):
+        serve(around_a_refusal(handler))
+
+
+@pytest.mark.parametrize("handler", ["return [{}[text] for text in batch]", "raise PermissionError('unknown user')"])
+def test_a_refusal_that_the_model_handles_is_not_its_failure(serve, handler):
+    assert serve(around_a_refusal(handler))(["real"]) == [1]
