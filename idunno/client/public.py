@@ -63,7 +63,7 @@ from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, Dr
 from idunno.features.tracing.api import Span, Trace
 from idunno.features.training.api import TrainingInfo
 from idunno.grep.messages import CopyUsed, Line
-from idunno.models.signature import ImagePreprocessing, TensorSpec
+from idunno.models.signature import Column, ImagePreprocessing, Parameter, TensorSpec
 from idunno.scheduler.api.applications import (
     Application,
     ApplicationStats,
@@ -140,6 +140,7 @@ __all__ = [
     "ClockAnswer",
     "ClockResponse",
     "Cluster",
+    "Column",
     "ColumnDifference",
     "ColumnProfile",
     "Conflict",
@@ -199,6 +200,7 @@ __all__ = [
     "NotFound",
     "NotReady",
     "OutputInfo",
+    "Parameter",
     "PermissionDenied",
     "PictureRule",
     "Port",

@@ -110,6 +110,9 @@ class Job(_Mirror[api.Job]):
     info = _waits(api.Job.info)
     wait = _finishes(api.Job.wait, lambda job, _: job.results())
     results = _iterates(api.Job.results, api.Job._result_batches)
+    to_arrow = _waits(api.Job.to_arrow)
+    to_pandas = _waits(api.Job.to_pandas)
+    save = _waits(api.Job.save)
     cancel = _waits(api.Job.cancel)
     forget = _waits(api.Job.forget)
 
@@ -193,6 +196,7 @@ class Cluster(_Mirror[api.Cluster]):
     job = _waits(api.Cluster.job)
     wait = _finishes(api.Cluster.wait, lambda cluster, job: cluster.results(job))
     results = _iterates(api.Cluster.results, api.Cluster._result_batches)
+    save_results = _waits(api.Cluster.save_results)
     outputs = _waits(api.Cluster.outputs)
     cancel = _waits(api.Cluster.cancel)
     forget = _waits(api.Cluster.forget)

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import IO, Annotated, Any, Final
 
 import msgspec
 
 from idunno.base.errors import Corrupt
-from idunno.models.signature import JSON
+from idunno.models.signature import JSON, Signature
 
 MAGIC: Final = b"\x89idunno1"
 BLOCK_BYTES_MAX: Final = 1024**3
@@ -37,6 +38,12 @@ CODES: Final = {
     "uint64": "Q",
 }
 """numpy's types as `struct` names them."""
+WIDTH_MAX: Final = 2_048
+"""An output with more values for each row is one column of a table, not a column for each."""
+LABEL_CHARACTERS_MAX: Final = 64 * 1024
+"""For all labels that name columns, since routes and responses carry them."""
+VALUES_AT_ONCE: Final = 16_384
+"""So many become Python objects in one step, during which no other thread runs: about 2 ms."""
 _LENGTH: Final = struct.Struct("<I")
 
 
@@ -77,6 +84,18 @@ class _ErrorLine(msgspec.Struct, frozen=True, gc=False):
     error: str
 
 
+class _Line(msgspec.Struct, frozen=True, gc=False):
+    query: str | int
+    output: msgspec.Raw = msgspec.Raw(b"null")
+    error: str | None = None
+
+
+def column_labels(signature: Signature) -> tuple[str, ...]:
+    """The labels that name the columns of an output. With `top_k`, outputs have their labels."""
+    labels = signature.labels
+    return () if signature.top_k or len(labels) > WIDTH_MAX or sum(map(len, labels)) > LABEL_CHARACTERS_MAX else labels
+
+
 def encode(block: Block) -> bytes:
     content = msgspec.msgpack.encode(block)
     return _LENGTH.pack(len(content)) + content
@@ -115,15 +134,28 @@ def _is_consistent(block: Block) -> bool:
     )
 
 
-def values(column: OutputColumn, rows: int) -> list[Any]:
-    """Each row's value. Raises Corrupt."""
-    if column.type != JSON:
-        found = list(struct.unpack(f"<{rows * math.prod(column.shape)}{CODES[column.type]}", column.data))
-        for size in reversed(column.shape):
-            found = [found[at : at + size] for at in range(0, len(found), size)]
-        return found
+def of_values(first: int, outputs: Sequence[bytes | msgspec.Raw]) -> Block:
+    """The block for these JSON values."""
+    column = OutputColumn("", JSON, [], b"[%b]" % b",".join(outputs))
+    return Block(first, len(outputs), [column] if outputs else [])
+
+
+def of_lines(first: int, some: Sequence[bytes]) -> Block:
+    """The block that these JSON Lines stand for. Raises Corrupt."""
     try:
-        found = msgspec.json.decode(column.data, type=list[Any])
+        rows = msgspec.json.decode(b"[%b]" % b",".join(some), type=list[_Line])
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise Corrupt(f"a line of the results is not valid: {error}") from error
+    errors = {at: row.error for at, row in enumerate(rows) if row.error is not None}
+    outputs = of_values(first, [row.output for row in rows if row.error is None]).outputs
+    ids = [row.query for row in rows]
+    return Block(first, len(rows), outputs, errors, [] if ids == list(range(first, first + len(rows))) else ids)
+
+
+def json_values(column: OutputColumn, rows: int, item: Any = Any) -> list[Any]:
+    """Each row's value in a JSON column, decoded as `item`. Raises Corrupt."""
+    try:
+        found: list[Any] = msgspec.json.decode(column.data, type=list[item])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise Corrupt(f"stored results cannot be read: {error}") from error
     if len(found) != rows:
@@ -131,13 +163,31 @@ def values(column: OutputColumn, rows: int) -> list[Any]:
     return found
 
 
-def lines(block: Block) -> bytes:
-    """The block as JSON Lines. NaN and infinities become null. Raises Corrupt."""
-    columns = {one.name: values(one, block.count - len(block.errors)) for one in block.outputs}
+def _values(column: OutputColumn, rows: int) -> Iterator[Any]:
+    if column.type == JSON:
+        yield from json_values(column, rows, msgspec.Raw)
+        return
+    width, code = math.prod(column.shape), CODES[column.type]
+    step = max(1, VALUES_AT_ONCE // width)
+    for row in range(0, rows, step):
+        layout, offset = f"<{min(step, rows - row) * width}{code}", row * width * struct.calcsize(code)
+        found = list(struct.unpack_from(layout, column.data, offset))
+        for size in reversed(column.shape):
+            found = [found[at : at + size] for at in range(0, len(found), size)]
+        yield from found
+
+
+def lines(block: Block) -> Iterator[bytes]:
+    """The block as JSON Lines, a few at a time. NaN and infinities become null. Raises Corrupt."""
+    columns = {one.name: _values(one, block.count - len(block.errors)) for one in block.outputs}
     by_row = (dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True))
     outputs = columns[""] if list(columns) == [""] else by_row
     ids = block.ids or range(block.first, block.first + block.count)
-    return json_lines(ids, outputs, block.errors)
+    step = max(1, VALUES_AT_ONCE // (8 + sum(len(one.data) for one in block.outputs) // (4 * block.count)))
+    for start in range(0, block.count, step):
+        rows = range(start, min(start + step, block.count))
+        errors = {at - start: block.errors[at] for at in rows if at in block.errors} if block.errors else {}
+        yield json_lines(ids[start : start + step], islice(outputs, len(rows) - len(errors)), errors)
 
 
 def json_lines(ids: Iterable[str | int], outputs: Iterable[object], errors: Mapping[int, str]) -> bytes:

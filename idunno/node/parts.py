@@ -54,6 +54,7 @@ from idunno.node.services.user_code import UserCode
 from idunno.node.system.clocks import Clocks
 from idunno.node.system.loop_delay import LoopDelay
 from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.handlers.conversions import ResultConverter
 from idunno.scheduler.service import SchedulerService
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.config import SdfsConfig
@@ -204,15 +205,16 @@ class Parts:
             lambda: (self.driver.term, self.driver.commit),
             lambda: asyncio.get_running_loop().time(),
         )
+        stored = FileClient(lambda: self.local, offload=platform.offload, rng=rng)
         self.scheduler = SchedulerService(
             self.coordinator,
             self.server,
             me,
             stalled.view,
             SchedulerConfig(scheduler_works=config.scheduler_works),
+            ResultConverter(self.coordinator, stored, platform.offload),
         )
         self._cores = cores_of(config.cores or platform.cores, config.slots, config.threads)
-        stored = FileClient(lambda: self.local, offload=platform.offload, rng=rng)
         self.user_code = UserCode(
             me,
             self.boot,

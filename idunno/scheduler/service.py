@@ -28,6 +28,7 @@ from idunno.membership.core.events import Changed, MemberView
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.rates import RateWindow
 from idunno.scheduler.handlers.applications import ApplicationCalls
+from idunno.scheduler.handlers.conversions import ResultConverter
 from idunno.scheduler.handlers.jobs import JobCalls
 from idunno.scheduler.handlers.models import ModelCalls
 from idunno.scheduler.handlers.stats import StatsCalls
@@ -58,10 +59,11 @@ class SchedulerService:
         me: NodeId,
         members: Callable[[], list[MemberView]],
         config: SchedulerConfig | None = None,
+        converter: ResultConverter | None = None,
     ) -> None:
         self._cluster, self._me, self._members = cluster, me, members
         self._config = config if config is not None else SchedulerConfig()
-        self._window = RateWindow()
+        self._window, self._converter = RateWindow(), converter
         self._waiters = Waiters(self._config.waiters_max)
         self._leading: SchedulerLeader | None = None
         self._stop_tasks = Tasks()
@@ -70,7 +72,7 @@ class SchedulerService:
             WorkerCalls(cluster, self.leading),
             ModelCalls(cluster, me, self._config, self._waiters, self.leading),
             ApplicationCalls(cluster),
-            JobCalls(cluster, self._config, self._waiters, self.leading, self._machine_ms),
+            JobCalls(cluster, self._config, self._waiters, self.leading, self._machine_ms, converter),
             StatsCalls(cluster, self._window, self._clock_ms, self.leading),
         )
         for calls in self._calls:
@@ -90,6 +92,8 @@ class SchedulerService:
         and raise NotLeader."""
         self.role_changed(False, Term(0))
         self._waiters.close()
+        if self._converter is not None:
+            await self._converter.stop()
         await self._stop_tasks.ended()
 
     def follow(self, index: Index, effect: Effect) -> None:

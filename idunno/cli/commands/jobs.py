@@ -4,6 +4,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import aclosing
 from heapq import merge
 from io import BytesIO
@@ -12,12 +13,25 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from idunno.base.errors import ModelFailed
+from idunno.base.errors import ModelFailed, TooLarge
 from idunno.base.os_errors import naming
 from idunno.cli.common import render
 from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, Section, command, settings
-from idunno.cli.common.running import STDOUT, note, protect_inputs, result, seconds_since, usage, work
+from idunno.cli.common.running import note, result, seconds_since, usage, work
+from idunno.cli.common.table_options import (
+    STREAM,
+    Output,
+    check_keeps,
+    chosen_output,
+    column_option,
+    format_option,
+    formulas_option,
+    keep_option,
+    output_option,
+    param_option,
+)
 from idunno.cli.common.wait_reason import WaitReason
+from idunno.client.tables.formats import JSON_LINES
 from idunno.features.training.cli import cancel_training, refuse_training, trainings_as_jobs
 
 if TYPE_CHECKING:
@@ -26,44 +40,67 @@ if TYPE_CHECKING:
     from idunno.client.serving.jobs import Job
     from idunno.scheduler.api.calls import JobInfo
 
-STREAM = "-"
-
 
 @command(
     "infer",
     section=Section.MODELS,
     brief="run a batch job",
-    example="idunno infer digits images.zip --output results.jsonl",
+    example="idunno infer churn customers.csv --output scored.csv --keep customer_id",
 )
 @click.argument("model", type=MODEL)
 @click.argument("data", type=LOCAL, nargs=-1, required=True, metavar="INPUT...")
 @click.option("--batch-size", type=BATCH, metavar="B", help="Rows per task. [default: the model's]")
-@click.option(
-    "-o",
-    "--output",
-    type=LOCAL,
-    metavar="FILE",
-    help="Write the results to FILE, one JSON line per row; - prints them.",
-)
+@output_option
+@format_option
+@keep_option
+@click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table.")
+@column_option
+@param_option
+@formulas_option
 @click.option("--no-wait", is_flag=True, help="Submit the job, and do not wait for it.")
-def infer(model: str, data: tuple[str, ...], batch_size: int | None, output: str | None, no_wait: bool) -> None:
+def infer(
+    model: str,
+    data: tuple[str, ...],
+    batch_size: int | None,
+    output: str | None,
+    format: str | None,
+    keep: list[str],
+    keep_all: bool,
+    column: str,
+    params: dict[str, Any],
+    no_escape_formulas: bool,
+    no_wait: bool,
+) -> None:
     """Run a batch job that passes INPUT through MODEL. The result of a single row is printed.
 
-    INPUT is a folder, an archive, a table, an array, one or more images, or sdfs:NAME for a file
-    that is already stored.
+    INPUT is a table, an array, a folder, an archive, several files that are one row each, or
+    sdfs:NAME for a file that is already stored.
     """
-    if no_wait and output:
+    if no_wait and (output or format):
         raise usage("--output needs the results: leave out --no-wait, or fetch them later with `idunno results`")
-    if output == STREAM and settings().json:
+    if (output == STREAM or (format and output is None)) and settings().json:
         raise usage("--output - and --json both write to standard output: `idunno results JOB --json` prints an array")
-    if output is not None:
-        _check_output(output, data)
+    if keep and keep_all:
+        raise usage("give either --keep or --keep-all")
+    target = chosen_output(output, format, no_escape_formulas, data)
+    if keep or keep_all:
+        check_keeps(target)
     given = _input(data)
     began = time.monotonic()
 
     async def submit(cluster: Cluster) -> Job:
         with render.bar(f"{data[0]}: sending", in_bytes=True) as sent:
-            return await cluster.infer(model, given, batch_size=batch_size or 0, sent=sent)
+            return await cluster.infer(
+                model,
+                given,
+                batch_size=batch_size or 0,
+                sent=sent,
+                keep=keep,
+                keep_all=keep_all,
+                column=column,
+                params=params,
+                columnar=target is not None and target.is_table,
+            )
 
     async def submitted(cluster: Cluster) -> JobInfo:
         return await (await submit(cluster)).info()
@@ -71,13 +108,14 @@ def infer(model: str, data: tuple[str, ...], batch_size: int | None, output: str
     async def finished(cluster: Cluster) -> tuple[FinishedJob, bytes]:
         job = await submit(cluster)
         note(f"job {job.id}")
-        return await _finished(cluster, job.id, output)
+        return await _finished(cluster, job.id, target)
 
     if no_wait:
         new = work(submitted)
         result(_job_result(new, None, seconds_since(began)), lambda: _show_submitted(new))
         return
     info, only_line = work(finished)
+    output = target.name if target is not None else None
     if output != STREAM and (info.state == "cancelled" or not _has_results(info)):
         output = None  # nothing was written
     document = _finished_result(info, output, seconds_since(began))
@@ -86,33 +124,25 @@ def infer(model: str, data: tuple[str, ...], batch_size: int | None, output: str
 
         document["answer"] = msgspec.Raw(only_line.rstrip()) if only_line else None
     result(document, lambda: _show_job(info, output, only_line))
+    if (keep or keep_all) and target is None and _has_results(info):
+        note(f"the kept columns come with a table: `idunno results {info.job} --output FILE.csv`")
     _check(info, whole=True)
 
 
-def _check_output(output: str, data: tuple[str, ...] = ()) -> None:
-    """Raises UsageError if `output` is one of the inputs, OSError if it cannot be written."""
-    from idunno.client.files.local_files import check_place
-    from idunno.client.serving.job_input import files_read
-
-    protect_inputs(STDOUT if output == STREAM else Path(output), files_read(data))
-    if output != STREAM:
-        check_place(Path(output))
-
-
-def _input(data: tuple[str, ...]) -> str | list[str]:
-    """The input in the form that the client accepts. Several files must be images; any other file
-    is a whole input by itself."""
-    from idunno.client.serving.job_input import kind_of_file, stored_name
+def _input(data: tuple[str, ...]) -> str | list[Path]:
+    """The input in the form that the client accepts. Of several files, each is one row."""
+    from idunno.client.serving.job_input import stored_name
 
     if len(data) == 1:
         return data[0]
     for one in data:
-        if stored_name(one) or os.path.isdir(one) or kind_of_file(Path(one)) != "image":
-            raise usage(f"{one} is not a local image: give several images, or one input of another kind")
-    return list(data)
+        if stored_name(one) or os.path.isdir(one):
+            raise usage(f"{one} is not a local file: give several files that are one row each, or one input")
+        os.stat(one)
+    return list(map(Path, data))
 
 
-async def _finished(cluster: Cluster, job: str, output: str | None) -> tuple[FinishedJob, bytes]:
+async def _finished(cluster: Cluster, job: str, output: Output | None) -> tuple[FinishedJob, bytes]:
     """Wait for a job, and write its results to `output`. Without `output`, returns the line of its
     only row."""
     from asyncio import CancelledError
@@ -120,19 +150,16 @@ async def _finished(cluster: Cluster, job: str, output: str | None) -> tuple[Fin
     only_line = BytesIO()
     try:
         info = await _wait(cluster, job)
-        if output == STREAM:
-            with naming("standard output"):
-                await _copy_results(cluster, job, sys.stdout.buffer)
-                sys.stdout.buffer.flush()
-        elif output is not None and info.state != "cancelled" and _has_results(info):
-            await _write_results(cluster, job, output)
+        if output is not None:
+            if _has_results(info) and (output.name == STREAM or info.state != "cancelled"):
+                await _write_results(cluster, job, output)
         elif info.queries == 1:
             await _copy_results(cluster, job, only_line)
     except CancelledError:
         note(f"job {job} keeps running: `idunno results {job}` waits for it, `idunno cancel {job}` stops it")
         raise
-    except OSError as error:
-        if error.filename is not None:  # the error is about FILE, not about a connection
+    except (OSError, TooLarge) as error:
+        if getattr(error, "filename", "") is not None:  # the error is about FILE, not about a connection
             note(f"job {job} is finished and its results are kept: `idunno results {job} --output FILE`")
         raise
     return info, only_line.getvalue()
@@ -160,11 +187,15 @@ def _report(why: WaitReason, info: JobInfo) -> None:
     why.update((info.state, info.done, info.tasks.success, info.tasks.failed), "" if goes_on else info.reason)
 
 
-async def _write_results(cluster: Cluster, job: str, output: str) -> None:
-    from idunno.client.files.local_files import replacing
+async def _write_results(cluster: Cluster, job: str, output: Output, keep: Sequence[str] = ()) -> None:
+    from idunno.client.files.local_files import in_thread
 
-    with replacing(Path(output)) as file:
-        await _copy_results(cluster, job, file)
+    with output.open() as file:
+        if not output.is_table:
+            await _copy_results(cluster, job, file)
+            return
+        async with cluster._table(job, keep=keep, warn=note) as table:
+            await in_thread(table.write, file, output.format, escape_formulas=output.escape_formulas)
 
 
 async def _copy_results(cluster: Cluster, job: str, file: IO[bytes]) -> None:
@@ -307,35 +338,44 @@ def forget(job: str) -> None:
     example="idunno results 3f0c2a9e41d84a05b6c1de9f0a7b2c3d --output results.jsonl",
 )
 @click.argument("job", type=JOB)
-@click.option(
-    "-o", "--output", type=LOCAL, metavar="FILE", help="Write the results to FILE instead of standard output."
-)
+@output_option
+@format_option
+@keep_option
+@formulas_option
 @click.option("--list", "listed", is_flag=True, help="List the job's output files in the file store instead.")
-def results(job: str, output: str | None, listed: bool) -> None:
+def results(
+    job: str, output: str | None, format: str | None, keep: list[str], no_escape_formulas: bool, listed: bool
+) -> None:
     """Print the results of JOB, one JSON line per row, in input order. Waits for rows that are not
-    finished."""
+    finished.
+
+    A table has the columns that `idunno infer` was told to keep; --keep selects among them.
+    """
     refuse_training(job)
     if listed:
         names = [part.name for part in work(lambda cluster: cluster.outputs(job)) if part.name]
         result(names, lambda: click.echo("\n".join(names), nl=bool(names)))
         return
-    if output is None or output == STREAM:
+    is_printed = output in (None, STREAM) and format in (None, JSON_LINES)
+    target = None if is_printed else chosen_output(output, format, no_escape_formulas)
+    if keep:
+        check_keeps(target or Output(STREAM, JSON_LINES))
+    if target is None:
         with naming("standard output"):
             _check(work(lambda cluster: _print_results(cluster, job, as_array=settings().json)), whole=False)
         return
-    _check_output(output)
     began = time.monotonic()
 
     async def body(cluster: Cluster) -> FinishedJob:
-        if await cluster._is_input_of(job, Path(output)):
+        if target.name != STREAM and await cluster._is_input_of(job, Path(target.name)):
             raise usage(f"writing to {output} would overwrite the input of job {job}: name another file")
         info = await _wait(cluster, job)
         if _has_results(info):
-            await _write_results(cluster, job, output)
+            await _write_results(cluster, info.job, target, keep)
         return info
 
     info = work(body)
-    written = output if _has_results(info) else None
+    written = target.name if _has_results(info) else None
     result(_finished_result(info, written, seconds_since(began)), lambda: _show_job(info, written))
     _check(info, whole=False)
 

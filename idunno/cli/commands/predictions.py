@@ -6,32 +6,63 @@ import os
 import sys
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from idunno.cli.common import render
 from idunno.cli.common.options import MODEL, Section, command, settings
 from idunno.cli.common.running import note, printing, result, seconds_since, usage, work
+from idunno.cli.common.table_options import (
+    STREAM,
+    Output,
+    chosen_output,
+    column_option,
+    format_option,
+    formulas_option,
+    output_option,
+    param_option,
+)
+
+if TYPE_CHECKING:
+    from idunno.client.serving.predictions import Prediction
 
 
 @command("predict", section=Section.MODELS, brief="get a prediction", example="idunno predict digits seven.png")
 @click.argument("model", type=MODEL)
 @click.argument("data", nargs=-1, required=True, metavar="VALUE|FILE...")
 @click.option("--no-stream", is_flag=True, help="Print the whole output at the end, even if the model streams.")
-def predict(model: str, data: tuple[str, ...], no_stream: bool) -> None:
+@output_option
+@format_option
+@column_option
+@param_option
+@formulas_option
+def predict(
+    model: str,
+    data: tuple[str, ...],
+    no_stream: bool,
+    output: str | None,
+    format: str | None,
+    column: str,
+    params: dict[str, Any],
+    no_escape_formulas: bool,
+) -> None:
     """Send one request to MODEL, or to an application, and print one output on each line.
 
     VALUE is JSON: a row such as '[5.1, 3.5, 1.4, 0.2]', or a list of rows. Anything else is a
-    string. FILE is an image, a table or an array. For many rows, use `idunno infer`.
+    string. FILE is an image, a table or an array. For many rows, or to keep columns, use
+    `idunno infer`.
 
     If the model streams and there is one input, its chunks are printed as they arrive.
     """
     given, chunks = _given(data), _Chunks()
+    target = chosen_output(output, format, no_escape_formulas, [one for one in data if os.path.exists(one)])
+    if target is not None and target.name == STREAM and not target.is_table:
+        target = None  # that is the default
     began = time.monotonic()
-    on_chunk = None if no_stream or settings().json else chunks.print
+    on_chunk = None if no_stream or settings().json or target is not None else chunks.print
     try:
-        found = work(lambda cluster: cluster.predict(model, given, on_chunk=on_chunk))
+        found = work(lambda cluster: cluster.predict(model, given, on_chunk=on_chunk, params=params, column=column))
     finally:
         chunks.end_line()
     if found.request:
@@ -51,7 +82,21 @@ def predict(model: str, data: tuple[str, ...], no_stream: bool) -> None:
     document |= {"variants": found.variants} if found.variants else {}
     document |= {"default": True, "why": found.default} if found.default else {}
     lines = "".join(json.dumps(output, ensure_ascii=False) + "\n" for output in found.outputs)
+    if target is not None:
+        _write(found, lines, target)
+        lines = "" if target.name == STREAM else f"{render.counted(len(found.outputs), 'output')} in {target.name}\n"
     result(document, lambda: click.echo(lines, nl=False))
+
+
+def _write(found: Prediction, lines: str, output: Output) -> None:
+    with output.open() as file:
+        if not output.is_table:
+            file.write(lines.encode())
+            return
+        with found._table() as table:
+            table.write(file, output.format, escape_formulas=output.escape_formulas)
+    for text in table.notes:
+        note(text)
 
 
 class _Chunks:
@@ -78,8 +123,7 @@ class _Chunks:
 
 
 def _given(data: tuple[str, ...]) -> Any:
-    """What the client gets: a file, a list of images, or a value."""
-    from idunno.client.serving.job_input import kind_of_file
+    """What the client gets: a file, a list of files, or a value."""
     from idunno.inputs.common.detection import kind_of_name
 
     files = [one for one in data if os.path.exists(one)]
@@ -87,9 +131,7 @@ def _given(data: tuple[str, ...]) -> Any:
         missing = next(one for one in data if one not in files)
         raise usage(f"{files[0]} is a file, but {missing[:80]} does not exist: give values or files, not both")
     if files:
-        if len(files) > 1 and (other := [one for one in files if kind_of_file(Path(one)) != "image"]):
-            raise usage(f"{other[0]} is not an image: give several images, or one file of another kind")
-        return files[0] if len(files) == 1 else files
+        return files[0] if len(files) == 1 else list(map(Path, files))
     values = []
     for one in data:
         try:

@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from typing import IO, Any, Final
 
 import msgspec
 
 from idunno.base.errors import Conflict, Corrupt
 from idunno.base.structs import AsDataclass
 from idunno.client.serving.models import shortened
+from idunno.models import results
 from idunno.scheduler.api.calls import JobInfo
 
 REASONS_SHOWN: Final = 4
@@ -69,9 +70,12 @@ class _Row(msgspec.Struct):
 _ROWS: Final = msgspec.json.Decoder(_Row)
 
 
-def errors_in(lines: Iterable[bytes]) -> Iterator[str]:
-    """The errors among results as JSON lines. Raises Corrupt."""
-    for line in lines:
+def errors_in(file: IO[bytes]) -> Iterator[str]:
+    """The errors among a task's results. Raises Corrupt."""
+    if results.is_columnar(file):
+        yield from (error for block in results.blocks(file) for _, error in sorted(block.errors.items()))
+        return
+    for line in file:
         if b'"error"' not in line:
             continue
         try:

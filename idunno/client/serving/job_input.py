@@ -69,7 +69,7 @@ def pack_folder(folder: Path, *, any_files: bool = False) -> IO[bytes]:
     The names are the paths relative to `folder`. They are sorted, and that is the order of the
     rows. Raises InvalidArgument if there is no image (unless `any_files`), OSError.
     """
-    members = [(path.relative_to(folder).as_posix(), path) for path in _files_below(folder)]
+    members = [(path.relative_to(folder).as_posix(), path) for path in files_below(folder)]
     if not members:
         raise InvalidArgument(f"{folder} contains no files: give a folder of images")
     members.sort()
@@ -78,7 +78,7 @@ def pack_folder(folder: Path, *, any_files: bool = False) -> IO[bytes]:
     return _zip(members)
 
 
-def _files_below(folder: Path) -> Iterator[Path]:
+def files_below(folder: Path) -> Iterator[Path]:
     for root, directories, names in os.walk(folder, onerror=_raise):
         directories[:] = [name for name in directories if not name.startswith(".")]
         yield from filter(Path.is_file, (Path(root, name) for name in names if not name.startswith(".")))
@@ -87,7 +87,7 @@ def _files_below(folder: Path) -> Iterator[Path]:
 def files_read(inputs: Sequence[str]) -> Iterator[Path]:
     """The local files that a job with these inputs reads. Raises OSError."""
     for path in (Path(one) for one in inputs if stored_name(one) is None):
-        yield from _files_below(path) if path.is_dir() else [path]
+        yield from files_below(path) if path.is_dir() else [path]
 
 
 def _check_images(folder: Path, paths: Sequence[Path]) -> None:
@@ -104,9 +104,8 @@ def _check_images(folder: Path, paths: Sequence[Path]) -> None:
         )
     if len(inputs) > 1 and all(path.name.lower().endswith(".txt") for path in inputs):
         raise InvalidArgument(
-            f"{folder} contains {len(inputs)} text files, and no images: put the strings into one .txt file, one per "
-            "line, or "
-            "give them to cluster.infer in Python as a list of str"
+            f"{folder} contains {len(inputs)} text files, and no images: a text model takes a folder with only .txt files, "
+            "and any other model one .txt table"
         )
     names = ", ".join(str(path.relative_to(folder)) for path in inputs[:5])
     more = f" and {len(inputs) - 5} more" if len(inputs) > 5 else ""
@@ -118,7 +117,7 @@ def _kind_inside(path: Path) -> str | None:
         return kind_of_bytes(file.read(HEAD_BYTES))
 
 
-def pack_paths(paths: Sequence[str | os.PathLike[str]]) -> IO[bytes]:
+def pack_paths(paths: Sequence[str | os.PathLike[str]], *, any_files: bool = False) -> IO[bytes]:
     """A zip of these files in the given order. The name of each row is its path as it was
     given."""
     if not paths:
@@ -128,8 +127,8 @@ def pack_paths(paths: Sequence[str | os.PathLike[str]]) -> IO[bytes]:
     comments: dict[str, str] = {}
     for place, given in enumerate(paths):
         name = os.fspath(given)
-        if kind_of_name(name) not in (None, "image"):
-            raise InvalidArgument(f"{name} is not an image: a list of paths names images; give other files one by one")
+        if not any_files and kind_of_name(name) not in (None, "image"):
+            raise InvalidArgument(f"{name} is not an image: give several images, or one input of another kind")
         if name in seen or not wanted(name):
             name = f"{place}-{Path(given).name}"
             while name in seen:

@@ -14,22 +14,29 @@ import logging
 import os
 import tempfile
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
-from typing import IO, Any, Final, Protocol
+from typing import IO, TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import Corrupt, DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady
+from idunno.base.errors import Corrupt, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotReady
 from idunno.client.connection.base import JOB_S, POLL_PAUSE_S, TRANSFER_S, Deadline, new_request
+from idunno.client.files.local_files import find_same_file, in_thread, replacing_aside
 from idunno.client.files.sources import local_path
 from idunno.client.files.transfer import sink_of
+from idunno.client.serving.documents import FILE_COLUMN, TEXT_COLUMN, documents_of, pack_documents
 from idunno.client.serving.failures import FinishedJob, by_reason, errors_in
 from idunno.client.serving.job_input import kind_of_stored, stored_name
 from idunno.client.serving.models import Models, shortened
-from idunno.client.serving.python_input import open_path, open_value
+from idunno.client.serving.python_input import index_of, open_path, open_value
+from idunno.client.tables.formats import JSON_LINES, format_of, new_table
 from idunno.features.tracing.client import join_trace
+from idunno.models import options, results
+from idunno.models.options import Options
+from idunno.models.results import Block
+from idunno.models.signature import takes_files
 from idunno.scheduler.api.calls import (
     CANCEL,
     FORGET,
@@ -40,6 +47,7 @@ from idunno.scheduler.api.calls import (
     MODELS,
     OUTPUTS,
     SUBMIT,
+    SUBMIT_WITH_OPTIONS,
     GetJob,
     GetModel,
     JobInfo,
@@ -53,6 +61,9 @@ from idunno.scheduler.api.calls import (
 from idunno.sdfs.core.api import STAT, FileInfo, Stat
 from idunno.sdfs.core.block_id import block_id
 
+if TYPE_CHECKING:
+    from idunno.client.tables.result_table import ResultTable
+
 STR_IS_A_PATH: Final = "a str is taken as a local path; to send the string itself, give it in a list"
 FINISHED: Final = frozenset({"success", "failed", "cancelled"})
 FETCH_AHEAD: Final = 4
@@ -62,6 +73,8 @@ SPOOL_BYTES: Final = 4 * 1024 * 1024
 BATCH_BYTES: Final = 64 * 1024
 """The size of the batches in which results are handed on. To hand a single one from thread to
 thread costs 0.5 ms."""
+TABLE_BATCH_BYTES: Final = 1024 * 1024
+"""Of the lines that become one block of a table. That many are fewer than BLOCK_ROWS_MAX."""
 LINE_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit for one row's output as JSON. A longer one is refused, because it could fill the
 memory."""
@@ -74,6 +87,9 @@ tasks."""
 FILES_SEARCHED: Final = 16
 SEARCHED_BYTES_MAX: Final = 16 * 1024 * 1024
 """The limit for all of those files together. It takes a second over a slow line."""
+
+Part: TypeAlias = tuple[OutputInfo, IO[bytes] | None]
+"""A task's results, and their file unless it failed."""
 
 log = logging.getLogger("idunno.client")
 
@@ -105,8 +121,9 @@ def _has_content(path: Path, stored: FileInfo) -> bool:
 class Job:
     """A submitted job."""
 
-    def __init__(self, cluster: Jobs, info: JobInfo) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: Jobs, info: JobInfo, index: Any = None, source: Path | None = None) -> None:
+        """`index`: of an input from pandas. `source`: the local input file."""
+        self._cluster, self._index, self._source = cluster, index, source
         self.id = info.job
         self.model = info.model
         self._info = info
@@ -161,6 +178,33 @@ class Job:
     def _result_batches(self) -> AsyncGenerator[list[dict[str, Any]], None]:
         return self._cluster._result_batches(self.id, self._update)
 
+    async def to_arrow(self) -> Any:
+        """Wait for the results, and return them as a pyarrow Table (see `idunno docs tables`).
+
+        Raises ModelFailed if the input could not be read.
+
+        >>> (await job.to_arrow()).column_names
+        """
+        async with self._cluster._table(self.id, self._update) as table:
+            return await in_thread(table.to_arrow)
+
+    async def to_pandas(self) -> Any:
+        """Like `to_arrow`, as a DataFrame. If the input came from pandas, it has that index.
+
+        >>> (await job.to_pandas())["label"]
+        """
+        async with self._cluster._table(self.id, self._update) as table:
+            return await in_thread(table.to_pandas, self._index)
+
+    async def save(self, path: str | os.PathLike[str], *, format: str = "", escape_formulas: bool = True) -> None:
+        """Wait for the results, and write them to a local file, like `cluster.save_results`.
+
+        >>> await job.save("scored.csv")
+        """
+        if self._source is not None and await asyncio.to_thread(find_same_file, Path(path), [self._source]):
+            raise InvalidArgument(f"writing to {path} would overwrite the input of job {self.id}: name another file")
+        await self._cluster._save(self.id, Path(path), format, escape_formulas, self._update)
+
     async def cancel(self) -> JobInfo:
         """Cancel the job. Existing results are kept.
 
@@ -184,6 +228,11 @@ class Jobs(Models):
         *,
         batch_size: int = 0,
         sent: Callable[[int, int], None] | None = None,
+        keep: str | Sequence[str] = (),
+        keep_all: bool = False,
+        column: str = "",
+        params: Mapping[str, Any] | None = None,
+        columnar: bool = False,
     ) -> Job:
         """Upload `data` and submit a batch job that runs `model` on each row.
 
@@ -192,20 +241,32 @@ class Jobs(Models):
         pandas, polars or pyarrow table, rows as lists or dicts, a dict of arrays by input name, an
         image, or a list of images, image paths or strings (if the model takes text). `batch_size`
         is the rows per task; 0 uses the model's. `sent(done, total)` is called with the bytes
-        uploaded. The job is durable once this returns. Raises NotFound, NotReady (the model is not
-        deployed, with the reason), InvalidArgument, OSError.
+        uploaded. The job is durable once this returns.
+
+        `keep` names the input columns that `to_pandas`, `to_arrow` and `save` repeat; `keep_all`
+        keeps all. `column` is the one that a text model gets. `params` are passed to the model.
+        `columnar` stores the results as columns, from which a table is made several times faster;
+        keeping columns implies it. Raises NotFound, NotReady (the model is not deployed, with the
+        reason), InvalidArgument, OSError.
 
         >>> job = await cluster.infer("digits", "digits.zip")
         >>> job = await cluster.infer("digits", ["a.png", "b.png"], batch_size=64)
         >>> job = await cluster.infer("iris", [{"petal_length": 1.4, "petal_width": 0.2}])
+        >>> job = await cluster.infer("churn", "customers.csv", keep="customer_id")
         """
-        deadline = self._deadline(TRANSFER_S)
+        deadline, source = self._deadline(TRANSFER_S), None
+        kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
+        if kept and keep_all:
+            raise InvalidArgument("give either the columns to keep, or keep all")
+        chosen = Options(dict(params or {}), column, kept, keep_all, columnar or keep_all or bool(kept))
+        options.decode(options.encode(chosen))  # before the upload
         stored = stored_name(data)
         if stored is not None:
             kind_of_stored(stored)
         elif isinstance(data, (str, os.PathLike)):
             with local_path(data, STR_IS_A_PATH) as path:
                 path.stat()  # before the model is looked up, so that a mistyped path is reported first
+                source = path.absolute()
         serving = await self._check_deployed(model, deadline)
         job = new_request()
         if stored is not None:
@@ -213,24 +274,39 @@ class Jobs(Models):
             found = await self._call(STAT, Stat(stored), deadline)
             name, version = stored, found.versions[0].version
         else:
-            if isinstance(data, (str, os.PathLike)):
-                any_files = await self._takes_files(serving, deadline)
-                file, kind = await asyncio.to_thread(open_path, Path(data), any_files=any_files)
-            else:
-                signature = await self._stored_signature(serving, deadline)
-                file, kind = await asyncio.to_thread(open_value, data, signature)
+            file, kind, chosen = await self._open_input(serving, data, chosen, deadline)
             name = _input_name(job)
             with file:
                 put = await self._put_file(file, name, deadline=deadline, system=True, progress=sent)
             version = put.version
         try:
-            info = await self._call(SUBMIT, Submit(job, model, name, version, kind, batch_size), deadline)
+            # A node of an earlier release may ignore `columnar`, but nothing else.
+            method = SUBMIT if chosen == Options(columnar=chosen.columnar) else SUBMIT_WITH_OPTIONS
+            request = Submit(job, model, name, version, kind, batch_size, options.encode(chosen))
+            info = await self._call(method, request, deadline)
         except IdunnoError as error:
             if stored is None:
                 await self._discard(name, error)
             raise
         await join_trace(self.session, job)
-        return Job(self, info)
+        return Job(self, info, index_of(data), source)
+
+    async def _open_input(
+        self, serving: ModelInfo, data: Any, chosen: Options, deadline: Deadline
+    ) -> tuple[IO[bytes], str, Options]:
+        """The input as a file, its kind, and the options for reading that."""
+        is_path = isinstance(data, (str, os.PathLike))
+        if is_path and not await asyncio.to_thread(os.path.isdir, data):
+            any_files = await self._takes_files(serving, deadline)
+            return *await asyncio.to_thread(open_path, Path(data), any_files=any_files), chosen
+        signature = await self._stored_signature(serving, deadline)
+        if (documents := await asyncio.to_thread(documents_of, data, signature)) is not None:
+            if chosen.columnar:
+                chosen = msgspec.structs.replace(chosen, column=TEXT_COLUMN, keep=chosen.keep or (FILE_COLUMN,))
+            return await asyncio.to_thread(pack_documents, documents, named=chosen.columnar), "jsonl", chosen
+        if is_path:
+            return *await asyncio.to_thread(open_path, Path(data), any_files=takes_files(signature)), chosen
+        return *await asyncio.to_thread(open_value, data, signature, chosen), chosen
 
     async def _check_deployed(self, model: str, deadline: Deadline) -> ModelInfo:
         try:
@@ -301,6 +377,8 @@ class Jobs(Models):
     async def outputs(self, job: str | HasId) -> list[OutputInfo]:
         """List the stored files with the results, one for each finished task, in input order.
 
+        They hold JSON Lines. If the job stores columns, the first call makes a node convert them.
+
         >>> [row.name for row in await cluster.outputs(job.id)]
         """
         found: list[OutputInfo] = []
@@ -343,7 +421,7 @@ class Jobs(Models):
         """Add failed rows to `errors`, by reason and in input order, as far as rule 3 allows."""
         first, files, left_bytes = 0, FILES_SEARCHED, SEARCHED_BYTES_MAX
         for _ in range(PAGES_SEARCHED):
-            response = await self._call(OUTPUTS, JobRequest(job, first=first), deadline)
+            response = await self._call(OUTPUTS, JobRequest(job, first=first, columnar=True), deadline)
             for part in response.outputs:
                 if part.error:
                     errors[part.error] += part.last - part.first
@@ -401,9 +479,64 @@ class Jobs(Models):
         async with aclosing(self._line_batches(job, on_info)) as batches:
             async for lines in batches:
                 yield [msgspec.json.decode(line) for line in lines]
-        if last is not None and last.state == "failed" and not last.queries:
-            # There is no row that could have the error.
-            raise ModelFailed(f"job {last.job} failed: {last.reason}")
+        if last is not None:
+            _check_was_read(last)
+
+    async def save_results(
+        self, job: str | HasId, path: str | os.PathLike[str], *, format: str = "", escape_formulas: bool = True
+    ) -> None:
+        """Wait for a job's results, and write them to a local file (see `idunno docs tables`).
+
+        `format` is csv, parquet, xlsx or jsonl. By default the suffix selects it, and any other
+        suffix means JSON Lines. `escape_formulas` puts an apostrophe before text in a CSV file that
+        a spreadsheet would run. A failed write leaves no file. Raises NotFound, ModelFailed (the
+        input could not be read), InvalidArgument (`path` is the job's input), TooLarge, OSError.
+
+        >>> await cluster.save_results(job.id, "scored.parquet")
+        """
+        whole = await self._whole(job)
+        if await self._is_input_of(whole, Path(path)):
+            raise InvalidArgument(f"writing to {path} would overwrite the input of job {whole}: name another file")
+        await self._save(whole, Path(path), format, escape_formulas, None)
+
+    async def _save(
+        self, job: str, path: Path, format: str, escape_formulas: bool, progress: Callable[[JobInfo], object] | None
+    ) -> None:
+        format = format_of(path, format)
+        async with replacing_aside(path) as file:
+            if format != JSON_LINES:
+                async with self._table(job, progress) as table:
+                    await in_thread(table.write, file, format, escape_formulas=escape_formulas)
+                return
+            async with aclosing(self._line_batches(job, progress)) as batches:
+                async for lines in batches:
+                    file.writelines(lines)
+            _check_was_read(await self.job(job))
+
+    @asynccontextmanager
+    async def _table(
+        self,
+        job: str,
+        progress: Callable[[JobInfo], object] | None = None,
+        *,
+        keep: Sequence[str] = (),
+        warn: Callable[[str], object] = log.warning,
+    ) -> AsyncIterator[ResultTable]:
+        """All results as a table. `keep`: only these of the kept columns. `warn` gets its notes."""
+        deadline = self._deadline(JOB_S)
+        # While the job runs, since pyarrow takes a moment to import.
+        with await asyncio.to_thread(new_table, keep) as table:
+            async with aclosing(self._parts(job, deadline, progress)) as parts:
+                async for part, file in parts:
+                    await in_thread(table.extend, _blocks_of(part, file))
+            last = await self._call(OUTPUTS, JobRequest(job, first=table.rows, columnar=True), deadline)
+            _check_was_read(last.job)
+            signature = await self._signature_of(last.job.model, last.model_version, deadline)
+            table.labels = () if signature is None else results.column_labels(signature)
+            table.wants_kept = options.decode(last.options).keeps_columns
+            yield table
+        for note in table.notes:
+            warn(note)
 
     async def result_lines(
         self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
@@ -420,12 +553,19 @@ class Jobs(Models):
     async def _line_batches(
         self, job: str | HasId, progress: Callable[[JobInfo], object] | None
     ) -> AsyncGenerator[list[bytes], None]:
-        deadline = self._deadline(JOB_S)
-        async with aclosing(self._runs(_id_of(job), deadline, progress)) as runs:
+        async with aclosing(self._parts(_id_of(job), self._deadline(JOB_S), progress)) as parts:
+            async for part, file in parts:
+                for batch in _batches(_lines_of(part, file)):
+                    yield batch
+
+    async def _parts(
+        self, job: str, deadline: Deadline, progress: Callable[[JobInfo], object] | None
+    ) -> AsyncGenerator[Part, None]:
+        async with aclosing(self._runs(job, deadline, progress)) as runs:
             async for run in runs:
-                async with aclosing(self._run_lines(run, deadline)) as batches:
-                    async for lines in batches:
-                        yield lines
+                async with aclosing(self._fetched(run, deadline)) as parts:
+                    async for part in parts:
+                        yield part
 
     async def _runs(
         self, job: str, deadline: Deadline, progress: Callable[[JobInfo], object] | None
@@ -436,7 +576,7 @@ class Jobs(Models):
         """
         first = 0  # the first row not yet yielded
         while True:
-            response = await self._call(OUTPUTS, JobRequest(job, first=first), deadline)
+            response = await self._call(OUTPUTS, JobRequest(job, first=first, columnar=True), deadline)
             info = response.job
             finished = info.state in FINISHED
             more = response.more and bool(response.outputs)
@@ -455,7 +595,7 @@ class Jobs(Models):
             if progress is not None:
                 progress(new)
 
-    async def _run_lines(self, run: Sequence[OutputInfo], deadline: Deadline) -> AsyncGenerator[list[bytes], None]:
+    async def _fetched(self, run: Sequence[OutputInfo], deadline: Deadline) -> AsyncGenerator[Part, None]:
         waiting: deque[tuple[OutputInfo, asyncio.Task[IO[bytes]] | None]] = deque()
         todo = deque(run)
         try:
@@ -465,12 +605,10 @@ class Jobs(Models):
                     waiting.append((part, asyncio.create_task(self._fetch(part, deadline)) if part.name else None))
                 part, task = waiting.popleft()
                 if task is None:
-                    for batch in _batches(_error_lines(part)):
-                        yield batch
+                    yield part, None
                     continue
                 with await task as file:
-                    for batch in _batches(_lines_of(file, part.name)):
-                        yield batch
+                    yield part, file
         finally:
             tasks = [task for _, task in waiting if task is not None]
             for task in tasks:
@@ -491,27 +629,46 @@ class Jobs(Models):
         return file
 
 
-def _lines_of(file: IO[bytes], name: str) -> Iterator[bytes]:
+def _check_was_read(job: JobInfo) -> None:
+    if job.state == "failed" and not job.queries:  # there is no row that could have the error
+        raise ModelFailed(f"job {job.job} failed: {job.reason}")
+
+
+def _lines_of(part: OutputInfo, file: IO[bytes] | None) -> Iterator[bytes]:
     """The lines of a part, each with its newline."""
+    if file is None or results.is_columnar(file):
+        for block in _blocks_of(part, file):
+            for some in results.lines(block):
+                yield from some.splitlines(keepends=True)
+        return
     while line := file.readline(LINE_BYTES_MAX):
         if len(line) == LINE_BYTES_MAX:
-            raise Corrupt(f"{name} has a line of more than {LINE_BYTES_MAX} bytes: fetch it with `get`")
+            raise Corrupt(f"{part.name} has a line of more than {LINE_BYTES_MAX} bytes: fetch it with `get`")
         yield line if line.endswith(b"\n") else line + b"\n"
 
 
-def _error_lines(part: OutputInfo) -> Iterator[bytes]:
-    for query in range(part.first, part.last):
-        yield msgspec.json.encode({"query": query, "error": part.error}) + b"\n"
+def _blocks_of(part: OutputInfo, file: IO[bytes] | None) -> Iterator[Block]:
+    if file is None:
+        for first in range(part.first, part.last, results.BLOCK_ROWS_MAX):
+            count = min(results.BLOCK_ROWS_MAX, part.last - first)
+            yield Block(first, count, errors=dict.fromkeys(range(count), part.error))
+    elif results.is_columnar(file):
+        yield from results.blocks(file)
+    else:
+        first = part.first
+        for lines in _batches(_lines_of(part, file), TABLE_BATCH_BYTES):
+            yield results.of_lines(first, lines)
+            first += len(lines)
 
 
-def _batches(lines: Iterator[bytes]) -> Iterator[list[bytes]]:
-    """Group the lines. A batch ends with the line that brings it to BATCH_BYTES."""
+def _batches(lines: Iterator[bytes], most_bytes: int = BATCH_BYTES) -> Iterator[list[bytes]]:
+    """Group the lines. A batch ends with the line that brings it to `most_bytes`."""
     batch: list[bytes] = []
     size = 0
     for line in lines:
         batch.append(line)
         size += len(line)
-        if size >= BATCH_BYTES:
+        if size >= most_bytes:
             yield batch
             batch, size = [], 0
     if batch:

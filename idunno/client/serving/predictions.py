@@ -3,26 +3,53 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AsyncExitStack, aclosing
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, InvalidArgument, NotFound, TooLarge
+from idunno.base.errors import (
+    DeadlineExceeded,
+    IdunnoError,
+    Incompatible,
+    InvalidArgument,
+    ModelFailed,
+    NotFound,
+    TooLarge,
+)
 from idunno.base.structs import AsDataclass
 from idunno.client.connection.base import Deadline
 from idunno.client.serving.applications import Applications
+from idunno.client.serving.documents import documents_of, pack_documents
 from idunno.client.serving.job_input import stored_name
-from idunno.client.serving.python_input import open_path, open_value
-from idunno.models.signature import Signature
-from idunno.scheduler.api.calls import CHUNK_NOTE, GET_MODEL, PREDICT, GetModel, PredictFile
+from idunno.client.serving.pieces import may_split, row_count, rows_of
+from idunno.client.serving.python_input import index_of, open_path, open_value, takes_text
+from idunno.client.tables.formats import new_table
+from idunno.inputs.common.detection import kind_of_name
+from idunno.models import options
+from idunno.models.options import Options
+from idunno.models.results import column_labels
+from idunno.models.signature import Signature, takes_files
+from idunno.scheduler.api.calls import (
+    CHUNK_NOTE,
+    GET_MODEL,
+    PREDICT,
+    PREDICT_WITH_OPTIONS,
+    GetModel,
+    ModelInfo,
+    PredictFile,
+)
 from idunno.scheduler.api.calls import Prediction as Predicted
 from idunno.wire.attempts import Attempts, may_pass
 from idunno.wire.calls import BODY_BYTES_MAX, Item, Stream
 
+if TYPE_CHECKING:
+    from idunno.client.tables.result_table import ResultTable
+
+ROWS_MAX: Final = 4_096
 BYTES_MAX: Final = 64 * 1024 * 1024
 """What a node takes at once. `infer` is made for more."""
 STREAM_S: Final = 24 * 3600.0
@@ -31,7 +58,7 @@ REPORT_S: Final = 3.0
 """After a chunk's timeout, the node has this long to report what the request waited for."""
 
 
-class Prediction(msgspec.Struct, AsDataclass, frozen=True):
+class Prediction(msgspec.Struct, AsDataclass, frozen=True, dict=True):
     """A model's predictions for a few rows."""
 
     model: str
@@ -47,16 +74,49 @@ class Prediction(msgspec.Struct, AsDataclass, frozen=True):
     request: str = ""
     """Its id, for `trace`."""
 
+    def to_arrow(self) -> Any:
+        """The outputs as a pyarrow Table (see `idunno docs tables`)."""
+        with self._table() as table:
+            return table.to_arrow()
+
+    def to_pandas(self) -> Any:
+        """The outputs as a DataFrame. If the input came from pandas, it has that index."""
+        with self._table() as table:
+            return table.to_pandas(self.__dict__.get("index"))
+
+    def _table(self) -> ResultTable:
+        table = new_table()
+        table.labels = self.__dict__.get("labels", ())
+        table.extend_values([msgspec.json.encode(output) for output in self.outputs])
+        if not self.outputs and (signature := self.__dict__.get("signature")) is not None:
+            table.expect(signature)
+        return table
+
+    def _with(self, **hidden: Any) -> Prediction:
+        """Add what only its table needs."""
+        self.__dict__.update(hidden)
+        return self
+
 
 class Predictions(Applications):
     async def predict(
-        self, model: str, data: Any, *, version: int = 0, on_chunk: Callable[[Any], object] | None = None
+        self,
+        model: str,
+        data: Any,
+        *,
+        version: int = 0,
+        on_chunk: Callable[[Any], object] | None = None,
+        params: Mapping[str, Any] | None = None,
+        column: str = "",
     ) -> Prediction:
         """Get the predictions of a model or application for `data` at once, without a job.
 
         `data` is one row or a list of rows (numbers, strings, lists, dicts), or what `infer` takes:
-        the path of an image or another file, an array, a table, an image, a list of images.
-        It may have 4,096 rows and 64 MiB. `version` is the one that must serve; 0 means any.
+        the path of an image or another file, an array, a table, an image, a list of images. For a
+        text model, a string that names no file is the text. A request may have 4,096 rows and
+        64 MiB; a larger table, array or list is sent in several, unless the model needs its rows
+        together. `version` is the one that must serve; 0 means any. `params` are passed to the
+        model, and `column` is the one of a table that a text model gets.
         If `on_chunk` is given, the model streams and `data` is one input, then `on_chunk` gets each
         chunk as it arrives, and `outputs` is empty.
         Raises NotFound, NotReady, InvalidArgument, TooLarge, ModelFailed, OSError.
@@ -64,9 +124,58 @@ class Predictions(Applications):
         >>> (await cluster.predict("digits", "seven.png")).outputs[0]["label"]
         >>> (await cluster.predict("iris", [5.1, 3.5, 1.4, 0.2])).outputs
         """
-        deadline = self._deadline()
-        content, kind = await self._content(model, data, deadline)
-        request = PredictFile(model, version, kind, streaming="no" if on_chunk is None else "preferred")
+        chosen, deadline = Options(dict(params or {}), column), self._deadline()
+        request = PredictFile(model, version, options=options.encode(chosen))
+        rows = row_count(data)
+        if rows == 0:
+            found, signature = await self._first_model(model, deadline)
+            labels = () if signature is None else column_labels(signature)
+            empty = Prediction(model, version or found.version, [])
+            return empty._with(index=index_of(data), labels=labels, signature=signature)
+        if rows is not None and rows > ROWS_MAX and (signature := await self._splitting(request, data, deadline)):
+            return await self._predict_pieces(request, data, rows, signature, chosen)
+        content, kind = await self._content(model, data, chosen, deadline)
+        if rows and len(content) > BYTES_MAX and (signature := await self._splitting(request, data, deadline)):
+            return await self._predict_pieces(request, data, rows, signature, chosen)
+        request = replace(request, kind=kind, streaming="no" if on_chunk is None else "preferred")
+        return (await self._predict(request, content, deadline, on_chunk))._with(index=index_of(data))
+
+    async def _splitting(self, request: PredictFile, data: Any, deadline: Deadline) -> Signature | None:
+        """The model's signature, if it allows `data` to be sent in pieces. An application's pieces
+        could go to different models."""
+        try:
+            info = await self._call(GET_MODEL, GetModel(request.model), deadline)
+        except NotFound:
+            return None
+        signature = await self._signature_of(info.model, request.version or info.version, deadline)
+        return signature if signature is not None and may_split(data, signature) else None
+
+    async def _predict_pieces(
+        self, request: PredictFile, data: Any, rows: int, signature: Signature, chosen: Options
+    ) -> Prediction:
+        """One version predicts all pieces. Each piece has the whole timeout."""
+        pieces, at, step = list[Prediction](), 0, ROWS_MAX
+        while at < rows:
+            count = min(step, rows - at)
+            content, kind = await asyncio.to_thread(_encoded, rows_of(data, at, at + count), signature, chosen)
+            if len(content) > BYTES_MAX and count > 1:
+                step = max(1, count * BYTES_MAX // (2 * len(content)))
+                continue
+            try:
+                piece = await self._predict(replace(request, kind=kind), content, self._deadline())
+            except (InvalidArgument, ModelFailed) as error:
+                raise type(error)(f"in the request for rows {at} to {at + count - 1}: {error}") from error
+            if len(piece.outputs) != count:
+                raise ModelFailed(f"{request.model} returned {len(piece.outputs)} outputs for {count} rows")
+            pieces.append(piece)
+            request, at = replace(request, version=piece.version), at + count
+        outputs = [output for piece in pieces for output in piece.outputs]
+        note = next((piece.note for piece in pieces if piece.note), "")
+        return replace(pieces[0], outputs=outputs, note=note)._with(**pieces[0].__dict__, index=index_of(data))
+
+    async def _predict(
+        self, request: PredictFile, content: bytes, deadline: Deadline, on_chunk: Callable[[Any], object] | None = None
+    ) -> Prediction:
         async with aclosing(self._responses(request, content, deadline)) as responses:
             async for response in responses:
                 if isinstance(response, Prediction):
@@ -75,7 +184,9 @@ class Predictions(Applications):
                 on_chunk(response)
         raise AssertionError("the last response is a Prediction")
 
-    async def stream(self, model: str, data: Any, *, version: int = 0) -> AsyncGenerator[Any, None]:
+    async def stream(
+        self, model: str, data: Any, *, version: int = 0, params: Mapping[str, Any] | None = None
+    ) -> AsyncGenerator[Any, None]:
         """Yield the chunks of a model's output for one input, as the model produces them.
 
         `data` is what `predict` takes, except that a string is always the input itself: give a file
@@ -86,12 +197,12 @@ class Predictions(Applications):
         >>> async for chunk in cluster.stream("writer", "Once upon a time"):
         ...     print(chunk, end="")
         """
-        deadline = self._deadline()
+        chosen, deadline = Options(dict(params or {})), self._deadline()
         if isinstance(data, str):
             content, kind = msgspec.json.encode([data]), "json"
         else:
-            content, kind = await self._content(model, data, deadline)
-        request = PredictFile(model, version, kind, streaming="required")
+            content, kind = await self._content(model, data, chosen, deadline)
+        request = PredictFile(model, version, kind, streaming="required", options=options.encode(chosen))
         async with aclosing(self._responses(request, content, deadline)) as responses:
             async for response in responses:
                 if not isinstance(response, Prediction):
@@ -118,7 +229,8 @@ class Predictions(Applications):
                 item = await _receive(stream, deadline.total_s)
             done = await stream.response()
         outputs = [msgspec.json.decode(line) for line in lines.splitlines()]
-        yield Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
+        found = Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
+        yield found._with(labels=done.labels)
 
     async def _begin(
         self, call: AsyncExitStack, request: PredictFile, content: bytes, deadline: Deadline
@@ -127,11 +239,12 @@ class Predictions(Applications):
         the open call, which `call` closes, and the first item of the one or the lines of the
         other."""
         attempts, view = Attempts(PREDICT.name, deadline.left_s, changes=False), memoryview(content)
+        method = PREDICT_WITH_OPTIONS if request.options else PREDICT
         async for left_s in attempts:
             timeout_s = left_s if request.streaming == "no" else STREAM_S
             try:
                 async with AsyncExitStack() as attempt:
-                    opened = self.session.open(PREDICT, replace(request, step_s=left_s), timeout_s=timeout_s)
+                    opened = self.session.open(method, replace(request, step_s=left_s), timeout_s=timeout_s)
                     stream = await attempt.enter_async_context(opened)
                     for at in range(0, len(view), BODY_BYTES_MAX):
                         await stream.send(view[at : at + BODY_BYTES_MAX])
@@ -148,26 +261,19 @@ class Predictions(Applications):
                 attempts.failed(error, passes=may_pass(error) and not isinstance(error, DeadlineExceeded))
         raise attempts.late()
 
-    async def _content(self, model: str, data: Any, deadline: Deadline) -> tuple[bytes, str]:
+    async def _content(self, model: str, data: Any, chosen: Options, deadline: Deadline) -> tuple[bytes, str]:
         """`data` as a file, and its kind."""
         if stored_name(data) is not None:
             raise InvalidArgument(f"{data} is stored in the cluster: use `infer` for it, or fetch it first")
-        if isinstance(data, (str, os.PathLike)):
-            try:
-                return await asyncio.to_thread(_read, Path(data))
-            except InvalidArgument:
-                if not await self._takes_files(await self._call(GET_MODEL, GetModel(model), deadline), deadline):
-                    raise
-                return await asyncio.to_thread(_read, Path(data), any_files=True)
         if _is_json(data):
             return msgspec.json.encode(data), "json"
-        signature = await self._first_signature(model, deadline)
-        file, kind = await asyncio.to_thread(open_value, data, signature)
-        with file:
-            return await asyncio.to_thread(file.read), kind
+        if isinstance(data, (str, os.PathLike)) and kind_of_name(os.fspath(data)) is not None:
+            return await asyncio.to_thread(_read, *await asyncio.to_thread(open_path, Path(data)))
+        _, signature = await self._first_model(model, deadline)
+        return await asyncio.to_thread(_encoded, data, signature, chosen)
 
-    async def _first_signature(self, name: str, deadline: Deadline) -> Signature | None:
-        """Of the model, or of the first one that the application calls."""
+    async def _first_model(self, name: str, deadline: Deadline) -> tuple[ModelInfo, Signature | None]:
+        """The model, or the first one that the application calls, and its signature."""
         try:
             info = await self._call(GET_MODEL, GetModel(name), deadline)
         except NotFound:
@@ -175,7 +281,10 @@ class Predictions(Applications):
             if not variants:
                 raise
             info = await self._call(GET_MODEL, GetModel(variants[0].model), deadline)
-        return await self._stored_signature(info, deadline)
+        signature = await self._stored_signature(info, deadline)
+        if signature is None and info.model == name and info.state != "deployed":
+            await self._check_deployed(name, deadline)  # without a signature, text would be taken for paths
+        return info, signature
 
 
 async def _receive(stream: Stream[Predicted], timeout_s: float) -> Item | None:
@@ -186,10 +295,21 @@ async def _receive(stream: Stream[Predicted], timeout_s: float) -> Item | None:
         raise DeadlineExceeded(f"the node has sent nothing for {timeout_s:g} s") from None
 
 
-def _read(path: Path, *, any_files: bool = False) -> tuple[bytes, str]:
-    file, kind = open_path(path, any_files=any_files)
+def _read(file: IO[bytes], kind: str) -> tuple[bytes, str]:
     with file:
         return file.read(), kind
+
+
+def _encoded(data: Any, signature: Signature | None, chosen: Options) -> tuple[bytes, str]:
+    if _is_json(data):
+        return msgspec.json.encode(data), "json"
+    if isinstance(data, str) and signature is not None and takes_text(signature) and not os.path.lexists(data):
+        return msgspec.json.encode([data]), "json"
+    if (documents := documents_of(data, signature)) is not None:
+        return _read(pack_documents(documents, named=False), "jsonl")
+    if isinstance(data, (str, os.PathLike)):
+        return _read(*open_path(Path(data), any_files=takes_files(signature)))
+    return _read(*open_value(data, signature, chosen))
 
 
 def _is_json(data: Any) -> bool:

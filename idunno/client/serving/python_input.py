@@ -1,8 +1,8 @@
 # Turns arrays, tables, lists, dicts and images of Python programs into one file that workers can
 # read.
 #
-# Rule 1: a value means what the same data means in a file. Numbers become .npy, rows with names or
-#         text become JSON, and images an archive.
+# Rule 1: a value means what the same data means in a file. Numbers become .npy, tables Arrow, other
+#         rows with names or text JSON, and images an archive.
 # Rule 2: Pillow, torch and the libraries of tables are recognized by their methods, never imported.
 # Rule 3: what cannot be sent, or could mean two things, is refused before anything is sent. The
 #         error says what to give instead.
@@ -14,6 +14,7 @@ import os
 import tempfile
 import zipfile
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from functools import lru_cache
 from itertools import islice
 from pathlib import Path
 from typing import IO, Any, Final
@@ -27,15 +28,19 @@ from idunno.client.serving.tables import (
     checked_table,
     is_whole,
     table_of,
+    write_arrow,
     write_line,
 )
 from idunno.inputs.common.archive_names import NUMBERED
 from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
 from idunno.models.columns import by_position
+from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.signature import IMAGE, JSON, TEXT, TOKENS, Signature, row_size, takes_files
 
 ITEMS_MAX: Final = 1_000_000
 """The most that a generator may give. Image archives have the same limit."""
+JSON_CELLS_MAX: Final = 2_000
+"""A table of this size goes to a model of numbers as JSON, which is faster than starting Arrow."""
 PNG_MODES: Final = ("1", "L", "LA", "P", "RGB", "RGBA", "I;16")
 """The Pillow modes that PNG preserves. TIFF keeps the others."""
 
@@ -51,7 +56,12 @@ def open_path(path: Path, *, any_files: bool = False) -> tuple[IO[bytes], str]:
     return open(path, "rb"), kind
 
 
-def open_value(data: Any, signature: Signature | None) -> tuple[IO[bytes], str]:
+def index_of(data: Any) -> Any:
+    """The index of a DataFrame or Series; None for other values."""
+    return data.index if hasattr(data, "iloc") else None
+
+
+def open_value(data: Any, signature: Signature | None, chosen: Options = NO_OPTIONS) -> tuple[IO[bytes], str]:
     """`data` as an open file, and its kind. `signature` is the model's, if it has one.
 
     Raises InvalidArgument, OSError.
@@ -65,12 +75,12 @@ def open_value(data: Any, signature: Signature | None) -> tuple[IO[bytes], str]:
         return _pack_mapping(data, signature)
     table = table_of(data)
     if table is not None:
-        return _pack_table(table, signature)
+        return _pack_table(table, signature, chosen)
     if hasattr(data, "to_list") or hasattr(data, "to_pylist"):
         return _pack_column(data, signature)
     data = _as_array(data)
     if is_array(data):
-        return _pack_array(data, signature)
+        return _pack_array(data, signature, chosen)
     if isinstance(data, Sequence):
         return _pack_list(data, signature)
     why = _why_not(data)
@@ -144,7 +154,7 @@ def _pack_images(items: Sequence[Any]) -> tuple[IO[bytes], str]:
                 content = item if isinstance(item, bytes) else _image(item)
                 archive.writestr(zipfile.ZipInfo(str(place), EPOCH), content)
 
-    return _packed(write), "zip"
+    return packed(write), "zip"
 
 
 # -- numbers and text ------------------------------------------------------------------------------
@@ -159,13 +169,13 @@ def _as_array(value: Any) -> Any:
     return (tensor.float() if "bfloat16" in str(tensor.dtype) else tensor).numpy()
 
 
-def _pack_array(array: Any, signature: Signature | None) -> tuple[IO[bytes], str]:
+def _pack_array(array: Any, signature: Signature | None, chosen: Options) -> tuple[IO[bytes], str]:
     import numpy
 
     rows = array if isinstance(array, numpy.ma.MaskedArray) else numpy.asarray(array)
     if rows.ndim == 1 and rows.dtype.names:
         names = list(rows.dtype.names)
-        return _pack_table(checked_table(names, [rows[name] for name in names]), signature)
+        return _pack_table(checked_table(names, [rows[name] for name in names]), signature, chosen)
     if rows.ndim and (rows.dtype.kind in "OT" or numpy.ma.is_masked(rows)):
         # The list has None for masked values.
         return _pack_list(rows.tolist(), signature)
@@ -174,33 +184,44 @@ def _pack_array(array: Any, signature: Signature | None) -> tuple[IO[bytes], str
     return pack_array(rows), "npy"
 
 
-def _pack_table(table: MemoryTable, signature: Signature | None) -> tuple[IO[bytes], str]:
-    for_text = signature is not None and _takes_text(signature)
+def _pack_table(table: MemoryTable, signature: Signature | None, chosen: Options) -> tuple[IO[bytes], str]:
+    for_text = signature is not None and takes_text(signature)
     places = table.names is None or signature is None or _takes_places(signature, len(table.columns))
-    numbers = table.numbers() if places and not for_text else None
+    needs_names = chosen.keeps_columns or bool(chosen.column)
+    numbers = table.numbers() if places and not (for_text or needs_names) else None
     if numbers is None and signature is not None and any(spec.meaning == IMAGE for spec in signature.inputs):
         raise InvalidArgument("the model takes images: give the column with their paths, such as table['path']")
     if numbers is not None:
         if signature is not None and len(table.names or ()) > 1 and (note := by_position(table.names or ())):
-            log.warning("%s", note)
+            _warn_once(note)
         return pack_array(numbers), "npy"
-    return _packed(lambda file: table.write(file, for_text=for_text)), "jsonl"
+    if signature is not None and signature.typed and table.names is not None:
+        is_small = len(table.columns) * len(table.columns[0]) <= JSON_CELLS_MAX
+        if (needs_names or for_text or not is_small) and (arrow := table.to_arrow()) is not None:
+            return packed(lambda file: write_arrow(file, arrow)), "arrow"
+    return packed(lambda file: table.write(file, for_text=for_text)), "jsonl"
+
+
+@lru_cache(maxsize=64)
+def _warn_once(note: str) -> None:
+    """A program may send thousands of parts of one table."""
+    log.warning("%s", note)
 
 
 def _pack_column(column: Any, signature: Signature | None) -> tuple[IO[bytes], str]:
     """A column of a table has one input row in each cell. A row of pandas is of the same type, but
     its cells have the columns' names."""
-    if signature is not None and _values_wanted(signature) != 1 and isinstance(row := _by_label(column), dict):
+    if signature is not None and values_wanted(signature) != 1 and isinstance(row := _by_label(column), dict):
         return _pack_mapping(row, signature)
     name = getattr(column, "name", None)
-    if signature is not None and name and isinstance(name, str) and 1 < len(column) == _values_wanted(signature):
+    if signature is not None and name and isinstance(name, str) and 1 < len(column) == values_wanted(signature):
         # Its reader would take so many numbers for one row.
         raise InvalidArgument(
             f"the column {name!r} has one value for each row, the model wants {len(column)}: give the table, or "
             "column.to_list() if these are the values of one row"
         )
     numbers = checked_table(None, [column]).numbers()
-    for_text = signature is not None and _takes_text(signature)
+    for_text = signature is not None and takes_text(signature)
     if numbers is not None and not for_text:
         return pack_array(numbers[:, 0]), "npy"
     return _pack_list(cells_of(column, 0, len(column), as_whole=for_text and is_whole(column)), signature)
@@ -218,10 +239,10 @@ def _pack_mapping(data: Mapping[Any, Any], signature: Signature | None) -> tuple
     arrays = {name: numpy.asarray(value) for name, value in values.items() if is_array(value)}
     arrays = {name: array for name, array in arrays.items() if array.ndim and array.dtype.kind in "biufU"}
     if signature is not None and set(arrays) == set(values) <= {spec.name for spec in signature.inputs}:
-        return _packed(lambda file: _write_arrays(file, arrays)), "npz"
+        return packed(lambda file: _write_arrays(file, arrays)), "npz"
     plain = {name: _listed(value) for name, value in values.items()}
     kind = "json" if any(_is_nested(value) for value in plain.values()) else "jsonl"
-    return _packed(lambda file: write_line(file, plain)), kind
+    return packed(lambda file: write_line(file, plain)), kind
 
 
 def _write_arrays(file: IO[bytes], arrays: Mapping[str, Any]) -> None:
@@ -246,23 +267,25 @@ def _pack_list(items: Sequence[Any], signature: Signature | None) -> tuple[IO[by
         raise InvalidArgument("the list is empty: give at least one row")
     if any(_is_image(item) or isinstance(item, bytes) for item in items):
         return _pack_images(items)
-    texts = signature is not None and _takes_text(signature) and all(isinstance(item, str) for item in items)
+    texts = signature is not None and takes_text(signature) and all(isinstance(item, str) for item in items)
     if not texts and all(isinstance(item, (str, os.PathLike)) for item in items):
         if signature is not None and any(spec.name == TOKENS for spec in signature.inputs):
             raise InvalidArgument("the model takes token ids, not strings: give tokenizer(texts)")
-        return pack_paths(items), "zip"
+        if signature is not None and takes_text(signature):
+            raise InvalidArgument("the model takes text: give several .txt files, or one table")
+        return pack_paths(items, any_files=takes_files(signature)), "zip"
     if table_of(items[0]) is not None:
         raise InvalidArgument("the list holds tables: give one table, such as pandas.concat(tables)")
     rows = [_by_name(_by_label(_as_array(item))) for item in items]
-    only_numbers = signature is None or (len(signature.inputs) == 1 and not _takes_text(signature))
+    only_numbers = signature is None or (len(signature.inputs) == 1 and not takes_text(signature))
     numbers = _numbers(rows) if only_numbers else None
     if numbers is not None:
         return pack_array(numbers), "npy"
-    is_column = signature is not None and _values_wanted(signature) == 1
+    is_column = signature is not None and values_wanted(signature) == 1
     if is_column or any(_is_nested(row) for row in rows):
-        return _packed(lambda file: _write_lines(file, rows)), "jsonl"
+        return packed(lambda file: write_lines(file, rows)), "jsonl"
     # Single values may be one row, or one row each. The reader of JSON decides that by the model.
-    return _packed(lambda file: write_line(file, rows)), "json"
+    return packed(lambda file: write_line(file, rows)), "json"
 
 
 def _by_name(row: Any) -> Any:
@@ -311,12 +334,12 @@ def _numbers(rows: Sequence[Any]) -> Any | None:
     return array if array.dtype.kind in "biuf" else None
 
 
-def _write_lines(file: IO[bytes], rows: Sequence[Any]) -> None:
+def write_lines(file: IO[bytes], rows: Sequence[Any]) -> None:
     for row in rows:
         write_line(file, row)
 
 
-def _packed(write: Callable[[IO[bytes]], None]) -> IO[bytes]:
+def packed(write: Callable[[IO[bytes]], None]) -> IO[bytes]:
     """A new temporary file with what `write` writes, at its beginning."""
     file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
     try:
@@ -331,11 +354,11 @@ def _packed(write: Callable[[IO[bytes]], None]) -> IO[bytes]:
 # -- what the model takes --------------------------------------------------------------------------
 
 
-def _takes_text(signature: Signature) -> bool:
+def takes_text(signature: Signature) -> bool:
     return any(spec.type in (TEXT, JSON) for spec in signature.inputs)
 
 
-def _values_wanted(signature: Signature) -> int | None:
+def values_wanted(signature: Signature) -> int | None:
     """How many values a row has; None if that is not fixed."""
     sizes = [row_size(spec) for spec in signature.inputs]
     return None if None in sizes else sum(size for size in sizes if size is not None)
@@ -343,4 +366,4 @@ def _values_wanted(signature: Signature) -> int | None:
 
 def _takes_places(signature: Signature, width: int) -> bool:
     """Whether the model identifies columns only by position, and takes `width` of them."""
-    return len(signature.inputs) == 1 and not signature.inputs[0].columns and _values_wanted(signature) == width
+    return len(signature.inputs) == 1 and not signature.inputs[0].columns and values_wanted(signature) == width

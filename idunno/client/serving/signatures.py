@@ -84,9 +84,12 @@ class Signatures(Folders):
 
     async def _stored_signature(self, info: ModelInfo, deadline: Deadline) -> Signature | None:
         """None if no worker has written it yet. Workers of earlier releases never do."""
+        return await self._signature_of(info.model, info.version, deadline)
+
+    async def _signature_of(self, model: str, version: int, deadline: Deadline) -> Signature | None:
         content = io.BytesIO()
         try:
-            await self._get_file(signature_name(info.model, info.version), sink_of(content), deadline=deadline)
+            await self._get_file(signature_name(model, version), sink_of(content), deadline=deadline)
         except NotFound:
             return None
         return decode(content.getvalue())

@@ -1,8 +1,8 @@
 # Tables that Python programs have in memory, those of pandas, polars and
 # pyarrow, as rows for a job.
 #
-# Rule 1: the libraries are recognized by their methods. None of them is imported here.
-# Rule 2: a cell becomes what it would be in a file: a missing one is null, a date is text.
+# Rule 1: the libraries are recognized by their methods. Only pyarrow is imported, to write Arrow.
+# Rule 2: as JSON, a cell becomes what it would be in a file: a missing one is null, a date is text.
 from __future__ import annotations
 
 import json
@@ -26,6 +26,22 @@ _SIMPLE: Final = {int, float, str, bool, type(None)}
 class MemoryTable:
     names: list[str] | None  # None: the columns have only positions
     columns: list[Any]  # pandas' or polars' Series, pyarrow's or numpy's arrays
+    source: Any = None  # the library's own table
+
+    def to_arrow(self) -> Any | None:
+        """The table without its index; None if Arrow cannot hold each column as it is."""
+        import pyarrow as pa
+
+        source = self.source
+        try:
+            if hasattr(source, "iloc"):
+                table = pa.Table.from_pandas(source.set_axis(self.names, axis=1), preserve_index=False, nthreads=1)
+                return table if all(map(_is_faithful, self.columns, table.schema.types)) else None
+            if hasattr(source, "get_columns"):  # polars would export the addresses of objects
+                return None if any(str(kind) == "Object" for kind in source.dtypes) else source.to_arrow()
+            return pa.table(self.columns, names=self.names)
+        except (pa.ArrowException, TypeError, ValueError, OverflowError):
+            return None
 
     def numbers(self) -> Any | None:
         """All columns as one array of rows; None if some are not numbers."""
@@ -62,15 +78,36 @@ def table_of(value: Any) -> MemoryTable | None:
         names, columns = list(value.column_names), value.columns
     else:
         return None
-    return checked_table(names, columns)
+    return checked_table(names, columns, value)
 
 
-def checked_table(names: list[str] | None, columns: Sequence[Any]) -> MemoryTable:
+def _is_faithful(column: Any, kind: Any) -> bool:
+    """Whether Arrow's type gives the cells of a pandas column back. It makes one type of mixed
+    objects: dicts get each other's keys, and strings among bytes become bytes."""
+    import pyarrow as pa
+
+    if isinstance(kind, pa.BaseExtensionType):
+        return False
+    if column.dtype != object or pa.types.is_string(kind) or pa.types.is_large_string(kind):
+        return True
+    return "struct<" not in str(kind) and len(set(map(type, column.dropna()))) <= 1
+
+
+def write_arrow(file: IO[bytes], table: Any) -> None:
+    """Write an Arrow IPC file, in batches that a task can read by themselves."""
+    import pyarrow.ipc
+
+    settings = pyarrow.ipc.IpcWriteOptions(unify_dictionaries=True)
+    with pyarrow.ipc.new_file(file, table.schema, options=settings) as writer:
+        writer.write_table(table, max_chunksize=ROWS_AT_ONCE)
+
+
+def checked_table(names: list[str] | None, columns: Sequence[Any], source: Any = None) -> MemoryTable:
     """Raises InvalidArgument if there are no rows, or if two columns have the same name."""
     if not columns or not len(columns[0]):
         raise InvalidArgument("the table is empty: give at least one row")
     check_names(names or ())
-    return MemoryTable(names, list(columns))
+    return MemoryTable(names, list(columns), source)
 
 
 def check_names(names: Sequence[str]) -> None:

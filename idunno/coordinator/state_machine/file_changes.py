@@ -8,19 +8,27 @@ import msgspec
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, only_reader
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema.names import job_of, lines_name
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.coordinator.state_machine.schema.results import Done, FileGone, Purged, PutDone, Restored
 from idunno.coordinator.state_machine.state.trash import RetentionRule
 from idunno.wire.calls import Role
 
 
+def _owner(machine: MachineState, name: str, caller: Caller) -> str:
+    """Converted results belong to their job's client, as the stored ones do. Only nodes may write
+    them, and only a job of state machine version 6 has options."""
+    job = machine.ledger.find(job_of(name) or "")
+    return job.client if job is not None and job.options and name.startswith(lines_name(job.job)) else caller.actor.name
+
+
 def _begin_put(machine: MachineState, command: c.BeginPut, caller: Caller) -> msgspec.Struct:
-    return machine.namespace.begin(command, caller.actor.name, machine.now_ms)
+    return machine.namespace.begin(command, _owner(machine, command.name, caller), machine.now_ms)
 
 
 def _commit_put(machine: MachineState, command: c.CommitPut, caller: Caller) -> PutDone:
     put = machine.namespace.open_put(command.put)
-    done = machine.namespace.commit(command, caller.actor.name, machine.now_ms)
+    done = machine.namespace.commit(command, _owner(machine, command.name, caller), machine.now_ms)
     if put is not None:
         machine.references.add(command.blocks, only_reader(put.name, put.owner))
         machine.emit(e.VersionMade(command.name, done.version, command.blocks))
@@ -33,7 +41,7 @@ def _abort_put(machine: MachineState, command: c.AbortPut, caller: Caller) -> Do
 
 def _put_small(machine: MachineState, command: c.PutSmall, caller: Caller) -> PutDone:
     retry = machine.namespace.made(command.put) is not None
-    done = machine.namespace.put_small(command, caller.actor.name, machine.now_ms)
+    done = machine.namespace.put_small(command, _owner(machine, command.name, caller), machine.now_ms)
     if not retry:
         block = Block(command.block, len(command.content))  # `put_small` has checked the block
         made = e.VersionMade(command.name, done.version, (block,))

@@ -90,6 +90,7 @@ class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):
     traceparent: str = ""
     read_s: float = 0.0
     """How long the node took to receive the data."""
+    options: bytes = b""
 
 
 class RpcControl(msgspec.Struct, frozen=True, tag="rpc-control"):

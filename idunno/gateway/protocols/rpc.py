@@ -8,6 +8,7 @@ from idunno.base.errors import IdunnoError
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
 from idunno.gateway.inference.core.request import Body, Outputs
+from idunno.gateway.inference.labels import labels_of
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
 from idunno.ipc.packets import Bytes
 from idunno.scheduler.api.calls import Prediction
@@ -27,7 +28,7 @@ class RpcRequests:
             self.send(RpcResponse(message.id, stats=plan.stats if plan is not None else None), ())
         else:
             try:
-                self._predict(message, Body(data, message.kind))
+                self._predict(message, Body(data, message.kind, message.options))
             except IdunnoError as error:
                 self.send(RpcResponse(message.id, code=error.code, text=str(error)), ())
 
@@ -37,7 +38,7 @@ class RpcRequests:
         kind = _Replay if message.is_replay else _RpcPrediction
         request = self.open[message.id] = kind(self, endpoint, message, body)
         may_stream = message.streaming != "no" and endpoint.may_stream
-        if body.kind == "json" and not message.is_replay and not may_stream:
+        if body.kind == "json" and not (message.is_replay or may_stream or body.options):
             request.content = endpoint.pack(body.content) or body
         service.submit(request, streaming=message.streaming)
 
@@ -74,8 +75,9 @@ class _RpcPrediction(ClientRequest):
             (outputs.variants, outputs.default) if isinstance(outputs, ApplicationResponse) else ((), "")
         )
         request_id = self.service.history.request_id(self.number) if self.number else ""
+        rows, labels = len(outputs.values), labels_of(self.service, self.model, outputs)
         summary = Prediction(
-            self.model, outputs.version, len(outputs.values), outputs.note, list(variants), default, request_id
+            self.model, outputs.version, rows, outputs.note, list(variants), default, request_id, labels=labels
         )
         self._end(RpcResponse(self._id, summary), b"\n".join((*outputs.values, b"")))
 

@@ -14,8 +14,9 @@ from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, ModelRoute, deadline_s
+from idunno.models import options
 from idunno.node.gateway.relay import receive_all, send_all
-from idunno.scheduler.api.calls import CHUNK_NOTE, PREDICT, PredictFile, Prediction
+from idunno.scheduler.api.calls import CHUNK_NOTE, PREDICT, PREDICT_WITH_OPTIONS, PredictFile, Prediction
 from idunno.wire.calls import Call, Registrar, Role, left_s
 
 CHECK_S: Final = 0.5
@@ -93,6 +94,7 @@ class RpcPredictions:
     def __init__(self, machine: ClusterStateMachine, gateway: Gateway, rpcs: GatewayRpcs, server: Registrar) -> None:
         self._machine, self._gateway, self._rpcs = machine, gateway, rpcs
         server.register(PREDICT, self._predict)
+        server.register(PREDICT_WITH_OPTIONS, self._predict)
 
     async def _predict(self, call: Call[PredictFile]) -> Prediction:
         try:
@@ -120,6 +122,7 @@ class RpcPredictions:
             is_replay=is_replay,
             traceparent=request.traceparent[:ERROR_CHARACTERS_MAX],
             read_s=clock() - began_s,
+            options=options.encode(options.decode(request.options)),
         )
 
         async def send_chunk(chunk: bytes) -> None:

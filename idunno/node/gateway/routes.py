@@ -18,6 +18,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.coordinator.state_machine.state.registry import reason_of
 from idunno.gateway.inference.core.request import ModelRoute
+from idunno.models.results import column_labels
 from idunno.models.signature import Signature, rules_of
 from idunno.scheduler.state.views import is_loading
 from idunno.worker.hosting.channels import ProcessChannels
@@ -98,8 +99,9 @@ class GatewayRoutes:
             reason=reason_of(record),
             loading=is_loading(record),
             is_unloaded=bool(record.unloaded_by),
-            # The gateway needs no labels, and there may be 20,000.
-            signature=None if signature is None else msgspec.structs.replace(signature, labels=()),
+            signature=None
+            if signature is None
+            else msgspec.structs.replace(signature, labels=column_labels(signature)),
             digest="" if signature is None else rules_of(signature),
             signature_pending=signature is None and version.read_task is not None and not version.was_tried,
             remote_nodes=tuple(name for name in ready if name != self._name),

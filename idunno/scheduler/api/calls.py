@@ -136,6 +136,7 @@ class PredictFile(msgspec.Struct, frozen=True):
     may_wait: bool = False  # the caller's timeout is only a default: see Prediction.needs_s
     streaming: Streaming = "no"
     step_s: float = 0.0  # with streaming: the timeout for each chunk, since that of the call is for all
+    options: bytes = b""  # models/options.py; see PREDICT_WITH_OPTIONS
 
 
 class Prediction(msgspec.Struct, frozen=True):
@@ -149,6 +150,7 @@ class Prediction(msgspec.Struct, frozen=True):
     default: str = ""  # why the outputs are an application's default; "": they are not
     request: str = ""  # its id, for a trace
     needs_s: float = 0.0  # nothing was run, since the model may take longer: send it again with this timeout
+    labels: tuple[str, ...] = ()  # the classes that name the columns of the outputs as a table
 
 
 DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")
@@ -159,6 +161,8 @@ ROLLBACK: Final = Method("model.rollback", RollbackModel, ModelInfo, Role.USER, 
 LOAD: Final = Method("model.load", LoadModel, ModelInfo, Role.USER, known_by="request")
 VERSIONS: Final = Method("model.versions", ByModel, Versions, Role.READER)
 PREDICT: Final = Method("model.predict", PredictFile, Prediction, Role.USER, provisional=True)
+PREDICT_WITH_OPTIONS: Final = Method("model.predict-with-options", PredictFile, Prediction, Role.USER, provisional=True)
+"""The same call. A node that would ignore `options` does not know this name, and refuses it."""
 BATCH_SIZE: Final = Method("model.batch-size", BatchSize, ModelInfo, Role.USER, known_by="request")
 
 # -- jobs ------------------------------------------------------------------------------------------
@@ -176,7 +180,7 @@ class Submit(msgspec.Struct, frozen=True):
     input_version: int
     input_kind: str
     batch_size: int = 0
-    options: bytes = b""  # models/options.py
+    options: bytes = b""  # models/options.py; see SUBMIT_WITH_OPTIONS
 
 
 class TaskCounts(msgspec.Struct, AsDataclass, frozen=True):
@@ -229,6 +233,7 @@ class JobRequest(msgspec.Struct, frozen=True):
     job: str
     request: str = ""
     first: int = 0  # OUTPUTS only: begin with the task that holds this row
+    columnar: bool = False  # OUTPUTS only: the caller reads both formats of models/results.py
 
 
 class OutputInfo(msgspec.Struct, AsDataclass, frozen=True):
@@ -251,9 +256,13 @@ class Outputs(msgspec.Struct, frozen=True):
     outputs: list[OutputInfo]
     # True: there are later tasks; ask again with the last one's `last` as `first`.
     more: bool = False
+    options: bytes = b""  # the job's
+    model_version: int = 0  # 0: the version that ran the job is no longer kept
 
 
 SUBMIT: Final = Method("job.submit", Submit, JobInfo, Role.USER, known_by="job")
+SUBMIT_WITH_OPTIONS: Final = Method("job.submit-with-options", Submit, JobInfo, Role.USER, known_by="job")
+"""The same call. A node that would ignore `options` does not know this name, and refuses it."""
 GET_JOB: Final = Method("job.get", GetJob, JobInfo, Role.READER)
 JOBS: Final = Method("job.ls", ListJobs, Jobs, Role.READER)
 CANCEL: Final = Method("job.cancel", JobRequest, JobInfo, Role.USER, known_by="request")

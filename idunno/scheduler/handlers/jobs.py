@@ -31,6 +31,7 @@ from idunno.scheduler.api.calls import (
     JOBS,
     OUTPUTS,
     SUBMIT,
+    SUBMIT_WITH_OPTIONS,
     GetJob,
     JobInfo,
     JobRequest,
@@ -42,6 +43,7 @@ from idunno.scheduler.api.calls import (
     TaskCounts,
 )
 from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.handlers.conversions import ResultConverter
 from idunno.scheduler.handlers.models import check_batch_size
 from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.leader.long_polls import Waiters
@@ -86,12 +88,14 @@ class JobCalls:
         waiters: Waiters,
         leading: Callable[[], SchedulerLeader | None],
         machine_ms: Callable[[], int],
+        converter: ResultConverter | None,
     ) -> None:
         self._cluster, self._config, self._waiters = cluster, config, waiters
-        self._leading, self._machine_ms = leading, machine_ms
+        self._leading, self._machine_ms, self._converter = leading, machine_ms, converter
 
     def register(self, registrar: Registrar) -> None:
         registrar.register(SUBMIT, self.submit)
+        registrar.register(SUBMIT_WITH_OPTIONS, self.submit)
         registrar.register(SUBMIT_REQUEST, self.submit_request)
         registrar.register(GET_JOB, self.get)
         registrar.register(JOBS, self.jobs)
@@ -194,14 +198,21 @@ class JobCalls:
         record = visible(machine, request.job, call.actor)
         ended = machine.ledger.ended(record.job, machine.ledger.task_at(record.job, max(0, request.first)))
         found: list[OutputInfo] = []
-        left_bytes = OUTPUTS_BYTES_MAX
+        left_bytes, more = OUTPUTS_BYTES_MAX, False
         for row in ended:
-            if left_bytes <= 0:
-                return Outputs(self._info(machine, record), found, more=True)
+            if more := left_bytes <= 0:
+                break
             output = _output(machine, record.job, row)
             left_bytes -= OUTPUT_ROW_BYTES + len(output.name) + len(output.error.encode())
             found.append(output)
-        return Outputs(self._info(machine, record), found)
+        model = machine.registry.version(record.model, record.model_version)
+        # A later model may have the same name and version.
+        version = model.version if model is not None and model.created_ms <= record.submitted_ms else 0
+        response = Outputs(self._info(machine, record), found, more, record.options, version)
+        if request.columnar or self._converter is None or not options.decode(record.options).columnar:
+            return response
+        converted = await self._converter.convert(record.job, found, left_s(call))
+        return msgspec.structs.replace(response, outputs=converted, more=more or len(converted) < len(found))
 
     async def _read(self, call: Call[Any], job: str) -> JobInfo:
         machine = await self._cluster.read(left_s(call))

@@ -46,8 +46,13 @@ def input_name(job: str) -> str:
 
 
 def output_name(job: str, task: int) -> str:
-    """The name of a task's output: JSON lines."""
+    """The name of a task's output, in either format of models/results.py."""
     return f"{job_directory(job)}output/{task:06d}.jsonl"
+
+
+def lines_name(job: str, task: int | None = None) -> str:
+    """The name of a task's columnar output as JSON Lines. Without `task`: their directory."""
+    return f"{job_directory(job)}lines/" + ("" if task is None else f"{task:06d}.jsonl")
 
 
 def model_directory(model: str) -> str:

@@ -174,7 +174,7 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     is_unloaded: bool = False
     """It serves no requests, although processes may hold it for jobs."""
     signature: Signature | None = msgspec.field(default=None, name="contract")
-    """Without its labels. None: not known here; each request goes as a Body."""
+    """Only with the labels that name columns. None: not known here; each request goes as a Body."""
     digest: str = ""
     """The digest of the signature's inputs, for PackedRows."""
     signature_pending: bool = msgspec.field(default=False, name="contract_comes")

@@ -81,7 +81,7 @@ def test_a_folder_without_images_says_what_it_has(tmp_path: Path) -> None:
         pack_folder(tmp_path)
     for name in ("1.txt", "2.TXT"):
         (tmp_path / name).write_text("Great film")
-    with pytest.raises(InvalidArgument, match=r"contains 2 text files, and no images: .* one \.txt"):
+    with pytest.raises(InvalidArgument, match=r"contains 2 text files, and no images: a text model"):
         pack_folder(tmp_path)
     for name in ("b.csv", "a.parquet"):
         (tmp_path / name).write_text("1,2")

@@ -22,7 +22,7 @@ import pytest
 from PIL import Image
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.serving.python_input import open_value
+from idunno.client.serving.python_input import _warn_once, open_value
 from idunno.models.signature import Signature, TensorSpec
 
 
@@ -106,8 +106,9 @@ def test_a_table_goes_by_its_names(make: Any, caplog: pytest.LogCaptureFixture) 
     )
     assert caplog.text == ""
     two = signature(TensorSpec("x", "float32", (None, 2), 0))
-    assert sent(make(COLUMNS), two) == ("npy", [[1.5, 3.0], [2.5, 4.0]])
-    assert "length, width were taken in this order" in caplog.text
+    _warn_once.cache_clear()
+    assert sent(make(COLUMNS), two) == sent(make(COLUMNS), two) == ("npy", [[1.5, 3.0], [2.5, 4.0]])
+    assert caplog.text.count("length, width were taken in this order") == 1
 
 
 def test_a_table_without_names_goes_by_place() -> None:

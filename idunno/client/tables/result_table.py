@@ -1,0 +1,203 @@
+# The results of a job or a request as one table (docs/guides/tables.md).
+#
+# Rule 1: the columns and their types are known only after the last row. So blocks are first put
+#         into a temporary file, and converted one by one afterwards. Memory does not grow.
+# Rule 2: a model's process wrote the kept columns, so they are validated before any use.
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from typing import IO, Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from idunno.base.errors import Corrupt, InvalidArgument
+from idunno.client.tables import cells, outputs, writers
+from idunno.models import results
+from idunno.models.columns import listed
+from idunno.models.results import UNTYPED, Block
+from idunno.models.signature import Signature
+
+SPOOL_BYTES: Final = 32 * 1024 * 1024
+VALUES_ROWS: Final = 1_024
+"""The outputs of a request that become one block."""
+QUERY: Final = "query"
+ERROR: Final = "error"
+PREFIX: Final = "prediction_"
+
+
+class ResultTable:
+    """Add all blocks in order, and then convert or write the table. Use it with `with`."""
+
+    def __init__(self, keep: Sequence[str] = ()) -> None:
+        """`keep`: only these of the kept columns."""
+        self.labels: Sequence[str] = ()
+        self.wants_kept = False
+        self.rows = 0
+        self.notes: list[str] = []
+        self._keep = keep
+        self._form: outputs.Form = "null"
+        self._kept: dict[str, Any] = {}  # each column's type; None: text that may be numbers
+        self._rows_without_kept = 0
+        self._has_outputs = self._has_errors = self._has_names = False
+        self._spool = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 - closed by __exit__
+        self._spool.write(results.MAGIC)
+
+    def __enter__(self) -> ResultTable:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._spool.close()
+
+    def extend(self, blocks: Iterable[Block]) -> None:
+        """Raises Corrupt."""
+        for block in blocks:
+            self._form = outputs.merge(self._form, outputs.form_of(outputs.values_of(block)))
+            for name, (field, _) in _kept_columns(block).items():
+                kind = None if UNTYPED in (field.metadata or {}) else field.type
+                self._kept[name] = _common_type(self._kept.get(name, pa.null()), kind)
+            self._rows_without_kept += 0 if block.kept else block.count
+            self._has_outputs |= bool(block.outputs)
+            self._has_errors |= bool(block.errors)
+            self._has_names |= any(isinstance(one, str) or not 0 <= one < 2**63 for one in block.ids)
+            self.rows += block.count
+            self._spool.write(results.encode(block))
+
+    def extend_values(self, values: Sequence[bytes]) -> None:
+        """Add outputs that are JSON."""
+        self.extend(results.of_values(at, values[at : at + VALUES_ROWS]) for at in range(0, len(values), VALUES_ROWS))
+
+    def expect(self, signature: Signature) -> None:
+        """Give a table without rows the columns that the signature declares."""
+        self._form, self._has_outputs = outputs.declared_form(signature.outputs), bool(signature.outputs)
+
+    def to_arrow(self) -> Any:
+        schema, batches = self._batches(typed=True)
+        return pa.Table.from_batches(batches, schema)
+
+    def to_pandas(self, index: Any = None) -> Any:
+        """`index` is used if there is a result for each of its rows."""
+        import pandas
+
+        table = self.to_arrow()
+        frame = table.to_pandas()
+        for name, column in zip(table.column_names, table.columns, strict=True):
+            if pa.types.is_integer(column.type) and column.null_count:  # floats would round long ids
+                nullable = pandas.UInt64Dtype() if column.type == pa.uint64() else pandas.Int64Dtype()
+                frame[name] = nullable.__from_arrow__(column)
+        return frame.set_axis(index) if index is not None and len(index) == len(frame) else frame
+
+    def write(self, file: IO[bytes], format: str, *, escape_formulas: bool = True) -> None:
+        """Raises TooLarge for a sheet, InvalidArgument, OSError."""
+        schema, batches = self._batches(typed=format != "csv")
+        if format == "parquet":
+            writers.write_parquet(file, schema, batches)
+        elif format == "xlsx":
+            writers.write_xlsx(file, schema, batches, self.rows)
+        elif escaped := writers.write_csv(file, schema, batches, escape_formulas=escape_formulas):
+            self.notes.append(
+                f"{escaped:,} cells got a leading apostrophe, so that a spreadsheet does not run them as formulas; "
+                "`--no-escape-formulas` or `escape_formulas=False` leaves them as they are"
+            )
+
+    def _batches(self, *, typed: bool) -> tuple[Any, Iterator[Any]]:
+        """`typed`: kept text becomes numbers where that loses nothing."""
+        if (unknown := [name for name in self._keep if name not in self._kept]) and self._has_outputs:
+            raise InvalidArgument(
+                f"the job has kept {listed(list(self._kept)) or 'no columns'}, not {listed(unknown)}: "
+                "name them in `idunno infer --keep`"
+            )
+        kept = {name: self._kept[name] for name in self._keep or self._kept if name in self._kept}
+        numbers = self._numbers([name for name, kind in kept.items() if kind is None]) if typed else {}
+        kept = {name: numbers.get(name, pa.string()) if kind is None else kind for name, kind in kept.items()}
+        if self.wants_kept and self._rows_without_kept:
+            self.notes.append(
+                f"{self._rows_without_kept:,} rows have no values in the kept columns, because their tasks failed or "
+                "never ran; all rows are in the input's order"
+            )
+        first = kept or {QUERY: pa.string() if self._has_names else pa.int64()}
+        taken = set(first)
+        error = _unique(ERROR, taken)  # even if there is none, so that other names do not depend on that
+        names = [_unique(name, taken) for name in outputs.names(self._form, self.labels)] if self._has_outputs else []
+        types = [array.type for array in outputs.arrays(self._form, [])] if self._has_outputs else []
+        last = [(error, pa.string())] if self._has_errors else []
+        schema = pa.schema([*first.items(), *zip(names, types, strict=True), *last])
+        return schema, (self._batch(block, kept, schema) for block in results.blocks(self._spool))
+
+    def _numbers(self, names: list[str]) -> dict[str, Any]:
+        """The numeric types of those text columns that have one."""
+        possible = {name: [pa.int64(), pa.float64()] for name in names}
+        has_values = set[str]()
+        for block in results.blocks(self._spool) if names else ():
+            for name, (_, column) in _kept_columns(block).items():
+                if possible.get(name):
+                    text = cells.to_text(column)
+                    possible[name] = cells.numeric_types(text, possible[name])
+                    if name not in has_values and cells.without_blanks(text).null_count < len(text):
+                        has_values.add(name)
+        return {name: kinds[0] for name, kinds in possible.items() if kinds and name in has_values}
+
+    def _batch(self, block: Block, kept: dict[str, Any], schema: Any) -> Any:
+        if kept:
+            found = _kept_columns(block)
+            columns = [
+                _converted(found[name][1], kind) if name in found else pa.nulls(block.count, kind)
+                for name, kind in kept.items()
+            ]
+        elif block.ids:
+            columns = [pa.array(list(map(str, block.ids)) if self._has_names else block.ids)]
+        else:
+            columns = [pa.array(np.arange(block.first, block.first + block.count)).cast(schema.types[0])]
+        values = list(outputs.arrays(self._form, outputs.values_of(block))) if self._has_outputs else []
+        errors = pa.nulls(block.count, pa.string())
+        if block.errors:
+            failed = np.zeros(block.count, bool)
+            failed[list(block.errors)] = True
+            places = pa.array(np.cumsum(~failed) - 1, mask=failed)
+            values = [array.take(places) for array in values]
+            errors = pa.array([block.errors.get(at) for at in range(block.count)], pa.string())
+        return pa.RecordBatch.from_arrays([*columns, *values, *[errors][: self._has_errors]], schema=schema)
+
+
+def _kept_columns(block: Block) -> dict[str, tuple[Any, Any]]:
+    """Each field with its array, by a unique name. Raises Corrupt."""
+    if not block.kept:
+        return {}
+    try:
+        table = pa.ipc.open_stream(block.kept).read_all()
+        table.validate(full=True)
+        names = table.column_names
+    except (pa.ArrowException, OSError, UnicodeDecodeError) as error:
+        raise Corrupt(f"the kept columns from row {block.first} on cannot be read: {error}") from error
+    if names and table.num_rows != block.count:
+        raise Corrupt(f"the kept columns from row {block.first} on have {table.num_rows} rows, not {block.count}")
+    found: dict[str, tuple[Any, Any]] = {}
+    for name, field, column in zip(names, table.schema, table.columns, strict=True):
+        while name in found:
+            name += "_"
+        found[name] = field, column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+    return found
+
+
+def _common_type(one: Any, other: Any) -> Any:
+    """JSON may give a column another type in each block. Text holds them all."""
+    if one is None or other is None:
+        return None
+    return other if pa.types.is_null(one) else one if pa.types.is_null(other) or one == other else None
+
+
+def _converted(column: Any, kind: Any) -> Any:
+    if column.type == kind:
+        return column
+    if column.null_count == len(column):
+        return pa.nulls(len(column), kind)
+    text = cells.to_text(column)
+    return text if kind == pa.string() else cells.without_blanks(text).cast(kind)
+
+
+def _unique(name: str, taken: set[str]) -> str:
+    while name in taken:
+        name = PREFIX + name
+    taken.add(name)
+    return name

@@ -1,0 +1,172 @@
+# Writes a table, batch by batch, as CSV, Parquet or xlsx.
+#
+# Rule 1: text stays text in a spreadsheet. Ids, outputs and errors may come from anybody.
+from __future__ import annotations
+
+import math
+import tempfile
+from collections.abc import Iterable, Iterator
+from datetime import date, datetime
+from decimal import Decimal
+from typing import IO, Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from idunno.base.errors import InvalidArgument, TooLarge
+from idunno.client.tables import cells
+
+GROUP_BYTES: Final = 16 * 1024 * 1024
+"""Of a row group in Parquet, before compression."""
+SHEET_ROWS_MAX: Final = 1_048_576
+SHEET_COLUMNS_MAX: Final = 16_384
+CELL_CHARACTERS_MAX: Final = 32_767
+_FORMULA: Final = r"(?s)^(\s*[-=+@＝＋－＠].|[\t\r])"
+_PLAIN_NUMBER: Final = r"^\s*[-+](\d[\d.,]*|[.,]\d+)([eE][-+]?\d+)?%?\s*$"
+
+
+def write_csv(file: IO[bytes], schema: Any, batches: Iterable[Any], *, escape_formulas: bool) -> int:
+    """Returns how many cells were escaped."""
+    header = pa.record_batch([pa.array([name]) for name in schema.names], names=schema.names)
+    return sum(_write_rows(file, batch, escape_formulas) for part in ([header], batches) for batch in part)
+
+
+def _write_rows(file: IO[bytes], batch: Any, escape_formulas: bool) -> int:
+    import pyarrow.csv
+
+    columns, escaped = list(batch.columns), 0
+    for at, column in enumerate(columns):
+        if not cells.is_number(column.type):
+            columns[at], count = _escaped(cells.to_text(column)) if escape_formulas else (cells.to_text(column), 0)
+            escaped += count
+    table, sink = pa.record_batch(columns, names=batch.schema.names), pa.BufferOutputStream()
+    try:  # pyarrow quotes either all text or none
+        pyarrow.csv.write_csv(table, sink, pyarrow.csv.WriteOptions(include_header=False, quoting_style="none"))
+    except pa.ArrowInvalid:
+        sink = pa.BufferOutputStream()
+        pyarrow.csv.write_csv(table, sink, pyarrow.csv.WriteOptions(include_header=False))
+    file.write(sink.getvalue())
+    return escaped
+
+
+def _escaped(text: Any) -> tuple[Any, int]:
+    import pyarrow.compute as pc
+
+    if _is_harmless(text):
+        return text, 0
+    runs = pc.and_not(pc.match_substring_regex(text, _FORMULA), pc.match_substring_regex(text, _PLAIN_NUMBER))
+    return pc.if_else(runs, pc.utf8_replace_slice(text, 0, 0, "'"), text), runs.true_count
+
+
+def _is_harmless(text: Any) -> bool:
+    """Whether all cells are numbers, or begin with a letter or digit. Faster than the patterns."""
+    _, offsets, data = text.buffers()
+    if data is None or not data.size:
+        return True
+    bounds = np.frombuffer(offsets, np.int32, len(text) + 1, 4 * text.offset)
+    first = np.frombuffer(data, np.uint8)[bounds[:-1][bounds[1:] > bounds[:-1]]].tobytes()
+    if first.isalnum():
+        return True
+    try:
+        cells.without_blanks(text).cast(pa.float64())
+    except pa.ArrowInvalid:
+        return False
+    return True
+
+
+def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> None:
+    """Raises InvalidArgument."""
+    import pyarrow.parquet
+
+    # Searching numbers for repetitions would take most of the time.
+    repeating = [field.name for field in schema if not cells.is_number(field.type)]
+    try:
+        with pyarrow.parquet.ParquetWriter(file, schema, use_dictionary=repeating) as writer:
+            for group in _groups(batches):
+                writer.write_table(pa.Table.from_batches(group))
+    except pa.ArrowNotImplementedError as error:
+        raise InvalidArgument(f"a column cannot be written as Parquet: {error}; use CSV") from error
+
+
+def _groups(batches: Iterable[Any]) -> Iterator[list[Any]]:
+    group, size = [], 0
+    for batch in batches:
+        group.append(batch)
+        size += batch.nbytes
+        if size >= GROUP_BYTES:
+            yield group
+            group, size = [], 0
+    if group:
+        yield group
+
+
+def write_xlsx(file: IO[bytes], schema: Any, batches: Iterable[Any], rows: int) -> None:
+    """Raises TooLarge."""
+    import xlsxwriter
+    import xlsxwriter.exceptions
+
+    if rows >= SHEET_ROWS_MAX or len(schema) > SHEET_COLUMNS_MAX:
+        raise TooLarge(
+            f"the table has {rows:,} rows and {len(schema):,} columns, but a sheet holds {SHEET_ROWS_MAX - 1:,} and "
+            f"{SHEET_COLUMNS_MAX:,}: use .csv or .parquet"
+        )
+    with tempfile.TemporaryDirectory() as folder:
+        book = xlsxwriter.Workbook(file, {"constant_memory": True, "tmpdir": folder, "use_zip64": True})
+        sheet, row = book.add_worksheet("results"), 0
+        dates = {
+            False: book.add_format({"num_format": "yyyy-mm-dd"}),
+            True: book.add_format({"num_format": "yyyy-mm-dd hh:mm:ss"}),
+        }
+        sheet.freeze_panes(1, 0)
+        for at, field in enumerate(schema):
+            sheet.set_column(at, at, min(40, max(len(field.name) + 2, 20 if pa.types.is_temporal(field.type) else 12)))
+        with sheet.row_data_fh:
+            _write_cells(sheet, row, schema.names, dates)
+            for batch in batches:
+                for start in range(0, len(batch), 1024):
+                    for values in zip(*map(_sheet_values, batch.slice(start, 1024).columns), strict=True):
+                        row += 1
+                        _write_cells(sheet, row, values, dates)
+            try:
+                book.close()
+            except xlsxwriter.exceptions.FileCreateError as error:
+                raise error.args[0] from None  # the OSError
+
+
+def _sheet_values(column: Any) -> list[Any]:
+    if pa.types.is_dictionary(column.type):
+        column = column.dictionary_decode()
+    kind = column.type
+    if pa.types.is_float32(kind):  # 0.1, not 0.10000000149
+        column = column.cast(pa.string()).cast(pa.float64())
+    is_date = pa.types.is_date(kind) or (pa.types.is_timestamp(kind) and kind.tz is None)
+    is_native = is_date or cells.is_number(kind) or pa.types.is_boolean(kind)
+    return list((column if is_native else cells.to_text(column)).to_pylist())
+
+
+def _write_cells(sheet: Any, row: int, values: Iterable[Any], dates: dict[bool, Any]) -> None:
+    for at, value in enumerate(values):
+        if value is None or value != value:
+            continue
+        if isinstance(value, bool):
+            sheet.write_boolean(row, at, value)
+        elif _is_sheet_number(value):
+            sheet.write_number(row, at, value)
+        elif isinstance(value, date) and value.year > 1900:
+            sheet.write_datetime(row, at, value, dates[isinstance(value, datetime)])
+        elif len(text := str(value)) > CELL_CHARACTERS_MAX:
+            raise TooLarge(
+                f"a cell in row {row} has {len(text):,} characters, but a sheet holds {CELL_CHARACTERS_MAX:,}: "
+                "use .csv or .parquet"
+            )
+        elif text.startswith("<r>"):  # in constant memory, XlsxWriter would take it for its own XML
+            sheet.write_rich_string(row, at, text[0], text[1], text[2:])
+        else:
+            sheet.write_string(row, at, text)
+
+
+def _is_sheet_number(value: object) -> bool:
+    """A spreadsheet would round a longer id."""
+    if isinstance(value, (int, Decimal)):
+        return len(Decimal(value).as_tuple().digits) <= cells.DIGITS_EXACT
+    return isinstance(value, float) and math.isfinite(value)
