@@ -132,12 +132,14 @@ def infer(
 def _input(data: tuple[str, ...]) -> str | list[Path]:
     """The input in the form that the client accepts. Of several files, each is one row."""
     from idunno.client.serving.job_input import stored_name
+    from idunno.inputs.common.detection import kind_of_name
 
     if len(data) == 1:
         return data[0]
     for one in data:
-        if stored_name(one) or os.path.isdir(one):
-            raise usage(f"{one} is not a local file: give several files that are one row each, or one input")
+        is_one_row = kind_of_name(one) in (None, "image") or one.lower().endswith(".txt")
+        if stored_name(one) or os.path.isdir(one) or not is_one_row:
+            raise usage(f"{one} is not a local image or document: give several of those, or one input of another kind")
         os.stat(one)
     return list(map(Path, data))
 

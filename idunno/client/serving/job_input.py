@@ -128,7 +128,7 @@ def pack_paths(paths: Sequence[str | os.PathLike[str]], *, any_files: bool = Fal
     for place, given in enumerate(paths):
         name = os.fspath(given)
         if not any_files and kind_of_name(name) not in (None, "image"):
-            raise InvalidArgument(f"{name} is not an image: give several images, or one input of another kind")
+            raise InvalidArgument(f"{name} is not an image: a list of paths names images; give other files one by one")
         if name in seen or not wanted(name):
             name = f"{place}-{Path(given).name}"
             while name in seen:

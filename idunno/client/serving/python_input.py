@@ -271,8 +271,6 @@ def _pack_list(items: Sequence[Any], signature: Signature | None) -> tuple[IO[by
     if not texts and all(isinstance(item, (str, os.PathLike)) for item in items):
         if signature is not None and any(spec.name == TOKENS for spec in signature.inputs):
             raise InvalidArgument("the model takes token ids, not strings: give tokenizer(texts)")
-        if signature is not None and takes_text(signature):
-            raise InvalidArgument("the model takes text: give several .txt files, or one table")
         return pack_paths(items, any_files=takes_files(signature)), "zip"
     if table_of(items[0]) is not None:
         raise InvalidArgument("the list holds tables: give one table, such as pandas.concat(tables)")

@@ -103,7 +103,7 @@ def test_a_snapshot_does_not_overwrite_its_passphrase(idunno):
 def test_a_file_that_is_no_input_is_written(idunno, output):
     finishing(idunno, "success", 3, 3)
     idunno.ok("infer", "digits", "images", "--output", output)
-    assert Path(output).read_text().count('"query"') == 3
+    assert Path(output).read_text().count("query") == (1 if output.endswith(".csv") else 3)
 
 
 def test_a_device_may_be_both_input_and_output(idunno):
@@ -121,7 +121,7 @@ def test_results_do_not_overwrite_the_input_of_their_job(idunno, repeats):
     assert idunno("results", job, "--output", "rows.csv").status == 2
     assert Path("rows.csv").read_bytes() == ROWS * repeats
     idunno.ok("results", job, "--output", "other.csv")
-    assert Path("other.csv").read_text().count('"query"') == 3
+    assert Path("other.csv").read_text() == "query,output\n0,0\n1,10\n2,20\n"
 
 
 @pytest.mark.parametrize("error", [OSError(errno.ENOSPC, "No space left on device"), KeyboardInterrupt()])
