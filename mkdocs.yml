@@ -43,6 +43,7 @@ nav:
           - guides/python-client.md
           - guides/command-line.md
           - guides/batch-jobs.md
+          - guides/tables.md
           - guides/streaming.md
           - guides/durable-requests.md
           - guides/files.md
