@@ -12,11 +12,11 @@ from typing import IO, Any, Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, Corrupt
+from idunno.base.errors import Conflict, Corrupt, NotReady
 from idunno.base.structs import AsDataclass
 from idunno.client.serving.models import shortened
 from idunno.models import results
-from idunno.scheduler.api.calls import JobInfo
+from idunno.scheduler.api.calls import JobInfo, ModelInfo
 
 REASONS_SHOWN: Final = 4
 """The most reasons in one line. If there are more, the last entry counts the rest."""
@@ -68,6 +68,14 @@ class _Row(msgspec.Struct):
 
 
 _ROWS: Final = msgspec.json.Decoder(_Row)
+
+
+def check_deployed(info: ModelInfo) -> None:
+    """Raises NotReady, with the reason."""
+    if info.state != "deployed":
+        why = f" ({shortened(info.reason)})" if info.reason else ""
+        state = "has failed" if info.state == "failed" else "is loading" if info.loading else f"is {info.state}"
+        raise NotReady(f"model {info.model} {state}{why}: see `idunno explain {info.model}`")
 
 
 def errors_in(file: IO[bytes]) -> Iterator[str]:

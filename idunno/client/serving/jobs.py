@@ -21,15 +21,15 @@ from typing import IO, TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import Corrupt, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotReady
+from idunno.base.errors import Corrupt, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.client.connection.base import JOB_S, POLL_PAUSE_S, TRANSFER_S, Deadline, new_request
 from idunno.client.files.local_files import find_same_file, in_thread, replacing_aside
 from idunno.client.files.sources import local_path
 from idunno.client.files.transfer import sink_of
 from idunno.client.serving.documents import FILE_COLUMN, TEXT_COLUMN, documents_of, pack_documents
-from idunno.client.serving.failures import FinishedJob, by_reason, errors_in
+from idunno.client.serving.failures import FinishedJob, by_reason, check_deployed, errors_in
 from idunno.client.serving.job_input import kind_of_stored, stored_name
-from idunno.client.serving.models import Models, shortened
+from idunno.client.serving.models import Models
 from idunno.client.serving.python_input import index_of, open_path, open_value
 from idunno.client.tables.formats import JSON_LINES, format_of, new_table
 from idunno.features.tracing.client import join_trace
@@ -201,7 +201,8 @@ class Job:
 
         >>> await job.save("scored.csv")
         """
-        if self._source is not None and await asyncio.to_thread(find_same_file, Path(path), [self._source]):
+        same = await asyncio.to_thread(find_same_file, Path(path), [self._source] if self._source else [])
+        if same is not None:
             raise InvalidArgument(f"writing to {path} would overwrite the input of job {self.id}: name another file")
         await self._cluster._save(self.id, Path(path), format, escape_formulas, self._update)
 
@@ -317,10 +318,7 @@ class Jobs(Models):
             raise NotFound(
                 f"there is no model {model!r}; the models are: {names}; see `idunno deploy --help`"
             ) from None
-        if info.state != "deployed":
-            why = f" ({shortened(info.reason)})" if info.reason else ""
-            state = "has failed" if info.state == "failed" else "is loading" if info.loading else f"is {info.state}"
-            raise NotReady(f"model {model} {state}{why}: see `idunno explain {model}`")
+        check_deployed(info)
         return info
 
     async def jobs(self, *, all: bool = False) -> list[JobInfo]:

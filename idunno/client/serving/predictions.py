@@ -24,6 +24,7 @@ from idunno.base.structs import AsDataclass
 from idunno.client.connection.base import Deadline
 from idunno.client.serving.applications import Applications
 from idunno.client.serving.documents import documents_of, pack_documents
+from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.job_input import stored_name
 from idunno.client.serving.pieces import may_split, row_count, rows_of
 from idunno.client.serving.python_input import index_of, open_path, open_value, takes_text
@@ -282,8 +283,8 @@ class Predictions(Applications):
                 raise
             info = await self._call(GET_MODEL, GetModel(variants[0].model), deadline)
         signature = await self._stored_signature(info, deadline)
-        if signature is None and info.model == name and info.state != "deployed":
-            await self._check_deployed(name, deadline)  # without a signature, text would be taken for paths
+        if signature is None and info.model == name:
+            check_deployed(info)  # without a signature, text would be taken for paths
         return info, signature
 
 

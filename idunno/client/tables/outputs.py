@@ -193,7 +193,7 @@ def arrays(form: Form, values: Values) -> Iterator[Any]:
 def _listed(values: Values) -> list[Any]:
     if isinstance(values, dict):
         return [dict(zip(values, row, strict=True)) for row in zip(*map(_listed, values.values()), strict=True)]
-    return values.tolist() if isinstance(values, np.ndarray) else values  # type: ignore[no-any-return]
+    return values.tolist() if isinstance(values, np.ndarray) else values
 
 
 def as_text(value: object) -> str | None:

@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, IdunnoError, NotFound, TooLarge, Unavailable
 from idunno.base.tasks import Tasks
 from idunno.coordinator.ports import Log
@@ -22,7 +23,7 @@ from idunno.coordinator.state_machine.schema.names import lines_name
 from idunno.models import results
 from idunno.scheduler.api.calls import OutputInfo
 from idunno.sdfs.client.file_client import FileClient
-from idunno.sdfs.core.block_id import Buffer, Offload
+from idunno.sdfs.core.block_id import Offload
 
 PAGE_S: Final = 1.0
 """After this time a response has the parts that are done, and the caller asks for more."""
