@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import errno
 import io
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from gzip import GzipFile
 from typing import IO, Final, NamedTuple, cast
@@ -14,18 +14,26 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.arrays import numpy_files
 from idunno.inputs.common import decompression
 from idunno.inputs.common.archive_names import wanted as wanted_member
-from idunno.inputs.common.column_matching import column_spec
+from idunno.inputs.common.column_matching import ColumnSpec, column_spec
 from idunno.inputs.common.detection import HEAD_BYTES, is_text, kind_of_bytes
+from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import Reader
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
 from idunno.inputs.legacy import readers
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, looks_like_json
-from idunno.inputs.tables.records import Records, head_of_text
+from idunno.inputs.tables.kept import NO_NAMES
+from idunno.inputs.tables.layout import Record
+from idunno.inputs.tables.records import head_of_text, infer_columns
+from idunno.inputs.tables.schemas import Reading
+from idunno.inputs.tables.sheets import Sheet, head_of_workbook
+from idunno.inputs.tables.typed import Typed
+from idunno.inputs.tensors.columns import Tensors
+from idunno.models.columns import MISSING_MARKERS
 from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.plans import Plan
-from idunno.models.signature import IMAGE, JSON, Signature, takes_files
+from idunno.models.signature import IMAGE, JSON, Signature, takes_files, takes_frame
 
 _LEGACY_READERS: Final[dict[str, Callable[[str], Reader]]] = {
     "image": OneImage,
@@ -54,6 +62,8 @@ class _Input(NamedTuple):
     file: IO[bytes]
     kind: str  # the client's hint
     signature: Signature
+    want: ColumnSpec
+    plan: Plan
     depth: int = 0  # layers of compression around `file`
 
 
@@ -72,7 +82,7 @@ def open_source(
     """
     try:
         if rules and signature is not None:
-            return _open_by_content(path, kind, signature)
+            return _open_by_content(path, kind, signature, column_spec(signature, options), plan or Plan())
         make = _LEGACY_READERS.get(kind)
         if make is None:
             raise InvalidArgument(f"unknown input kind {kind[:40]!r}: known are {', '.join(KINDS)}")
@@ -81,10 +91,11 @@ def open_source(
         raise InvalidArgument(f"the input is gone from the worker's cache: {error.filename}") from error
 
 
-def _open_by_content(path: str, kind: str, signature: Signature) -> Reader:
+def _open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec, plan: Plan) -> Reader:
     file: IO[bytes] = open(path, "rb")  # noqa: SIM115 - closed by the source
     try:
-        return _open_reader(_Input(path, file, kind, signature))
+        source = _Input(path, file, kind, signature, want, plan)
+        return _for_model(_open_reader(source), source)
     except decompression.DAMAGE_ERRORS as error:
         file.close()
         raise InvalidArgument(f"the input is truncated or damaged: {error}") from error
@@ -96,6 +107,28 @@ def _open_by_content(path: str, kind: str, signature: Signature) -> Reader:
     except BaseException:
         file.close()
         raise
+
+
+def _for_model(reader: Reader, source: _Input) -> Reader:
+    """Raises InvalidArgument."""
+    is_table = isinstance(reader, Typed | RecordFile | JsonDocument | Columnar | Sheet)
+    if not is_table and (source.want.keep or source.want.keep_all or source.want.is_chosen):
+        reader.close()
+        raise InvalidArgument(NO_NAMES)
+    if takes_frame(source.signature) and not isinstance(reader, Typed):
+        return Typed(reader, source.signature, Reading(), source.plan.schema)
+    return Tensors(reader, source.signature) if isinstance(reader, RecordFile | Columnar) else reader
+
+
+def _open_table(source: _Input, head: Callable[[], Sequence[Record]], open_: Callable[[ColumnSpec], Reader]) -> Reader:
+    """A text file or a sheet, whose strings may be numbers."""
+    signature = source.signature
+    if signature.inputs[0].type != JSON:
+        with _hint_images(signature):
+            return open_(source.want)
+    want, is_pandas = infer_columns(head(), source.want, signature), signature.typed and takes_frame(signature)
+    reading = Reading(parses=True, markers=MISSING_MARKERS if is_pandas else (), dates=is_pandas)
+    return Typed(open_(want), signature, reading, source.plan.schema, want.names)
 
 
 def _open_reader(source: _Input) -> Reader:
@@ -154,12 +187,12 @@ def _open_columnar(source: _Input) -> Reader:
     file = (
         source.file if source.path else io.BytesIO(decompression.read_all(source.file, "file", "store it uncompressed"))
     )
-    return Columnar(file, source.signature)
+    return Columnar(file, source.signature, source.want)
 
 
 def _open_text(source: _Input) -> Reader:
     file, kind, signature = decompression.text(source.file), source.kind, source.signature
-    start = file.tell()
+    want, index, start = source.want, source.plan.index, file.tell()
     sample = file.read(HEAD_BYTES).lstrip()
     head = sample[:1]
     file.seek(start)
@@ -169,30 +202,25 @@ def _open_text(source: _Input) -> Reader:
         raise InvalidArgument("the input is a web page, not a table: check what was downloaded")
     check_top(sample)
     if kind in ("json", "jsonl"):
-        return JsonLines(file, signature) if is_lines(file, broken=True) else JsonDocument(file, signature)
+        return (
+            JsonLines(file, signature, want, index)
+            if is_lines(file, broken=True)
+            else JsonDocument(file, signature, want)
+        )
     if head in (b"{", b"["):
         if is_lines(file):
-            return JsonLines(file, signature)
+            return JsonLines(file, signature, want, index)
         try:
-            return JsonDocument(file, signature)
+            return JsonDocument(file, signature, want)
         except NotJson:
             if looks_like_json(sample):
                 raise
             file.seek(start)
-    if signature.inputs[0].type == JSON:
-        return Records(head_of_text(file), signature, lambda want: Delimited(file, want))
-    with _hint_images(signature):
-        return Delimited(file, column_spec(signature))
+    return _open_table(source, lambda: head_of_text(file), lambda want: Delimited(file, want, index))
 
 
 def _open_sheet(source: _Input) -> Reader:
-    from idunno.inputs.tables.sheets import Sheet, head_of_workbook
-
-    file, signature = source.file, source.signature
-    if signature.inputs[0].type == JSON:
-        return Records(head_of_workbook(file), signature, lambda want: Sheet(file, want))
-    with _hint_images(signature):
-        return Sheet(file, column_spec(signature))
+    return _open_table(source, lambda: head_of_workbook(source.file), lambda want: Sheet(source.file, want))
 
 
 @contextmanager

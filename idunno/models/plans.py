@@ -22,9 +22,9 @@ class Index(msgspec.Struct, frozen=True, omit_defaults=True):
     rows: list[int]
     """The first row of each part, and then the row count."""
     offsets: list[int]
-    """Where each part begins, and where the last one ends. Empty: parts are not byte ranges."""
-    shared: list[tuple[int, int]] = []
-    """The byte ranges that every reader needs, such as a header."""
+    """Where each part begins, and where the last one ends."""
+    shared: list[tuple[int, int]] | None = None
+    """The byte ranges that every reader needs, such as a header. None: it needs all."""
 
     def parts(self, first: int, last: int) -> range:
         """The parts with the rows [first, last)."""
@@ -33,7 +33,7 @@ class Index(msgspec.Struct, frozen=True, omit_defaults=True):
     def ranges(self, first: int, last: int) -> list[tuple[int, int]] | None:
         """The bytes that these rows need. None: all."""
         parts = self.parts(first, last)
-        if len(self.offsets) != len(self.rows) or parts.start < 0 or not parts:
+        if self.shared is None or len(self.offsets) != len(self.rows) or parts.start < 0 or not parts:
             return None
         return [(self.offsets[parts.start], self.offsets[parts.stop]), *self.shared]
 

@@ -118,11 +118,13 @@ class Parameter(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
 class Column(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     """The type of a DataFrame's column."""
 
-    name: str
+    name: str | int  # without a header, its position
     type: str  # bool | int32 | int64 | float32 | float64 | TEXT | DATETIME | BYTES; JSON: cells of any kind
     format: str = ""  # of a DATETIME in text, as for strptime; "": it is inferred once for an input
     naive: bool = False  # a DATETIME with a time zone is converted to UTC, and loses its zone
     nullable: bool = False  # the input has missing values here, which change pandas' type of int64 and bool
+    offset_s: int | None = None  # the time zone of the input's DATETIME cells
+    categories: tuple[str | int | float, ...] = ()  # those of the whole input, if its parts have different ones
 
 
 class Signature(msgspec.Struct, frozen=True, omit_defaults=True):

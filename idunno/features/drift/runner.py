@@ -17,6 +17,7 @@ from typing import Any, Final
 import numpy as np
 
 from idunno.inputs.common.rows import Array
+from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.sample_page import ROWS, Cell, SampledRow, SamplePage
 from idunno.models.signature import IMAGE, STD, Signature, TensorSpec, row_size
@@ -74,6 +75,8 @@ def _inputs(signature: Signature, group: Group, places: list[int]) -> list[dict[
             table, chosen = group.shared[spec.name][None], [0] * len(places)
         else:
             continue
+        if isinstance(table, Frame):
+            table, chosen = np.fromiter(table[chosen].records(), object, len(chosen)), list(range(len(chosen)))
         if table.size and room > 0:
             table = table.reshape(len(table), -1)
             for name, column in _columns(spec, table, chosen, room, is_alone=len(signature.inputs) == 1).items():

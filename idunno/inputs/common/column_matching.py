@@ -4,13 +4,14 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 from unicodedata import normalize
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.cells import is_number
 from idunno.models.columns import by_position, listed
+from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.signature import TEXT, TOKENS, Signature, row_size
 
 TEXT_NAMES: Final = frozenset(
@@ -36,6 +37,10 @@ class ColumnSpec:
     text_mask: tuple[bool, ...]  # whether each is text; a single entry applies to all
     names: tuple[str, ...] = ()  # (): columns are matched by position
     is_nested: bool = False  # a flat line cannot be mapped to the inputs, as with sequences of rows
+    keep: tuple[str, ...] = ()  # as in Options; the model gets only those that it names
+    keep_all: bool = False
+    is_chosen: bool = False  # the caller has given the name, not the model
+    is_untyped: bool = False  # the cells stay strings, and `text_mask` is a guess from the first rows
 
     @property
     def is_one_text(self) -> bool:
@@ -45,7 +50,8 @@ class ColumnSpec:
         return self.text_mask[0] if len(self.text_mask) == 1 else self.text_mask[index]
 
 
-def column_spec(signature: Signature) -> ColumnSpec:
+def column_spec(signature: Signature, options: Options = NO_OPTIONS) -> ColumnSpec:
+    """Raises InvalidArgument for a chosen column that the model cannot use."""
     specs = signature.inputs
     sizes = [row_size(spec) for spec in specs]
     width = None if None in sizes else sum(size or 0 for size in sizes)
@@ -58,7 +64,14 @@ def column_spec(signature: Signature) -> ColumnSpec:
         names = tuple(name for spec in specs for name in spec.columns or (spec.name,))
     model = ", ".join(map(str, specs))
     is_nested = sizes.count(None) > 1 or any(None in spec.row_shape and len(spec.row_shape) > 1 for spec in specs)
-    return ColumnSpec(model, tuple(spec.name for spec in specs), width, text_mask, names, is_nested)
+    if options.column:
+        if len(specs) > 1 or text_mask != (True,) or width not in (1, None):
+            raise InvalidArgument(f"--column picks the text for a model of one string, but the model takes {model}")
+        names, width, is_nested = (options.column,), 1, False
+    inputs = tuple(spec.name for spec in specs)
+    return ColumnSpec(
+        model, inputs, width, text_mask, names, is_nested, options.keep, options.keep_all, bool(options.column)
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +98,12 @@ def match_columns(header: Sequence[str], want: ColumnSpec) -> ColumnMatch:
             )
     if want.is_one_text and len(header) > 1:
         return _text_column(header)
+    if want.keep and not want.is_one_text:
+        rest = sorted(set(range(len(header))) - {find_column(header, name) for name in want.keep})
+        if not rest:
+            raise InvalidArgument("the model gets no kept column, and the input has no others: use --keep-all")
+        found = match_columns([header[index] for index in rest], replace(want, keep=()))
+        return ColumnMatch(tuple(rest[index] for index in found.indices), found.note)
     if len(header) == want.width and len(header) > 1 and is_index(header[0]) and all(header[1:]):
         raise InvalidArgument(
             f"the first column has no name, as an index has none, and the input has {len(header) - 1} others "
@@ -102,6 +121,20 @@ def match_columns(header: Sequence[str], want: ColumnSpec) -> ColumnMatch:
             "Omit the others, or name the required ones in the model's .toml: columns = [...]"
         )
     return ColumnMatch(indices, by_position([header[index] for index in indices]) if len(indices) > 1 else "")
+
+
+def find_column(header: Sequence[str], name: str) -> int:
+    """The position of a column that a user has named. Raises InvalidArgument."""
+    found = _index_by(with_unnamed(header), str).get(name) or _index_by(header, fold_name).get(fold_name(name), [])
+    if len(found) != 1:
+        what = "several columns that could be" if found else "no column"
+        raise InvalidArgument(f"the input has {what} {name[:80]}: it has {listed(header, 9)}")
+    return found[0]
+
+
+def with_unnamed(header: Sequence[str]) -> list[str]:
+    """With the names that pandas gives to columns without one."""
+    return [name or f"Unnamed: {index}" for index, name in enumerate(header)]
 
 
 def check_tokenized(names: Sequence[str], inputs: Sequence[str]) -> None:
@@ -141,7 +174,8 @@ def _fold_case(name: str) -> str:
 
 def _match_names(header: Sequence[str], want: ColumnSpec) -> tuple[int, ...]:
     """Match exactly, then ignoring case and separators, then without a unit that one side lacks."""
-    exact, exported, folded, bare = (_index_by(header, key) for key in (str, _onnx_name, fold_name, bare_name))
+    exact = _index_by(with_unnamed(header), str)
+    exported, folded, bare = (_index_by(header, key) for key in (_onnx_name, fold_name, bare_name))
     required, required_bare = (Counter(map(key, want.names)) for key in (fold_name, bare_name))
     indices: list[int] = []
     missing: list[str] = []
@@ -202,6 +236,6 @@ def _text_column(header: Sequence[str]) -> ColumnMatch:
         which = "none of them has" if not hits else f"{listed([header[index] for index in hits])} have"
         raise InvalidArgument(
             f"the model expects one string, the input has the columns {listed(header)}, and {which} a common name for it: "
-            "name that column text"
+            "name that column text, or choose it with --column"
         )
     return ColumnMatch((hits[0],), f"the model expects one string: it was taken from the column {header[hits[0]]!r}")

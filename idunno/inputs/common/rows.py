@@ -7,7 +7,7 @@
 # Rule 3: an error in the whole input is one InvalidArgument. An invalid row becomes a Bad.
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
@@ -54,6 +54,23 @@ class Table:
 
 
 @dataclass(frozen=True, slots=True)
+class ArrowRows:
+    """Some rows as an Arrow table, with the columns that the model wants, in its order."""
+
+    table: Any
+    all_text: bool = False  # they come from delimited text
+
+
+@dataclass(frozen=True, slots=True)
+class Converted:
+    """Some rows as the model's inputs."""
+
+    arrays: dict[str, Any]  # by input: an array or a Frame with the rows that are not in `bad`
+    bad: dict[int, Bad]  # by position
+    all_text: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Chunk:
     """Some rows in order.
 
@@ -62,7 +79,7 @@ class Chunk:
     """
 
     ids: Sequence[RowId]
-    rows: Array | Table | Iterable[object]
+    rows: Array | Table | ArrowRows | Converted | Iterable[object]
     kept: Any = None  # an Arrow table with the input columns that the results repeat
 
     @staticmethod
@@ -115,3 +132,9 @@ class Planned(Protocol):
     """A Reader that opens faster with what another one has found in the same input."""
 
     def plan(self) -> Plan: ...
+
+
+def read_fast(source: Reader, first: int, last: int, budget: Budget) -> Chunk:
+    """As `read`. A reader with a method `read_arrow` may give ArrowRows."""
+    read: Callable[[int, int, Budget], Chunk] = getattr(source, "read_arrow", source.read)
+    return read(first, last, budget)

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array, Bad, Chunk, Table
+from idunno.inputs.common.rows import Array, ArrowRows, Bad, Chunk, Converted, Table
 from idunno.inputs.common.values import RowError, type_of
 from idunno.inputs.legacy.tensors import Input, cast, fit, row
 from idunno.inputs.tensors.feeds import Group
@@ -24,7 +24,7 @@ def fits(signature: Signature) -> bool:
 def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     """The rows of `chunk` as arrays, and the invalid rows by position."""
     inputs = [Input(spec.name, type_of(spec), spec.row_shape) for spec in signature.inputs]
-    assert not isinstance(chunk.rows, Table), "the first release has no tables"
+    assert not isinstance(chunk.rows, Table | ArrowRows | Converted), "the first release has no tables"
     if isinstance(chunk.rows, np.ndarray):
         return _array(chunk.rows, inputs)
     return _one_by_one(chunk.rows, inputs)

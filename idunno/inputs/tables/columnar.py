@@ -1,25 +1,30 @@
 # Parquet, Feather and Arrow files, by pyarrow.
 #
-# Rule 1: only the batches that a task needs are in memory.
+# Rule 1: only the rows and columns that a task needs are read.
 from __future__ import annotations
 
 import io
+import json
 import mmap
 from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import contextmanager
-from itertools import accumulate, islice
+from itertools import accumulate, pairwise
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument, Unavailable
-from idunno.inputs.common.detection import ARROW_STREAM
-from idunno.inputs.common.rows import CELLS_AT_ONCE, EXPANSION_BYTES_MAX, HEAD_ROWS, Budget, Chunk
+from idunno.inputs.common.column_matching import ColumnSpec, match_columns
+from idunno.inputs.common.detection import ARROW_STREAM, HEAD_BYTES
+from idunno.inputs.common.rows import CELLS_AT_ONCE, EXPANSION_BYTES_MAX, ArrowRows, Budget, Chunk
 from idunno.inputs.tables.objects import Objects
-from idunno.models.signature import TEXT, Signature
+from idunno.models.plans import Index, Plan
+from idunno.models.signature import TEXT, Signature, takes_frame, takes_raw
 
-BATCH_ROWS: Final = 4096
-"""Rows that are converted to Python values at a time."""
-NO_PYARROW: Final = "this worker has no pyarrow, which reads Parquet, Feather and Arrow: install idunno[tables] there"
+BATCH_ROWS: Final = 16_384
+"""The most rows that are decoded at a time."""
+BATCH_BYTES: Final = 16 * 1024 * 1024
+BUFFER_BYTES: Final = 32 * 1024
+"""For each column of a Parquet file. Without it, pyarrow reads a whole row group at once."""
 WRONG_PYARROW: Final = (
     "the worker's pyarrow is incompatible with the model's packages: name a compatible one in requirements.txt"
 )
@@ -28,14 +33,12 @@ WRONG_PYARROW: Final = (
 class Columnar:
     """A columnar file, read by row group or record batch."""
 
-    def __init__(self, file: IO[bytes], signature: Signature) -> None:
+    def __init__(self, file: IO[bytes], signature: Signature, want: ColumnSpec) -> None:
         try:
-            import pyarrow
             import pyarrow.ipc
             import pyarrow.parquet
         except ImportError as error:
-            is_missing = error.name == "pyarrow" and isinstance(error, ModuleNotFoundError)
-            raise Unavailable(NO_PYARROW if is_missing else WRONG_PYARROW) from error
+            raise Unavailable(WRONG_PYARROW) from error
         self._file = file
         self._errors = (pyarrow.ArrowException, OSError, ValueError)
         start = file.tell()
@@ -43,7 +46,7 @@ class Columnar:
         file.seek(start)
         with self._input_errors():
             if magic.startswith(b"PAR1"):
-                self._parquet: Any = pyarrow.parquet.ParquetFile(file)
+                self._parquet: Any = pyarrow.parquet.ParquetFile(file, buffer_size=BUFFER_BYTES, pre_buffer=False)
                 schema = self._parquet.schema_arrow
                 groups = range(self._parquet.metadata.num_row_groups)
                 sizes = [self._parquet.metadata.row_group(group).num_rows for group in groups]
@@ -59,18 +62,22 @@ class Columnar:
                     # The index has no row counts, so one column is decompressed to count them.
                     first = pyarrow.ipc.open_file(content, options=pyarrow.ipc.IpcReadOptions(included_fields=[0]))
                     sizes = [first.get_batch(position).num_rows for position in range(first.num_record_batches)]
+            index, self._metadata = _index_columns(schema), _without_index(schema)
         self._starts = [0, *accumulate(sizes)]
         if not self.count():
             raise InvalidArgument("the input has no rows")
-        self._cursor: tuple[int, Iterator[dict[str, object]]] = (-1, iter(()))  # the next row, and those from it on
-        with self._input_errors():
-            index = _index_columns(schema)
-            self._columns = [name for name in schema.names if name not in index]
-            head = list(islice(self._rows(0), HEAD_ROWS))
-        self._objects = Objects(head, signature)
-        self.note = self._objects.note
-        ints = {name for name in self._columns if all(_is_integral(row[name]) for row in head)}
-        self._int_columns = ints if any(spec.type == TEXT for spec in signature.inputs) else set()
+        if len(set(schema.names)) < len(schema.names):
+            raise InvalidArgument("several columns have the same name: give each a unique name")
+        nested = {field.name: pyarrow.types.is_nested(field.type) for field in schema if field.name not in index}
+        self._objects = Objects([{name: [] if nested[name] else 0 for name in nested}], signature, want)
+        self._used, self._kept, self.note = list(self._objects.keys), list(self._objects.kept), self._objects.note
+        if takes_frame(signature) and want.names:
+            self._used = [self._used[index] for index in match_columns(self._used, want).indices]
+        self._is_flat = takes_frame(signature) or not (takes_raw(signature) or any(map(nested.get, self._used)))
+        self._has_text = any(spec.type == TEXT for spec in signature.inputs)
+        self._columns = list(dict.fromkeys([*self._used, *self._kept]))
+        self._decoded: tuple[int, list[Any]] = (0, [])  # the batches that were read last, and their first row
+        self._later: Iterator[Any] | None = None  # those after them
 
     @contextmanager
     def _input_errors(self) -> Iterator[None]:
@@ -85,43 +92,89 @@ class Columnar:
     def count(self) -> int:
         return self._starts[-1]
 
-    def _rows(self, first: int) -> Iterator[dict[str, object]]:
-        """All rows from `first` on."""
-        part = bisect_right(self._starts, first) - 1
-        position = self._starts[part]
-        for number in range(part, len(self._starts) - 1):
-            for batch in self._batches(number):
-                if position + batch.num_rows > first:
-                    yield from batch.slice(max(0, first - position)).to_pylist()
-                position += batch.num_rows
+    def plan(self) -> Plan:
+        if self._parquet is None or isinstance(self._file, io.BytesIO):
+            return Plan()
+        metadata, size = self._parquet.metadata, self._file.seek(0, io.SEEK_END)
+        footer = size - metadata.serialized_size - 8
+        with self._input_errors():
+            offsets = [*(_start_of(metadata.row_group(group)) for group in range(metadata.num_row_groups)), footer]
+        if any(one >= other for one, other in pairwise(offsets)):
+            return Plan()
+        return Plan(index=Index(self._starts, offsets, [(0, HEAD_BYTES), (footer, size)]))
 
-    def _batches(self, number: int) -> Iterator[Any]:
-        if self._parquet is not None:
-            yield from self._parquet.iter_batches(row_groups=[number], columns=self._columns, batch_size=BATCH_ROWS)
-        else:
-            batch = self._batch(number).select(self._columns)
-            yield from (batch.slice(position, BATCH_ROWS) for position in range(0, batch.num_rows, BATCH_ROWS))
+    def _batches(self, part: int) -> Iterator[Any]:
+        """Those of this row group or record batch, and of all later ones."""
+        for number in range(part, len(self._starts) - 1):
+            if self._parquet is None:
+                batch = self._batch(number).select(self._columns)
+                batch.validate(full=True)  # its offsets may point anywhere
+                yield batch
+                continue
+            group = self._parquet.metadata.row_group(number)
+            rows = max(1, min(BATCH_ROWS, BATCH_BYTES * group.num_rows // max(1, group.total_byte_size)))
+            yield from self._parquet.iter_batches(rows, [number], self._columns, use_threads=False)
+
+    def _table(self, first: int, last: int) -> Any:
+        import pyarrow
+
+        last = min(last, self.count(), first + max(1, CELLS_AT_ONCE // max(1, len(self._columns))))
+        start, batches = self._decoded
+        end, part = start + sum(map(len, batches)), bisect_right(self._starts, first) - 1
+        later, self._later = self._later, None  # an error ends it
+        if later is None or first < start or end < self._starts[part]:
+            start, end, batches, later = self._starts[part], self._starts[part], [], self._batches(part)
+        while True:
+            while batches and start + len(batches[0]) <= first:
+                start += len(batches.pop(0))
+            if end >= last:
+                break
+            if (batch := next(later, None)) is None:
+                raise InvalidArgument("the input has fewer rows than it declares")
+            batches.append(batch)
+            end += len(batch)
+        self._decoded, self._later = (start, batches), later
+        return pyarrow.Table.from_batches(batches).slice(first - start, last - first)
+
+    def read_arrow(self, first: int, last: int, budget: Budget) -> Chunk:
+        if not self._is_flat:
+            return self.read(first, last, budget)
+        with self._input_errors():
+            table = self._table(first, last)
+        used = table.select(self._used).replace_schema_metadata(self._metadata)
+        return Chunk(range(first, first + len(table)), ArrowRows(used), self._keep(table))
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        last = min(last, first + max(1, CELLS_AT_ONCE // max(1, len(self._columns))))
-        position, rows = self._cursor
-        if position != first:
-            rows = self._rows(first)
         with self._input_errors():
-            found = [self._objects.to_row(self._restore_ints(row)) for row in islice(rows, last - first)]
-        self._cursor = (first + len(found), rows)
-        return Chunk(list(range(first, first + len(found))), found)
+            table = self._table(first, last)
+            rows = table.select(self._used).to_pylist()
+        found = [self._objects.to_row(_with_integers(row) if self._has_text else row) for row in rows]
+        return Chunk(range(first, first + len(table)), found, self._keep(table))
 
-    def _restore_ints(self, row: dict[str, object]) -> dict[str, object]:
-        """pandas turns integers into floats if one is missing: as text, 3.0 is 3."""
-        for name in self._int_columns:
-            cell = row[name]
-            if isinstance(cell, float) and cell.is_integer():
-                row[name] = int(cell)
-        return row
+    def _keep(self, table: Any) -> Any:
+        return table.select(self._kept).replace_schema_metadata() if self._kept else None
 
     def close(self) -> None:
         self._file.close()
+
+
+def _with_integers(row: dict[str, object]) -> dict[str, object]:
+    """pandas turns integers into floats if one is missing: as text, 3.0 is 3, and NaN is none."""
+    floats = {name: cell for name, cell in row.items() if isinstance(cell, float) and not abs(cell) >= 2**53}
+    return row | {
+        name: int(cell) if cell.is_integer() else cell if cell == cell else None for name, cell in floats.items()
+    }
+
+
+def _without_index(schema: Any) -> dict[str, str] | None:
+    """Metadata with which pandas restores its own types, and takes a named index as a column."""
+    metadata = schema.pandas_metadata
+    return {"pandas": json.dumps(metadata | {"index_columns": [], "column_indexes": []})} if metadata else None
+
+
+def _start_of(group: Any) -> int:
+    columns = map(group.column, range(group.num_columns))
+    return min((one.dictionary_page_offset or one.data_page_offset for one in columns), default=0)
 
 
 def _map_file(file: IO[bytes]) -> bytes | mmap.mmap:
@@ -140,10 +193,6 @@ def _read_stream(reader: Any) -> tuple[Any, list[Any]]:
             raise InvalidArgument(f"the stream has more than {EXPANSION_BYTES_MAX >> 20} MiB: save it as Parquet")
         batches.append(batch)
     return reader.schema, batches
-
-
-def _is_integral(cell: object) -> bool:
-    return cell is None or (isinstance(cell, float) and (cell != cell or cell.is_integer()))
 
 
 def _index_columns(schema: Any) -> set[str]:

@@ -4,16 +4,19 @@ from __future__ import annotations
 import csv
 import re
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import IO, Final
+from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.cells import Notation
+from idunno.inputs.common.cells import BOOLEANS, Notation, is_number
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.record_file import RecordFile
-from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, MEMBER_BYTES_MAX, Bad, Budget, Chunk, Table
+from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk, Table
+from idunno.inputs.tables import plain_text
 from idunno.inputs.tables.dialects import BLANKS, NO_SEP, POINT_HINT, detect_dialect
+from idunno.inputs.tables.kept import kept_columns, of_text
+from idunno.models.plans import Index
 
 HEAD_BYTES: Final = 1024 * 1024
 """The sample for format detection has this size or HEAD_ROWS lines, and at least three lines."""
@@ -36,7 +39,7 @@ class _Malformed(list[str]):
 class Delimited(RecordFile):
     """A text table. `file` holds UTF-8, or bytes of another encoding in cells of text."""
 
-    def __init__(self, file: IO[bytes], want: ColumnSpec) -> None:
+    def __init__(self, file: IO[bytes], want: ColumnSpec, index: Index | None = None) -> None:
         start = file.tell()
         head: list[bytes] = []
         size = 0
@@ -49,16 +52,23 @@ class Delimited(RecordFile):
             head.append(line)
             size += len(line)
         at_eof = not file.read(1)
-        detection = detect_dialect([_decode_sample(line) for line in head], want, at_eof=at_eof)
+        detection = detect_dialect([decode_sample(line) for line in head], want, at_eof=at_eof)
         self._dialect, self._layout = detection.dialect, detection.layout
         self.note = detection.layout.note
         self._text_columns = [index for i, index in enumerate(self._layout.indices) if want.is_text(i)]
         width = self._layout.width
-        self._headers = [record for record in detection.above if len(record) == width > 1] if self._text_columns else []
+        above, body = detection.records[: self._layout.first], detection.records[self._layout.first :]
+        has_strings = self._text_columns or want.is_untyped
+        self._headers = [record for record in above if len(record) == width > 1] if has_strings else []
+        self._header_lines = [line.strip() for line in head[: detection.lines]] if self._headers else []
+        self._kept = kept_columns(self._layout.header, want)
+        self._read_columns = [*(self._layout.indices if want.is_untyped else self._text_columns), *self._kept.values()]
+        self._arrow_types = _arrow_types(body, self._layout.indices, self._read_columns)
+        self._is_untyped = want.is_untyped
         self._saw_non_utf8 = False  # in the current record
         self._suspect = "." if self._layout.notation.is_ambiguous else '"' if self._dialect.unquoted else ""
         self._saw_suspect = False  # the current record has `_suspect`, which the sample left ambiguous
-        super().__init__(file, start + sum(map(len, head[: detection.lines])))
+        super().__init__(file, start + sum(map(len, head[: detection.lines])), index)
 
     def _decode_lines(self, lines: Iterator[bytes]) -> Iterator[str]:
         for line in lines:
@@ -68,7 +78,7 @@ class Delimited(RecordFile):
                 self._saw_non_utf8 = True
                 yield _decode(line)
 
-    def _scan(self, lines: Iterator[str]) -> Iterator[str]:
+    def _watch(self, lines: Iterator[str]) -> Iterator[str]:
         for line in lines:
             if self._suspect in line:
                 self._saw_suspect = True
@@ -109,6 +119,7 @@ class Delimited(RecordFile):
             try:
                 cells = next(self._dialect.reader(map(_decode, source)), [])
             except csv.Error as error:
+                self._has_looked_ahead = True
                 pending.extendleft(reversed(taken[1:]))
                 self._offset -= sum(map(len, taken[1:]))
                 cells = _Malformed(str(error).replace(repr(NO_SEP), "the end of the line"))
@@ -130,28 +141,63 @@ class Delimited(RecordFile):
         """Whether a record is an empty line in a table of several columns, and so not a row."""
         return self._layout.width > 1 and len(cells) < 2 and not any(map(str.strip, cells))
 
+    @property
+    def _is_plain(self) -> bool:
+        dialect = self._dialect
+        is_odd = dialect.spaced or dialect.per_line or dialect.backslash or dialect.separator in (BLANKS, NO_SEP)
+        return self._layout.width > 1 and dialect.separator.isascii() and not is_odd
+
+    def _count_plain(self, block: bytes) -> int | None:
+        separator, quotes = self._dialect.separator.encode(), self._dialect.quotes
+        return plain_text.count_records(block, separator, quotes=quotes) if self._is_plain else None
+
+    def _parse_plain(self, block: bytes) -> Any:
+        layout, separator = self._layout, self._dialect.separator.encode()
+        if not self._is_plain or (layout.notation.is_ambiguous and b"." in block):
+            return None
+        kept_numbers = set(self._kept.values()) & set(layout.indices) - set(self._text_columns)
+        if (self._is_untyped or kept_numbers) and layout.notation not in (Notation(), Notation(is_ambiguous=True)):
+            return None
+        has_numbers = any(kind != "string" for kind in self._arrow_types.values())  # which reject a header
+        if not has_numbers and any(separator in line and line in block for line in self._header_lines):
+            return None
+        arguments = block, separator, layout.width, self._arrow_types
+        table = plain_text.parse_records(*arguments, quotes=self._dialect.quotes, decimal=layout.notation.decimal)
+        return table if table is None or self._is_untyped else plain_text.with_numbers(table, kept_numbers)
+
+    def _chunk_of(self, ids: range, table: Any) -> Chunk:
+        names = set(table.column_names)
+        used = [name if (name := f"number {index}") in names else str(index) for index in self._layout.indices]
+        kept = of_text({name: table[str(index)] for name, index in self._kept.items()}) if self._kept else None
+        return Chunk(ids, ArrowRows(table.select(used), all_text=True), kept)
+
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        rows = None
+        found = None
         if not self._dialect.per_line:
             with suppress(csv.Error):  # then each record is parsed alone
                 text = self._decode_lines(self._lines_from(first))
-                rows = self._rows(self._dialect.reader(self._scan(text) if self._suspect else text), last - first)
-        if rows is None:
+                found = self._rows(self._dialect.reader(self._watch(text) if self._suspect else text), last - first)
+        if found is None:
             lines = self._lines_from(first)
-            rows = self._rows((cells for line in lines for cells in self._parse_from(line, lines)), last - first)
+            found = self._rows((cells for line in lines for cells in self._parse_from(line, lines)), last - first)
+        rows, records = found
         self._next = (first + len(rows), self._offset)
-        return Chunk(list(range(first, first + len(rows))), Table(rows, all_text=True))
+        kept = {name: [_kept_cell(cells, index) for cells in records] for name, index in self._kept.items()}
+        return Chunk(range(first, first + len(rows)), Table(rows, all_text=True), of_text(kept) if kept else None)
 
-    def _rows(self, records: Iterator[list[str]], limit: int) -> list[list[object] | Bad]:
+    def _rows(self, records: Iterator[list[str]], limit: int) -> tuple[list[list[object] | Bad], list[list[str]]]:
+        """The rows, and the record of each."""
         width, indices = self._layout.width, self._layout.indices
         all_cells = indices == tuple(range(width))
         converts, suspect = self._layout.notation != Notation() or self._dialect.unquoted, self._suspect
         rows: list[list[object] | Bad] = []
+        taken: list[list[str]] = []
         limit = min(limit, max(1, CELLS_AT_ONCE // width))
         while len(rows) < limit:
             cells = next(records, None)
             if cells is None:
                 break
+            taken[len(rows) :] = [cells]
             if len(cells) != width:
                 if isinstance(cells, _Malformed):
                     rows.append(Bad(f"is not a valid record: {cells.why}"))
@@ -165,7 +211,7 @@ class Delimited(RecordFile):
                     cells = [""]
             if self._saw_non_utf8:
                 self._saw_non_utf8 = False
-                if any(not _is_utf8(cells[index]) for index in self._text_columns):
+                if any(not _is_utf8(cells[index]) for index in self._read_columns):
                     rows.append(Bad("is not UTF-8: save the file as CSV UTF-8"))
                     continue
             if cells in self._headers:  # with numeric columns it would fail to parse
@@ -175,7 +221,7 @@ class Delimited(RecordFile):
                 rows.append(self._convert(cells))
             else:
                 rows.append(cells if all_cells else [cells[index] for index in indices])  # type: ignore[arg-type]
-        return rows
+        return rows, taken[: len(rows)]
 
     def _convert(self, cells: list[str]) -> list[object] | Bad:
         """The cells that the model gets, with numbers in plain notation."""
@@ -184,7 +230,7 @@ class Delimited(RecordFile):
         found: list[object] = []
         for index in self._layout.indices:
             cell = cells[index]
-            if index not in self._text_columns:
+            if index not in self._text_columns and (not self._is_untyped or is_number(cell)):
                 number = self._layout.notation.to_plain(cell)
                 if number is None and self._layout.notation.is_ambiguous and "." in cell:
                     return Bad(f"holds {cell[:40]!r}, which {POINT_HINT}")
@@ -197,7 +243,22 @@ class Delimited(RecordFile):
         return found
 
 
-def _decode_sample(line: bytes) -> str:
+def _arrow_types(body: Sequence[list[str]], used: Sequence[int], strings: Sequence[int]) -> dict[int, str]:
+    """How pyarrow reads each column. Integers are floats too, as for a cell `5.0`."""
+    types = {}
+    for index in used:
+        first = next((cell for record in body for cell in record[index : index + 1] if cell), "")
+        types[index] = "bool" if first.lower() in BOOLEANS else "float64"
+    return types | dict.fromkeys(strings, "string")
+
+
+def _kept_cell(cells: list[str], index: int) -> str | None:
+    if index >= len(cells):
+        return None
+    return cells[index] if cells[index].isascii() else cells[index].encode(errors="replace").decode()
+
+
+def decode_sample(line: bytes) -> str:
     """A sample line, decoded leniently: numbers and column names are readable in any encoding."""
     try:
         return line.decode()

@@ -61,7 +61,7 @@ class Detection:
     dialect: Dialect
     layout: Layout
     lines: int  # the number of lines above the first row
-    above: list[list[str]]  # the records in those lines
+    records: list[list[str]]  # of the sample
 
 
 def detect_dialect(lines: Sequence[str], want: ColumnSpec, *, at_eof: bool) -> Detection:
@@ -79,8 +79,17 @@ def detect_dialect(lines: Sequence[str], want: ColumnSpec, *, at_eof: bool) -> D
         samples[NO_SEP] = _line_by_line(lines, samples[NO_SEP], want)
     picked = _choose_for_text(samples, want) if want.is_one_text and not sep_lines else _choose_for_table(samples, want)
     sample = samples[picked[0]]
-    first = picked[1].first
-    return Detection(sample.dialect, picked[1], sep_lines + sample.starts[first], sample.records[:first])
+    first, dialect = picked[1].first, sample.dialect
+    if want.is_untyped and want.names and _is_spaced(sample.records, picked[1], want):
+        dialect = replace(dialect, spaced=True)
+    return Detection(dialect, picked[1], sep_lines + sample.starts[first], sample.records)
+
+
+def _is_spaced(records: Sequence[Sequence[str]], layout: Layout, want: ColumnSpec) -> bool:
+    """Whether a blank follows each separator, in the header too. A model whose names have such
+    blanks was trained on cells that have them."""
+    cells = (cell for record in records if len(record) == layout.width for cell in record[1:] if cell)
+    return layout.width > 1 and all(cell[0] == " " for cell in cells) and not any(one[:1] == " " for one in want.names)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,10 +10,13 @@ from typing import IO, Any, Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.decompression import read_all
 from idunno.inputs.common.record_file import RecordFile
-from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, Bad, Budget, Chunk
+from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk
+from idunno.inputs.tables import plain_text
 from idunno.inputs.tables.objects import Objects, rows
+from idunno.models.plans import Index
 from idunno.models.signature import Signature
 
 HEAD_BYTES: Final = 1024 * 1024
@@ -33,8 +36,8 @@ class NotJson(InvalidArgument):
 class JsonLines(RecordFile):
     """One value a line. Empty lines are skipped."""
 
-    def __init__(self, file: IO[bytes], signature: Signature) -> None:
-        super().__init__(file, file.tell())
+    def __init__(self, file: IO[bytes], signature: Signature, want: ColumnSpec, index: Index | None = None) -> None:
+        super().__init__(file, file.tell(), index)
         head: list[object] = []
         size = 0
         for line in self._lines(self._offset):
@@ -45,7 +48,8 @@ class JsonLines(RecordFile):
                     break
         if not head:
             raise InvalidArgument("the input has no rows")
-        self._objects = Objects(head, signature)
+        self._objects = Objects(head, signature, want)
+        self._arrow_types, self._fields = self._objects.arrow_types(head, want)
         self.note = self._objects.note
 
     def _skip_records(self, lines: Iterator[bytes]) -> Iterator[bool]:
@@ -53,13 +57,26 @@ class JsonLines(RecordFile):
             if line.strip():
                 yield True
 
+    def _count_plain(self, block: bytes) -> int | None:
+        return plain_text.count_lines(block)
+
+    def _parse_plain(self, block: bytes) -> Any:
+        return plain_text.parse_objects(block, self._arrow_types, self._fields) if self._arrow_types else None
+
+    def _chunk_of(self, ids: range, table: Any) -> Chunk:
+        keys, kept = list(self._objects.keys), list(self._objects.kept)
+        return Chunk(ids, ArrowRows(table.select(keys)), table.select(kept) if kept else None)
+
+    def read_arrow(self, first: int, last: int, budget: Budget) -> Chunk:
+        return (super().read_arrow if self._arrow_types else self.read)(first, last, budget)
+
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         to_row = self._objects.to_row
         lines = list(islice((line for line in self._lines_from(first) if line.strip()), last - first))
         self._next = (first + len(lines), self._offset)
         values = (to_row(_value(line)) for line in lines)
-        ids: list[int | str] = list(range(first, first + len(lines)))
-        return Chunk(ids, values if sum(map(len, lines)) > EAGER_BYTES_MAX else list(values))
+        ids, kept = range(first, first + len(lines)), self._objects.keep(map(_value, lines))
+        return Chunk(ids, values if sum(map(len, lines)) > EAGER_BYTES_MAX else list(values), kept)
 
 
 def _value(line: bytes) -> Any:
@@ -77,15 +94,16 @@ class JsonDocument:
 
     note = ""
 
-    def __init__(self, file: IO[bytes], signature: Signature) -> None:
+    def __init__(self, file: IO[bytes], signature: Signature, want: ColumnSpec) -> None:
         content = read_all(file, "JSON document", "save it with one row a line, as .jsonl")
         values = _values(content)
         found = rows(values[0], signature) if len(values) == 1 else values
         if not found:
             raise InvalidArgument("the input has no rows")
-        objects = Objects(found[:HEAD_ROWS], signature)
+        objects = Objects(found[:HEAD_ROWS], signature, want)
         self.note = objects.note
         self._rows = [objects.to_row(value) for value in found]
+        self._kept = objects.keep(found)
         file.close()
 
     def count(self) -> int:
@@ -93,7 +111,8 @@ class JsonDocument:
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         values = self._rows[first:last]
-        return Chunk(list(range(first, first + len(values))), values)
+        kept = None if self._kept is None else self._kept.slice(first, len(values))
+        return Chunk(range(first, first + len(values)), values, kept)
 
     def close(self) -> None:
         self._rows = []

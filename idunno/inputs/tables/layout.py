@@ -49,6 +49,7 @@ class Layout:
     note: str = ""
     valid_fraction: float = 1.0  # the share of the sample's records that is usable
     has_names: bool = False  # the header has the names that the model expects
+    header: tuple[str, ...] = ()  # without the empty columns at the end
 
 
 def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
@@ -59,7 +60,7 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
         return _text_layout(records, want)
     records = _trim_separators(records)
     if not any(is_number(cell) for record in records[:SAMPLE_ROWS] for cell in record):
-        check_tokenized(_names(next(record for record in records if not is_blank(record))), want.inputs)
+        check_tokenized(names_of(next(record for record in records if not is_blank(record))), want.inputs)
     width = _width(records)
     first, header, warning = _find_header(records, width, want)
     body = [record for record in records[first:] if not is_blank(record)]
@@ -71,7 +72,8 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
         given, header = header, _pad_header(header, body, width)
         if len(header) > len(given) and not header[0] and not _is_index_column([row[0] for row in body if row]):
             warning = "; ".join(filter(None, (warning, "the first column has no name in the header and was skipped")))
-        found = match_columns(_trim_header(header, body, want), want)
+        header = _trim_header(header, body, want)
+        found = match_columns(header, want)
     last = max(i for i, record in enumerate(records) if not is_blank(record))
     if width > 1 and any(len(record) > 1 and is_blank(record) for record in records[first:last]):
         warning = "; ".join(filter(None, (warning, "rows without a value were given to the model like the others")))
@@ -81,9 +83,8 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
     if not fraction and numbers:
         check_tokenized(header or ("",), want.inputs)
     note = "; ".join(filter(None, (warning, found.note)))
-    return Layout(
-        first, found.indices, width, notation, note, fraction, has_names=bool(want.names) and header is not None
-    )
+    has_names = bool(want.names) and header is not None
+    return Layout(first, found.indices, width, notation, note, fraction, has_names, tuple(header or ()))
 
 
 def is_blank(record: Record) -> bool:
@@ -123,7 +124,7 @@ def _is_index_column(cells: Sequence[object]) -> bool:
     return None in numbers or numbers == list(range(numbers[0] or 0, (numbers[0] or 0) + len(numbers)))
 
 
-def _trim_header(header: Sequence[str], body: Sequence[Record], want: ColumnSpec) -> Sequence[str]:
+def _trim_header(header: list[str], body: Sequence[Record], want: ColumnSpec) -> list[str]:
     """The header without empty columns at the end of all lines."""
     end = len(header)
     while end > (want.width or 1) and not header[end - 1].strip() and all(_is_empty_at(row, end - 1) for row in body):
@@ -144,7 +145,7 @@ def _find_header(records: Sequence[Record], width: int, want: ColumnSpec) -> tup
     if want.names:
         # A title may pass for a row with one string and missing values.
         for i, record in enumerate(records[: len(records) if start is None else max(start + 1, TITLES_MAX)]):
-            names = _names(record)
+            names = names_of(record)
             if len(names) not in (width, width - 1) or is_blank(record):
                 continue
             try:
@@ -153,22 +154,22 @@ def _find_header(records: Sequence[Record], width: int, want: ColumnSpec) -> tup
                 continue
             return _skip_units(records, i, width, names)
         for i, record in enumerate(records[: 1 if start is None else start + 1]):
-            if len(record) in (width, width - 1) and has_expected_name(_names(record), want):
-                return _skip_units(records, i, width, _names(record))  # some expected names are missing
+            if len(record) in (width, width - 1) and has_expected_name(names_of(record), want):
+                return _skip_units(records, i, width, names_of(record))  # some expected names are missing
     if start is None:
         start = next(i for i, record in enumerate(records) if len(record) == width and not is_blank(record))
         if len(want.text_mask) == 1 and not want.text_mask[0]:
             if len(records) == start + 1:
                 raise InvalidArgument("the input has a header and no rows")
-            return start + 1, _names(records[start]), ""
+            return start + 1, names_of(records[start]), ""
     above = _header_index(records[:start], width)
     commented = _comment_header(records[:start], width)
     if commented is not None and (above is None or str(records[above][0]).startswith("#")):
         return start, commented, ""
     if above is not None:
-        return _skip_units(records, above, width, _names(records[above]))
+        return _skip_units(records, above, width, names_of(records[above]))
     for record in records[:start]:
-        names = [name for name in _names(record) if name]
+        names = [name for name in names_of(record) if name]
         if len(names) > 1 and not str(record[0]).startswith("#") and not any(map(is_number, names)):
             raise InvalidArgument(
                 f"the first line has {len(names)} names ({listed(names)}), the others have {width} cells: write one name "
@@ -180,7 +181,25 @@ def _find_header(records: Sequence[Record], width: int, want: ColumnSpec) -> tup
     return first, header, warning
 
 
-def _names(record: Record) -> list[str]:
+def find_any_header(records: Sequence[Record], width: int) -> tuple[int, list[str] | None]:
+    """The header's index and names, for a model that does not say which columns hold numbers. It is
+    above the first row with a number, and has none itself."""
+    top = records[:TITLES_MAX]
+    filled = [
+        i
+        for i, record in enumerate(top)
+        if len(record) in (width, width - 1) and 2 * sum(not is_empty(cell) for cell in record) > width
+    ]
+    start = next((i for i in filled if any(map(is_number, top[i]))), None)
+    if start is not None and (commented := _comment_header(top[:start], width)) is not None:
+        return start - 1, commented
+    at = _header_index(top[: next(iter(filled), len(top)) + 1 if start is None else start], width)
+    if at is None and start is None:
+        at = next((i for i, record in enumerate(records) if len(record) == width and not is_blank(record)), None)
+    return (-1, None) if at is None or any(map(is_number, records[at])) else (at, names_of(records[at]))
+
+
+def names_of(record: Record) -> list[str]:
     """The cells as names of columns. numpy.savetxt writes "# " before them."""
     names = ["" if cell is None else str(cell).strip() for cell in record]
     if names and names[0].startswith("#"):
@@ -270,7 +289,7 @@ def _comment_header(records: Sequence[Record], width: int) -> list[str] | None:
     """The names in the last comment above the data, as numpy.savetxt writes them."""
     if not records or not str(records[-1][0] if records[-1] else "").lstrip().startswith("#"):
         return None
-    names = _names(records[-1])
+    names = names_of(records[-1])
     return names if len(names) == width and not any(map(is_number, names)) else None
 
 
@@ -401,7 +420,7 @@ def _text_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
     top = records[first]
     body = [record for record in records[first + 1 :] if not is_blank(record)]
     if width > 1:
-        names = _names(top)
+        names = names_of(top)
         if any(map(is_number, names)):
             raise InvalidArgument(
                 f"the input has {width} columns without names, the model expects one string: write the names into the first "
@@ -426,12 +445,12 @@ def _text_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
                 f"the model expects one string, and the column {name!r} holds numbers: name the column with the strings text"
             )
         fraction = _valid_fraction(body, width, ()) if body else 0.0
-        return Layout(first + 1, found.indices, width, note=found.note, valid_fraction=fraction)
+        return Layout(first + 1, found.indices, width, note=found.note, valid_fraction=fraction, header=tuple(names))
     word = str(top[0]).strip()
     if is_text_header(word, want):
         if not body:
             raise InvalidArgument("the input has a header and no rows")
-        return Layout(first + 1, (0,), 1)
+        return Layout(first + 1, (0,), 1, header=(word,))
     if body and (len(word.split()) == 1 or is_text_name(word)):
         if word == "0" and not all(is_number(row[0]) for row in body):  # pandas' name of the only column
             return Layout(first + 1, (0,), 1)

@@ -5,7 +5,7 @@
 #         whether a list is one row or many.
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
@@ -13,6 +13,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.column_matching import ColumnSpec, check_tokenized, column_spec, fold_name, match_columns
 from idunno.inputs.common.rows import Bad
 from idunno.inputs.common.shapes import is_one_row, shape_of
+from idunno.inputs.tables.kept import kept_columns, of_values
 from idunno.models.columns import listed
 from idunno.models.signature import IMAGE, Signature, TensorSpec, row_size, takes_raw
 
@@ -22,60 +23,90 @@ SIBLING_KEYS: Final = frozenset(
     ("signature_name", "parameters", "schema", "index", "columns", "names", "name", "count", "total")
 )
 """Keys that may accompany a wrapper key."""
+_ARROW_TYPES: Final = {
+    frozenset(kinds): name
+    for name, *kinds in (("int64", int), ("float64", float), ("float64", int, float), ("bool", bool), ("string", str))
+}
 
 
 class Objects:
     """Converts JSON objects to rows: dicts by input name, or the expected cells in order."""
 
-    def __init__(self, head: Sequence[object], signature: Signature) -> None:
-        self.note = ""
+    def __init__(self, head: Sequence[object], signature: Signature, want: ColumnSpec | None = None) -> None:
+        self.note, want = "", want or column_spec(signature)
         self._inputs = tuple(spec.name for spec in signature.inputs)
         self._by_input = len(self._inputs) > 1
         self._is_raw = takes_raw(signature)
-        if self._is_raw:
-            return
         names: dict[str, None] = {}
         records = [value for value in head if isinstance(value, dict) and value]
         self._originals: dict[str, str] = {}  # the original of each normalized name
         for record in sorted(records, key=len, reverse=True):  # one that omits missing values does not show the order
-            names.update(dict.fromkeys(self._respell(record) if record.keys() - names.keys() else record))
-            if len(names) > len(self._originals):
+            is_new = not self._is_raw and names and record.keys() - names.keys()
+            names.update(dict.fromkeys(self._respell(record) if is_new else record))
+            if len(names) > len(self._originals) and not self._is_raw:
                 self._originals = {fold_name(name): name for name in reversed(names)}
         self._fields = tuple(names)
-        self._keys: tuple[str, ...] = self._inputs
-        want = column_spec(signature)
+        self.kept = tuple(self._fields[index] for index in kept_columns(self._fields, want).values())
+        self.keys: tuple[str, ...] = self._inputs
+        """The fields that the model gets, in its order."""
+        if self._is_raw:
+            declared = {column.name for column in signature.schema}
+            self._dropped = frozenset(() if want.keep_all or want.names else self.kept) - declared
+            self.keys = tuple(name for name in self._fields if name not in self._dropped)
+            return
         if not records:
             return
         if len(names) == 1 and [spec.meaning for spec in signature.inputs] == [IMAGE]:
-            self._keys = self._fields  # as {"b64": ...}: whatever its name, it holds the image
-        elif not set(self._inputs) <= names.keys():
+            self.keys = self._fields  # as {"b64": ...}: whatever its name, it holds the image
+        elif not set(self._inputs) <= names.keys() or want.is_chosen:
             if self._by_input and not want.names:
                 check_tokenized(self._fields, self._inputs)
                 raise InvalidArgument(
                     f"the input has {listed(self._fields)}, the model's inputs are {listed(self._inputs)}"
                 )
             self._by_input = False
-            self._keys, self.note = _select_keys(records, self._fields, want)
-        self._get = itemgetter(*self._keys)
-        complete = [record for record in records if all(key in record for key in self._keys)]
+            self.keys, self.note = _select_keys(records, self._fields, want)
+        self._get = itemgetter(*self.keys)
+        complete = [record for record in records if all(key in record for key in self.keys)]
         if complete:  # a name that only incomplete records have may be a misspelling
             self._fields = tuple(dict.fromkeys(name for record in complete for name in record))
 
     def to_row(self, value: object) -> object:
         """The value that the model gets for an object; any other value stays as it is."""
-        if self._is_raw or not isinstance(value, dict):
+        if not isinstance(value, dict):
             return value
+        if self._is_raw:
+            return {name: cell for name, cell in value.items() if name not in self._dropped} if self._dropped else value
         try:
             cells = self._get(value)
         except (KeyError, AttributeError):
             value = self._respell(value)
             if value.keys() - set(self._fields) or not value:
                 return Bad(f"has the fields {listed(list(value))}, the others have {listed(self._fields)}")
-            cells = tuple(value.get(key) for key in self._keys)
-            cells = cells[0] if len(self._keys) == 1 else cells
-        if len(self._keys) == 1:
+            cells = tuple(value.get(key) for key in self.keys)
+            cells = cells[0] if len(self.keys) == 1 else cells
+        if len(self.keys) == 1:
             return cells
         return dict(zip(self._inputs, cells, strict=True)) if self._by_input else list(cells)
+
+    def keep(self, values: Iterable[object]) -> Any:
+        """An Arrow table with the kept fields of these values; None if none are kept."""
+        if not self.kept:
+            return None
+        rows = [list(map(value.get, self.kept)) if isinstance(value, dict) else None for value in values]
+        return of_values({name: [row and row[at] for row in rows] for at, name in enumerate(self.kept)})
+
+    def arrow_types(self, head: Sequence[object], want: ColumnSpec) -> tuple[dict[str, str], tuple[str, ...]]:
+        """pyarrow's types for the model's and the kept fields, if it can read them; all fields."""
+        if self._is_raw or not all(isinstance(value, dict) for value in head) or want.width != len(self.keys):
+            return {}, ()
+        types = {}
+        for name in dict.fromkeys((*self.keys, *self.kept)):
+            kinds = frozenset(type(value.get(name)) for value in head) - {type(None)}  # type: ignore[attr-defined]
+            if kinds not in _ARROW_TYPES:
+                return {}, ()
+            types[name] = "float64" if kinds == {int} and name not in self.kept else _ARROW_TYPES[kinds]
+        return types, self._fields
 
     def _respell(self, record: dict[str, Any]) -> dict[str, Any]:
         """Spell the record's keys as the other records do: "Age" becomes "age"."""
@@ -92,8 +123,9 @@ def _select_keys(
     """The keys that the model expects, in its order, and a note."""
     nested = [name for name in names if any(isinstance(record.get(name), list | dict) for record in records)]
     if nested and not want.names:
-        if len(names) == 1:
-            return tuple(names), ""
+        kept = () if want.keep_all else kept_columns(names, want)
+        if len(used := tuple(name for name in names if name not in kept) or tuple(names)) == 1:
+            return used, ""
         raise InvalidArgument(
             f"the input has lists in {listed(nested)} and other fields beside them: omit what does not belong to "
             f"{want.model}"

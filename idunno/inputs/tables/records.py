@@ -1,102 +1,89 @@
-# Reads tables for a model that does not declare its columns' types.
-#
-# Rule 1: the first rows decide which columns are text, so all workers of a job read alike. A column
-#         is text if a cell is not a number, or has a leading zero, as 01067 has.
-# Rule 2: a row becomes an object by the header's names, and a list if there is no header.
+# Finds the columns of a text file or sheet for a model that takes any. The table is then read like
+# one for a model that names them.
 from __future__ import annotations
 
 import csv
-import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from dataclasses import replace
 from itertools import islice
 from typing import IO, Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.cells import BOOLEANS, is_empty, is_missing, is_number, number
-from idunno.inputs.common.column_matching import ColumnSpec, column_spec, has_expected_name, is_index, match_columns
-from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Reader, Table
-from idunno.inputs.tables.layout import Record, is_blank
+from idunno.inputs.common.column_matching import (
+    ColumnSpec,
+    find_column,
+    has_expected_name,
+    is_index,
+    match_columns,
+    with_unnamed,
+)
+from idunno.inputs.common.rows import HEAD_ROWS
+from idunno.inputs.tables.delimited import decode_sample
+from idunno.inputs.tables.layout import TITLES_MAX, Record, find_any_header, is_blank, names_of
+from idunno.inputs.tables.schemas import is_text
 from idunno.models.columns import listed
-from idunno.models.signature import Signature
+from idunno.models.signature import BYTES, DATETIME, TEXT, Signature
 
 HEAD_BYTES: Final = 1024 * 1024
-_LEADING_ZERO: Final = re.compile(r"\s*0\d+\s*")
 
 
-class Records:
-    """`head`: the table's first records. `reader` opens the table for the given columns."""
-
-    def __init__(self, head: Sequence[Record], signature: Signature, reader: Callable[[ColumnSpec], Reader]) -> None:
-        self._want = _infer_columns([record for record in head if not is_blank(record)], signature)
-        self._source = reader(self._want)
-        self.note = self._source.note
-
-    def count(self) -> int:
-        return self._source.count()
-
-    def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        chunk = self._source.read(first, last, budget)
-        assert isinstance(chunk.rows, Table)
-        return Chunk(chunk.ids, [row if isinstance(row, Bad) else self._to_row(row) for row in chunk.rows.rows])
-
-    def close(self) -> None:
-        self._source.close()
-
-    def _to_row(self, row: Sequence[object]) -> object:
-        want = self._want
-        cells: list[object] = []
-        for index, cell in enumerate(row):
-            if is_empty(cell) if want.is_text(index) else is_missing(cell):
-                cells.append(None)
-            elif want.is_text(index) or not isinstance(cell, str):
-                cells.append(cell)
-            elif (found := number(cell)) is None:
-                column = want.names[index] if want.names else index + 1
-                return Bad(f"holds the text {cell[:40]!r} in column {column}, where the first rows have numbers")
-            else:
-                cells.append(bool(found) if cell.strip().lower() in BOOLEANS else found)
-        return dict(zip(want.names, cells, strict=True)) if want.names else cells
-
-
-def _infer_columns(records: Sequence[Record], signature: Signature) -> ColumnSpec:
-    """Raises InvalidArgument."""
-    if not records:
+def infer_columns(records: Sequence[Record], want: ColumnSpec, signature: Signature) -> ColumnSpec:
+    """`want` with the columns in these first records. Raises InvalidArgument."""
+    filled = [record for record in records if not is_blank(record)]
+    if not filled:
         raise InvalidArgument("the input has no rows")
-    want = column_spec(signature)
-    width = max(map(len, records[: HEAD_ROWS // 20]), key=[len(record) for record in records].count)
-    records = [record for record in records if len(record) == width]  # without titles
-    top = ["" if cell is None else str(cell).strip() for cell in records[0]]
-    has_header = has_expected_name(top, want) if want.names else not any(map(is_number, top))
+    width = max(map(len, filled[: HEAD_ROWS // 20]), key=[len(record) for record in filled].count)
+    if want.names:
+        named = (i for i, record in enumerate(records[:TITLES_MAX]) if len(record) in (width, width - 1))
+        found = next((i for i in named if has_expected_name(names_of(records[i]), want)), None)
+        at, header = (-1, None) if found is None else (found, names_of(records[found]))
+    else:
+        at, header = find_any_header(records, width)
+    body = [record for record in records[at + 1 :] if len(record) == width]
     names, indices = want.names, tuple(range(len(want.names) or width))
-    if has_header and names:
-        indices = match_columns(top, want).indices
-    elif has_header:
-        indices = tuple(index for index, name in enumerate(top) if name and not (index == 0 and is_index(name)))
-        names = tuple(top[index] for index in indices)
+    if header is not None:
+        if len(header) < width:  # R omits the index's name, or the rows end in a separator
+            header = [*header, ""] if all(is_blank(record[-1:]) for record in body) else ["", *header]
+        indices = match_columns(header, want).indices if names else _used(header, body, want, signature)
+        names = names or tuple(with_unnamed(header)[index] for index in indices)
         if len(set(names)) < len(names):
-            raise InvalidArgument(f"several columns have the same name ({listed(top)}): give each a unique name")
+            raise InvalidArgument(f"several columns have the same name ({listed(header)}): give each a unique name")
     elif len(indices) != width:
-        raise InvalidArgument(f"the input has {width} columns ({listed(top)}), the model expects {listed(names, 9)}")
-    mask = tuple(any(_is_text(record[index]) for record in records[has_header:]) for index in indices)
-    return ColumnSpec(want.model, want.inputs, len(indices), mask if len(set(mask)) > 1 else mask[:1], names)
+        top = listed(names_of(next(record for record in filled if len(record) == width)))
+        raise InvalidArgument(f"the input has {width} columns ({top}), the model expects {listed(names, 9)}")
+    texts = {column.name for column in signature.schema if column.type in (TEXT, DATETIME, BYTES)}
+    mask = tuple(
+        name in texts or any(is_text(record[index]) for record in body)
+        for name, index in zip(names or indices, indices, strict=True)
+    )
+    mask = mask if len(set(mask)) > 1 else mask[:1]
+    return replace(want, width=len(indices), text_mask=mask, names=names, is_untyped=True)
 
 
-def _is_text(cell: object) -> bool:
-    if not isinstance(cell, str):
-        return not (cell is None or isinstance(cell, int | float))
-    return not (is_number(cell) or is_missing(cell)) or _LEADING_ZERO.fullmatch(cell) is not None
+def _used(header: Sequence[str], body: Sequence[Record], want: ColumnSpec, signature: Signature) -> tuple[int, ...]:
+    """All columns but an index, kept ones, and those with neither a name nor a value."""
+    declared = {column.name for column in signature.schema}
+    kept = {index for index in (find_column(header, name) for name in want.keep) if header[index] not in declared}
+    unused = kept | ({0} if is_index(header[0]) and len(header) > 1 else set())
+    filled = (i for i, name in enumerate(header) if name or not all(is_blank(record[i : i + 1]) for record in body))
+    if used := tuple(index for index in filled if index not in unused):
+        return used
+    raise InvalidArgument("the model gets no kept column, and the input has no others: use --keep-all")
 
 
 def head_of_text(file: IO[bytes]) -> list[list[str]]:
     """The first records of a text table. `file` stays where it is. Raises InvalidArgument."""
     start = file.tell()
-    lines = [line.decode("utf-8", "replace") for line in file.readlines(HEAD_BYTES)]
+    lines = [decode_sample(line) for line in file.readlines(HEAD_BYTES)[:HEAD_ROWS]]
     file.seek(start)
+    separators = "\t;|,"
+    if lines and lines[0].lower().startswith("sep=") and len(lines[0].rstrip("\r\n")) == 5:
+        separators = lines.pop(0)[4]
     try:
-        tables = [list(islice(filter(None, csv.reader(lines, delimiter=one)), HEAD_ROWS)) for one in "\t;|,"]
+        readers = (csv.reader(lines, delimiter=one, skipinitialspace=True) for one in separators)
+        return max((list(islice(reader, HEAD_ROWS)) for reader in readers), key=_evenness)
     except csv.Error as error:
         raise InvalidArgument(f"the input is not a readable table: {error}; save it as .jsonl") from error
-    return max(tables, key=_evenness)
 
 
 def _evenness(records: Sequence[Record]) -> int:

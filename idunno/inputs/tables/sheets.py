@@ -5,14 +5,14 @@ import io
 import zipfile
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import date, datetime, time
 from typing import IO, Final
-
-import python_calamine as calamine
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, read_all
 from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Table
+from idunno.inputs.tables.kept import kept_columns, of_values
 from idunno.inputs.tables.layout import Layout, detect_layout, is_blank
 from idunno.inputs.tables.sheet_formats import shown_with_zeros
 from idunno.models.columns import listed
@@ -36,18 +36,21 @@ class Sheet:
             self.note = "; ".join(filter(None, (self.note, "merged cells were repeated in each of their rows")))
         _check_zeros(content, name, grid, layout, want)
         rows: list[list[object] | Bad] = []
-        text_mask = [want.is_text(i) for i in range(len(layout.indices))]
+        text_mask = [want.is_text(i) or want.is_untyped for i in range(len(layout.indices))]
         for record in records:
             cells = [record[index] for index in layout.indices]
             rows.append([_as_shown(cell) if text else cell for cell, text in zip(cells, text_mask, strict=True)])
         self._rows = rows
+        kept = kept_columns(layout.header, want).items()
+        self._kept = of_values({name: _kept_cells(records, index) for name, index in kept}) if kept else None
 
     def count(self) -> int:
         return len(self._rows)
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         rows = self._rows[first:last]
-        return Chunk(list(range(first, first + len(rows))), Table(rows))
+        kept = None if self._kept is None else self._kept.slice(first, len(rows))
+        return Chunk(range(first, first + len(rows)), Table(rows), kept)
 
     def close(self) -> None:
         self._rows = []
@@ -98,6 +101,13 @@ def head_of_workbook(file: IO[bytes]) -> list[list[object]]:
     return next(iter(sheets.values())).records[:HEAD_ROWS]
 
 
+def _kept_cells(records: Sequence[Sequence[object]], index: int) -> list[object]:
+    cells = [None if record[index] == "" else _as_shown(record[index]) for record in records]
+    if any(isinstance(cell, datetime) for cell in cells):  # calamine gives a date for midnight
+        return [datetime.combine(cell, time()) if type(cell) is date else cell for cell in cells]
+    return cells
+
+
 def _as_shown(cell: object) -> object:
     """Sheets hold all numbers as floats: 3.0 is shown as 3."""
     return int(cell) if isinstance(cell, float) and cell.is_integer() else cell
@@ -105,6 +115,8 @@ def _as_shown(cell: object) -> object:
 
 def _read_sheets(content: bytes) -> dict[str, _Grid]:
     """The visible sheets with anything in them."""
+    import python_calamine as calamine
+
     if content.startswith(b"PK"):
         try:
             with zipfile.ZipFile(io.BytesIO(content)) as archive:

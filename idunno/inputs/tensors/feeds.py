@@ -11,7 +11,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 from unicodedata import normalize
 
 import numpy as np
@@ -19,12 +19,13 @@ import numpy as np
 from idunno.inputs.common import values
 from idunno.inputs.common.cells import BOOLEANS
 from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes
-from idunno.inputs.common.rows import Array, Bad, Chunk, EncodedImage, Table
+from idunno.inputs.common.rows import Array, ArrowRows, Bad, Chunk, Converted, EncodedImage, Table
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.preprocessing import preprocess
+from idunno.inputs.tables.typed import frame_of
 from idunno.inputs.tensors import raw_inputs
 from idunno.models.columns import MISSING_MARKERS
-from idunno.models.signature import IMAGE, TEXT, Signature, TensorSpec, row_size, takes_raw
+from idunno.models.signature import IMAGE, TEXT, Signature, TensorSpec, row_size, takes_frame, takes_raw
 
 _INTEGER: Final = re.compile(r"(-?\d+)(\.0+)?")
 
@@ -34,17 +35,26 @@ class Group:
     """Rows whose parts have the same shapes, so that they can be run together."""
 
     indices: Sequence[int]  # the rows' positions in the chunk
-    rows: dict[str, Array]  # by input: one row for each index, on axis 0
+    rows: dict[str, Any]  # by input: one row for each index, on axis 0; for a DataFrame, a Frame
     shared: dict[str, Array]  # by input without a batch axis: the value that all rows share
 
 
 def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     """The rows of `chunk` as arrays, and the invalid rows by position."""
-    if takes_raw(signature):
-        indices, rows, bad = raw_inputs.read(chunk, signature)
-        return [Group(indices, {signature.inputs[0].name: rows}, {})] if indices else [], bad
-    groups, bad = _convert(chunk, signature)
-    markers = MISSING_MARKERS if isinstance(chunk.rows, Table) and chunk.rows.all_text else frozenset(("",))
+    rows = chunk.rows
+    assert not isinstance(rows, ArrowRows), "readers convert them"
+    if takes_frame(signature) and not isinstance(rows, Converted):
+        rows = frame_of(rows.rows if isinstance(rows, Table) else list(rows), signature)
+    if isinstance(rows, Converted):
+        every = range(len(chunk.ids))
+        good = [index for index in every if index not in rows.bad] if rows.bad else every
+        groups, bad = [Group(good, dict(rows.arrays), {})] if good else [], rows.bad
+    elif takes_raw(signature):
+        indices, array, bad = raw_inputs.read(rows.rows if isinstance(rows, Table) else rows, signature)
+        return [Group(indices, {signature.inputs[0].name: array}, {})] if indices else [], bad
+    else:
+        groups, bad = _convert(rows, signature)
+    markers = MISSING_MARKERS if isinstance(rows, Table | Converted) and rows.all_text else frozenset(("",))
     for spec in signature.inputs:
         if spec.missing is not None or spec.numbers or spec.truths or spec.bare:
             for group in groups:
@@ -80,8 +90,7 @@ def _respell(cell: str, markers: Collection[str], spec: TensorSpec) -> str:
     return cell
 
 
-def _convert(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
-    rows = chunk.rows
+def _convert(rows: Array | Table | Iterable[object], signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     specs = signature.inputs
     if isinstance(rows, Table):
         return _convert_table(rows, signature)
@@ -110,12 +119,12 @@ def _convert_columns(
     """Rows of one length for all inputs; None if each must be inspected."""
     found: dict[str, Array] = {}
     try:
-        for spec, part in zip(specs, _cell_slices(len(rows[0]), specs), strict=True):
+        for spec, part in zip(specs, cell_slices(len(rows[0]), specs), strict=True):
             cells = rows if len(specs) == 1 else [row[part] for row in rows]
             array = None if spec.batch_axis is None else values.table(cells, spec, all_text=all_text)
             if array is None:
                 return None
-            found[spec.name] = array.reshape(len(rows), *values.fit(_shape(array.shape[1]), spec))
+            found[spec.name] = array.reshape(len(rows), *values.fit(flat_shape(array.shape[1]), spec))
     except RowError:
         return None
     return found
@@ -126,19 +135,19 @@ def _split_cells(row: Sequence[object] | Array | Bad, specs: Sequence[TensorSpec
     if isinstance(row, Bad):
         return row
     try:
-        parts = _cell_slices(len(row), specs)
+        parts = cell_slices(len(row), specs)
     except RowError as error:
         return Bad(str(error))
-    cells = [row[part] if _shape(part.stop - part.start) else row[part.start] for part in parts]
+    cells = [row[part] if flat_shape(part.stop - part.start) else row[part.start] for part in parts]
     return {spec.name: cell for spec, cell in zip(specs, cells, strict=True)}
 
 
-def _shape(width: int) -> tuple[int, ...]:
+def flat_shape(width: int) -> tuple[int, ...]:
     """One cell is a value, more are a list."""
     return () if width == 1 else (width,)
 
 
-def _cell_slices(width: int, specs: Sequence[TensorSpec]) -> list[slice]:
+def cell_slices(width: int, specs: Sequence[TensorSpec]) -> list[slice]:
     """Which cells of a row belong to which input. One input may take any number."""
     sizes = [row_size(spec) for spec in specs]
     rest = width - sum(size or 0 for size in sizes)

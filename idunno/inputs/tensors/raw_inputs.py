@@ -1,5 +1,4 @@
-# Rows for a model that takes them unconverted: JSON values, records with any columns, files or
-# images.
+# Rows for a model that takes them unconverted: JSON values, files or images.
 #
 # Rule 1: an invalid row becomes a Bad.
 # Rule 2: within JSON a file is {"b64": "..."}. Another string stands for its UTF-8, and another
@@ -7,82 +6,41 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable
-from functools import lru_cache, partial
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import msgspec
 import numpy as np
 
-from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.column_matching import ColumnSpec, column_spec, match_columns
-from idunno.inputs.common.rows import Array, Bad, Chunk, EncodedImage, Table
+from idunno.inputs.common.rows import Array, Bad, EncodedImage
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.decoding import decode
-from idunno.models.columns import listed
 from idunno.models.signature import IMAGE, Signature
 
 PIXELS_KEPT: Final = 32_000_000
 """Decoded pixels kept for a chunk: 128 MB. Later images stay encoded until the model is called."""
 
 
-def read(chunk: Chunk, signature: Signature) -> tuple[list[int], Array, dict[int, Bad]]:
+def read(rows: Iterable[object], signature: Signature) -> tuple[list[int], Array, dict[int, Bad]]:
     """The positions of the valid rows, those rows, and the invalid ones by position."""
-    readers: dict[str, Callable[[object], object]] = {
-        "columns": partial(_read_record, column_spec(signature)),
-        "file": _read_file,
-        IMAGE: _Images().read,
-    }
+    readers: dict[str, Callable[[object], object]] = {"file": _read_file, IMAGE: _Images().read}
     reader = readers.get(signature.inputs[0].meaning, _read_value)
     good: dict[int, object] = {}
     bad: dict[int, Bad] = {}
-    for index, row in enumerate(chunk.rows.rows if isinstance(chunk.rows, Table) else chunk.rows):
+    for index, row in enumerate(rows):
         try:
             if isinstance(row, Bad):
                 raise RowError(row.error)
             good[index] = reader(row.tolist() if isinstance(row, np.ndarray | np.generic) else row)
         except RowError as error:
             bad[index] = Bad(str(error))
-    rows = _with_all_columns(list(good.values())) if signature.inputs[0].meaning == "columns" else good.values()
-    return list(good), np.fromiter(rows, object, len(good)), bad
-
-
-def _with_all_columns(rows: list[object]) -> list[object]:
-    """Fill the columns that only some rows omit, so that a row run alone has them too."""
-    headers = dict.fromkeys(tuple(row) for row in rows if isinstance(row, dict))
-    if len(headers) < 2:
-        return rows
-    empty = dict.fromkeys(name for header in headers for name in header)
-    return [empty | row if isinstance(row, dict) else row for row in rows]
+    return list(good), np.fromiter(good.values(), object, len(good)), bad
 
 
 def _read_value(row: object) -> object:
     if isinstance(row, EncodedImage):
         raise RowError("is a file or an image, and the model takes JSON values or the rows of a table")
     return row
-
-
-def _read_record(want: ColumnSpec, row: object) -> object:
-    """An object with the columns that the model names. Without names, an object or a list."""
-    if not isinstance(_read_value(row), dict | list):
-        row = [row]
-    if not want.names:
-        return row
-    if isinstance(row, dict):
-        cells = list(row.values())
-        row = [cells[index] for index in _column_indices(tuple(row), want)]
-    assert isinstance(row, list)
-    if len(row) != len(want.names):
-        raise RowError(f"has {len(row)} values, the model expects {listed(want.names, 9)}")
-    return dict(zip(want.names, row, strict=True))
-
-
-@lru_cache(maxsize=16)
-def _column_indices(names: tuple[str, ...], want: ColumnSpec) -> tuple[int, ...]:
-    try:
-        return match_columns(names, want).indices
-    except InvalidArgument as error:
-        raise RowError(str(error).removeprefix("the input ")) from None
 
 
 def _read_file(row: object) -> bytes:

@@ -216,7 +216,7 @@ class BatchedModel(ABC):
                 array = np.concatenate([array, np.repeat(array[-1:], self.signature.batch - count, axis=0)])
             if spec.batch_axis != 0:
                 array = np.moveaxis(array, 0, spec.batch_axis)
-            given[spec.name] = np.ascontiguousarray(array)
+            given[spec.name] = np.ascontiguousarray(array) if isinstance(array, np.ndarray) else array
         return given
 
     # -- whether rows may be batched ---------------------------------------------------------------

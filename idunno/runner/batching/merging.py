@@ -2,8 +2,8 @@
 #
 # Rule 1: requests share a call only if the model's rows are known to be independent
 #         (Signature.merged), and only if their shapes, columns and types are equal.
-# Rule 2: pandas infers a column's type from all its values: beside a null, 7 becomes 7.0. So a
-#         request whose own rows differ in type is neither merged nor split.
+# Rule 2: code may infer a type from all its JSON values: beside a null, pandas makes 7.0 of 7. So
+#         a request whose own values differ in type is neither merged nor split.
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
+from idunno.inputs.tables.frames import Frame, concatenate
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.signature import Signature
 
@@ -53,13 +54,15 @@ def _concatenate(members: Groups) -> tuple[Group, Sequence[int]]:
     if len(members) == 1:
         return members[0]
     first = members[0][0]
-    rows = {name: np.concatenate([group.rows[name] for group, _ in members]) for name in first.rows}
+    rows = {name: concatenate([group.rows[name] for group, _ in members]) for name in first.rows}
     indices = [index for _, some in members for index in some]
     return Group(range(len(indices)), rows, first.shared), indices
 
 
 def _row_types(group: Group) -> set[Hashable]:
     """The different kinds of row. Arrays of numbers have their type from the signature."""
+    if isinstance(frame := next(iter(group.rows.values()), None), Frame):
+        return {frame.types}
     untyped = [array for array in group.rows.values() if array.dtype.kind == "O"]
     return set(zip(*(map(_row_type, array) for array in untyped), strict=True)) if untyped else {()}
 

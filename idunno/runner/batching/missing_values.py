@@ -13,16 +13,19 @@ from typing import Any, Final
 import numpy as np
 
 from idunno.inputs.common.rows import Array
+from idunno.inputs.tables.frames import Frame, concatenate
 
 COPIES_MAX: Final = 16
 """The limit of generated rows. In a wider table, each lacks a group of columns."""
 
 
-def missing_mask(rows: Mapping[str, Array]) -> Array:
+def missing_mask(rows: Mapping[str, Any]) -> Array:
     """For each row of a table, whether it has a missing value."""
     found = np.zeros(len(next(iter(rows.values()))), bool)
     for array in rows.values():
-        if array.dtype.kind == "f" and array.ndim <= 2:
+        if isinstance(array, Frame):
+            found |= array.missing_mask()
+        elif array.dtype.kind == "f" and array.ndim <= 2:
             found |= np.isnan(array).reshape(len(array), -1).any(axis=1)
         elif array.dtype.kind == "O" and array.ndim == 1:
             found |= np.fromiter(map(_lacks_value, array), bool, len(array))
@@ -47,7 +50,7 @@ def with_missing_values(rows: Mapping[str, Array]) -> dict[str, Array]:
     count = len(next(iter(rows.values())))
     cells = list(_blankers(rows, 0))
     copies = min(len(cells) + (len(cells) > 1), COPIES_MAX)
-    extended = {name: np.concatenate([array, array[np.arange(copies) % count]]) for name, array in rows.items()}
+    extended = {name: concatenate([array, array[np.arange(copies) % count]]) for name, array in rows.items()}
     for copy in range(copies):
         for index, blank in enumerate(list(_blankers(extended, count + copy))):
             if copy == 0 or (copies > 1 and index % (copies - 1) == copy - 1):
@@ -57,7 +60,7 @@ def with_missing_values(rows: Mapping[str, Array]) -> dict[str, Array]:
     return {name: array[order] for name, array in extended.items()}
 
 
-def _blankers(rows: Mapping[str, Array], i: int) -> Iterator[Callable[[], None]]:
+def _blankers(rows: Mapping[str, Any], i: int) -> Iterator[Callable[[], None]]:
     """For each value of a row that can be missing, a function that makes it so."""
 
     def blank_field(array: Array, key: Any) -> None:
@@ -65,7 +68,9 @@ def _blankers(rows: Mapping[str, Array], i: int) -> Iterator[Callable[[], None]]
         array[i][key] = None
 
     for array in rows.values():
-        if array.dtype.kind == "f" and array.ndim <= 2:
+        if isinstance(array, Frame):
+            yield from (partial(array.blank, i, name) for name in array.columns)
+        elif array.dtype.kind == "f" and array.ndim <= 2:
             yield from (partial(array.__setitem__, (i, *index), math.nan) for index in np.ndindex(array.shape[1:]))
         elif isinstance(row := array[i], dict | list):
             keys = row if isinstance(row, dict) else range(len(row))

@@ -17,6 +17,7 @@ import numpy as np
 
 from idunno.inputs.common.rows import Array
 from idunno.inputs.images.decoding import decode
+from idunno.inputs.tables.frames import Frame
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form
 from idunno.models.signature import JSON, TEXT, TensorSpec
@@ -68,12 +69,13 @@ def column_quoted_in(message: str, specs: Sequence[TensorSpec], arrays: Mapping[
     return listed([str(found.pop())]) if len(found) == 1 and len(dict(cells)) > 1 else ""
 
 
-def _named_cells(specs: Sequence[TensorSpec], arrays: Mapping[str, Array]) -> Iterator[tuple[str, object]]:
+def _named_cells(specs: Sequence[TensorSpec], arrays: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
     for spec in specs:
         if spec.type not in (JSON, TEXT) or spec.batch_axis != 0:
             yield spec.name, None
             continue
-        for row in arrays[spec.name].tolist():
+        rows = arrays[spec.name]
+        for row in rows.records() if isinstance(rows, Frame) else rows.tolist():
             if isinstance(row, dict):
                 yield from row.items()
             elif isinstance(row, list):
@@ -97,14 +99,11 @@ def chunk_json(chunk: object) -> bytes:
     return content
 
 
-def _frame(specs: Sequence[TensorSpec], arrays: Mapping[str, Array]) -> object:
+def _frame(specs: Sequence[TensorSpec], arrays: Mapping[str, Any]) -> object:
     import pandas
 
-    if specs[0].type == JSON:
-        frame = pandas.DataFrame(deepcopy(arrays[specs[0].name].tolist()))
-        # A missing value is NaN, as in read_csv, even if no other row shows that the column is
-        # numeric.
-        return frame.astype(dict.fromkeys(frame.columns[frame.isna().all()], float)).fillna(np.nan)
+    if isinstance(frame := arrays[specs[0].name], Frame):
+        return frame.to_pandas()
     columns: dict[str, Any] = {}
     for spec in specs:
         array = arrays[spec.name].copy()

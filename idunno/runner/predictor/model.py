@@ -24,12 +24,13 @@ from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
 from idunno.inputs.common.rows import Array, Chunk
+from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models import model_toml
 from idunno.models.kinds import entry_of, import_object, kind
 from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
 from idunno.models.kinds.requirements import excluded_by_python
-from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_raw
+from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_frame, takes_raw
 from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import BatchedModel, metadata_files, rows_max
 from idunno.runner.batching.watchdog import Watchdog
@@ -267,8 +268,9 @@ class PredictorModel(BatchedModel):
             self._refuse_bugs([failure])
 
     def _failure_with(self, row: object) -> BatchRejected | None:
-        rows = np.empty(1, object)
-        rows[0] = row
+        rows: Any = np.fromiter([row], object, 1)
+        if isinstance(row, dict) and takes_frame(self.signature):
+            rows = Frame({name: np.array([cell]) for name, cell in row.items()}, 1)
         try:
             with self._watchdog():
                 self._call({self.signature.inputs[0].name: rows}, {}, 1)

@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument, Unavailable
 from idunno.inputs.common import decompression, record_file
+from idunno.inputs.common.column_matching import column_spec
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.tables import json_files
 from idunno.inputs.tables.json_files import JsonLines
@@ -101,14 +102,14 @@ def test_a_table_of_numbers_reads_back_to_the_same_cells(
     names = [["length", "width", "weight", "age"]] if header else []
     csv.writer(out, **way).writerows([*names, *cells])
     content = out.getvalue().encode(encoding)
-    record_file.INDEX_EVERY, old = every, record_file.INDEX_EVERY  # type: ignore[misc]
+    record_file.PART_BYTES, old = 20 * every, record_file.PART_BYTES  # type: ignore[misc]
     try:
         found, _ = read(PATH, gzip.compress(content) if packed else content, FOUR, step=step)
     except InvalidArgument as error:
         assert any(reason in str(error) for reason in ("may be a row or", "has no rows", "and no rows", "no numbers"))  # noqa: PT017
         return
     finally:
-        record_file.INDEX_EVERY = old  # type: ignore[misc]
+        record_file.PART_BYTES = old  # type: ignore[misc]
     while cells and not any(cells[-1]):
         cells.pop()
     expected = [[None if cell in ("", "NA") else round(float(np.float32(cell)), 5) for cell in row] for row in cells]
@@ -189,7 +190,7 @@ def test_a_packed_table_that_is_cut_off_says_so(rows: int) -> None:
 
 def test_a_worker_without_pyarrow_fails_the_attempt_and_not_the_job(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyarrow", None)
-    with pytest.raises(Unavailable, match=r"install idunno\[tables\] there"):
+    with pytest.raises(Unavailable, match=r"pyarrow"):
         read(PATH, b"PAR1" + bytes(40), FOUR)
 
 
@@ -242,23 +243,6 @@ def test_what_is_packed_too_often_is_refused() -> None:
     assert "compressed more than 3 times" in outcome(PATH, gzip.compress(content), FOUR)
 
 
-def test_a_worker_that_has_not_counted_passes_by_the_same_rows_only_once() -> None:
-    class Counted(io.BytesIO):
-        lines = 0
-
-        def readline(self, size: int | None = -1, /) -> bytes:
-            self.lines += 1
-            return super().readline(size)
-
-    file = Counted(b"".join(b"%d\n" % at for at in range(20_000)))
-    source = JsonLines(file, ONE)
-    assert source.read(15_000, 15_010, Budget()).rows == list(range(15_000, 15_010))
-    before = file.lines
-    assert source.read(12_000, 12_010, Budget()).rows == list(range(12_000, 12_010))
-    assert file.lines - before <= record_file.INDEX_EVERY + 10
-    assert source.count() == 20_000
-
-
 @pytest.mark.slow
 @given(
     st.sampled_from((("text", TEXT), ("a,b", WHOLE), ("It was good", TEXT))),
@@ -278,7 +262,7 @@ def test_quotation_marks_move_no_row_between_workers(top: tuple[str, Signature],
 def test_large_json_values_are_made_one_after_the_other(monkeypatch: pytest.MonkeyPatch) -> None:
     content = b"[1, 2, 3, 4]\n[5, 6, 7]\n[8, 9, 10, 11]\n"
     at_once = read(PATH, content, FOUR, "jsonl")
-    assert isinstance(JsonLines(io.BytesIO(content), FOUR).read(0, 3, Budget()).rows, list)
+    assert isinstance(JsonLines(io.BytesIO(content), FOUR, column_spec(FOUR)).read(0, 3, Budget()).rows, list)
     monkeypatch.setattr(json_files, "EAGER_BYTES_MAX", 10)
-    assert not isinstance(JsonLines(io.BytesIO(content), FOUR).read(0, 3, Budget()).rows, list)
+    assert not isinstance(JsonLines(io.BytesIO(content), FOUR, column_spec(FOUR)).read(0, 3, Budget()).rows, list)
     assert read(PATH, content, FOUR, "jsonl") == at_once

@@ -50,7 +50,7 @@ def test_a_file_whose_reader_is_not_installed_is_refused_for_good(monkeypatch: p
     content = b"PAR1" + bytes(40)
     question = SimpleNamespace(sizes=[len(content)], kind="parquet")
     error = online._parse_bodies(question, memoryview(content), SimpleNamespace(signature=FOUR)).errors[0]
-    assert "install idunno[tables]" in str(error)
+    assert "pyarrow" in str(error)
     assert not error.retryable
 
 

@@ -1,0 +1,89 @@
+# The rows for a model that takes a DataFrame, as typed columns.
+#
+# Rule 1: a slice has the types of the whole, whatever values it holds.
+# Rule 2: it can be sliced and indexed like the array of any other input, so batching needs to know
+#         little about it.
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from copy import deepcopy
+from typing import Any
+
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+
+
+class Frame:
+    """`columns`: by name or position, each a numpy array or one of pandas' extension arrays."""
+
+    def __init__(self, columns: dict[str | int, Any], count: int) -> None:
+        self.columns, self.shape = columns, (count,)
+
+    def __len__(self) -> int:
+        return self.shape[0]
+
+    def __getitem__(self, rows: slice | Sequence[int] | Array) -> Frame:
+        if isinstance(rows, slice):
+            count = len(range(len(self))[rows])
+            if count == len(self):
+                return self
+        else:
+            rows, count = np.asarray(rows, int), len(rows)
+        return Frame({name: column[rows] for name, column in self.columns.items()}, count)
+
+    @property
+    def types(self) -> Hashable:
+        """Frames with equal types can be joined without changing a value or a category's code."""
+        categories = (tuple(getattr(column, "categories", ())) for column in self.columns.values())
+        return tuple(self.columns), tuple(str(column.dtype) for column in self.columns.values()), tuple(categories)
+
+    def to_pandas(self) -> Any:
+        """A copy, which the model may modify."""
+        import pandas
+
+        # pandas would infer a type for objects, from these rows alone.
+        columns = {
+            name: pandas.Series(deepcopy(column), dtype=object) if _has_objects(column) else column
+            for name, column in self.columns.items()
+        }
+        return pandas.DataFrame(columns, index=None if columns else range(len(self)), copy=True)
+
+    def records(self) -> list[Any]:
+        """Each row as a dict, or as a list if the columns have no names. None is missing."""
+        import pandas
+
+        columns = (pandas.Series(column).astype(object) for column in self.columns.values())
+        rows = zip(*(column.where(column.notna(), None).tolist() for column in columns), strict=True)
+        if all(isinstance(name, int) for name in self.columns):
+            return list(map(list, rows)) or [{} for _ in range(len(self))]
+        return [dict(zip(self.columns, row, strict=True)) for row in rows]
+
+    def missing_mask(self) -> Array:
+        """For each row, whether it has a missing value."""
+        import pandas
+
+        return np.any([np.zeros(len(self), bool), *map(pandas.isna, self.columns.values())], axis=0)  # type: ignore[no-any-return]
+
+    def blank(self, row: int, name: str | int) -> None:
+        """Make a value missing. Integers become floats, as in pandas."""
+        import pandas
+
+        self.columns[name] = values_of(pandas.Series(self.columns[name]).mask(np.arange(len(self)) == row))
+
+
+def values_of(series: Any) -> Any:
+    return series.to_numpy() if isinstance(series.dtype, np.dtype) else series.array
+
+
+def concatenate(parts: Sequence[Any]) -> Any:
+    """Join arrays, or frames with equal types."""
+    first = parts[0]
+    if isinstance(first, Frame):
+        columns = {name: concatenate([part.columns[name] for part in parts]) for name in first.columns}
+        return Frame(columns, sum(map(len, parts)))
+    return np.concatenate(parts) if isinstance(first, np.ndarray) else first._concat_same_type(parts)
+
+
+def _has_objects(column: Any) -> bool:
+    return isinstance(column, np.ndarray) and column.dtype.kind == "O"

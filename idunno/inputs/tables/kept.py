@@ -1,0 +1,60 @@
+# The input columns that a job's results repeat.
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.column_matching import ColumnSpec, find_column, with_unnamed
+from idunno.models.results import UNTYPED
+
+NO_NAMES: Final = "columns can be kept only from a table whose columns have names"
+
+
+def kept_columns(header: Sequence[str], want: ColumnSpec) -> dict[str, int]:
+    """Each kept column's position, by its name. Raises InvalidArgument."""
+    if not want.keep and not want.keep_all:
+        return {}
+    if not header:
+        raise InvalidArgument(NO_NAMES)
+    names = with_unnamed(header)
+    indices = range(len(names)) if want.keep_all else [find_column(header, name) for name in want.keep]
+    found = {names[index]: index for index in indices}
+    if len(found) < len(set(indices)):
+        raise InvalidArgument("several columns have the same name, so not all can be kept: give each a unique name")
+    return found
+
+
+def of_text(columns: Mapping[str, Any]) -> Any:
+    """An Arrow table of a text file's cells. `columns`: lists or Arrow arrays of strings."""
+    import pyarrow
+
+    schema = pyarrow.schema([pyarrow.field(name, pyarrow.string(), metadata={UNTYPED: b"1"}) for name in columns])
+    return pyarrow.table(dict(columns), schema=schema)
+
+
+def of_values(columns: Mapping[str, list[Any]]) -> Any:
+    """An Arrow table of JSON values or a sheet's cells."""
+    import pyarrow
+
+    return pyarrow.table({name: _array(cells) for name, cells in columns.items()})
+
+
+def _array(cells: list[Any]) -> Any:
+    """Cells of several types become text, and so do lists and objects, as JSON."""
+    import pyarrow
+
+    kinds = set(map(type, cells)) - {type(None)}
+    if (len(kinds) < 2 or kinds == {int, float}) and not kinds & {list, dict}:
+        try:
+            return pyarrow.array(cells)
+        except (pyarrow.ArrowException, OverflowError, UnicodeEncodeError):  # such as an integer of 30 digits
+            pass
+    return pyarrow.array([cell if cell is None else _text(cell) for cell in cells], pyarrow.string())
+
+
+def _text(cell: object) -> str:
+    text = msgspec.json.encode(cell).decode() if isinstance(cell, list | dict | bool) else str(cell)
+    return text.encode(errors="replace").decode()

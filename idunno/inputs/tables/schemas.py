@@ -1,0 +1,221 @@
+# Infers each column's type from all its cells, and converts cells to that type.
+#
+# Rule 1: the types are those that pandas gives the whole input. Only leading zeros, large integers
+#         and decimal commas get more care.
+# Rule 2: text in a column of numbers is a row error if it is a spreadsheet's error or very rare.
+#         Otherwise the column is text.
+from __future__ import annotations
+
+import base64
+import binascii
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable
+from datetime import date, datetime
+from functools import cache
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+from msgspec.structs import replace
+
+from idunno.inputs.common.cells import BOOLEANS, MISSING, is_number, number
+from idunno.inputs.common.values import RowError
+from idunno.inputs.tables import dates
+from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column
+
+EXACT: Final = "Int64"
+"""pandas' integers with missing values. They are used where floats would change a number."""
+RARE: Final = 1000
+"""Text is a mistake if a column has this many numbers for each."""
+_EXACT_MAX: Final = 2**53
+_LEADING_ZERO: Final = re.compile(r"\s*0\d+\s*")
+_SHEET_ERROR: Final = re.compile(r"\s*(#(DIV/0!|VALUE!|REF!|NAME\?|NUM!|NULL!|SPILL!|WERT!|BEZUG!|ZAHL!)|Err:\d{3})\s*")
+
+
+class Reading(NamedTuple):
+    """How the strings of an input are read."""
+
+    parses: bool = False  # a string may be a number, as in CSV files and sheets
+    markers: Collection[str] = ()  # the strings that are missing values in a text column
+    dates: bool = False  # a sheet's dates without a time become datetimes
+
+
+class _Code(str):
+    """Digits with a leading zero."""
+
+
+class _SheetError(str):
+    pass
+
+
+def parsed(cell: str) -> object:
+    """A text file's cell as a number, a boolean, None or a string."""
+    word = cell.strip().lower()
+    if word in MISSING:
+        return None
+    if word in BOOLEANS:
+        return bool(BOOLEANS[word])
+    if word[0] == "0" and _LEADING_ZERO.fullmatch(cell):
+        return _Code(cell)
+    found = number(cell)
+    if found is None:
+        return _SheetError(cell) if word[0] in "#e" and _SHEET_ERROR.fullmatch(cell) else cell
+    return found if found == found else None
+
+
+def is_text(cell: object) -> bool:
+    """Whether a cell shows that its column has no numbers, in any notation."""
+    if not isinstance(cell, str):
+        return not (cell is None or isinstance(cell, int | float))
+    kind = type(parsed(cell))
+    return kind is _Code or (kind is str and not is_number(cell))
+
+
+class Evidence:
+    """What the cells of one column show."""
+
+    def __init__(self, name: str | int, declared: Column | None, reading: Reading) -> None:
+        self._name, self._declared, self._reading = name, declared, reading
+        self.kinds: Counter[type] = Counter()
+        self.largest = 0  # of the integers, without their signs
+        self._has_values = False  # not all cells are strings
+        self._example = ""
+        self._dates = dates.DateEvidence(declared) if declared is not None and declared.type == DATETIME else None
+
+    def add(self, cells: Iterable[tuple[object, int]]) -> None:
+        """`cells`: each with how often it occurs."""
+        for cell, count in cells:
+            if self._dates is not None:
+                self._dates.add(cell)
+            if type(cell) is not str:
+                self._has_values = self._has_values or (cell is not None and cell == cell)
+            elif self._reading.parses:
+                cell = parsed(cell)
+            kind = type(cell) if cell == cell else type(None)
+            self.kinds[kind] += count
+            if kind is int:
+                self.largest = max(self.largest, abs(cell))  # type: ignore[arg-type]
+            elif kind is str and not self._example:
+                self._example = str(cell)
+
+    def column(self, rows: int) -> tuple[Column, str]:
+        """The column of a table with so many rows, and a note. Raises InvalidArgument."""
+        kinds = Counter({kind: count for kind, count in self.kinds.items() if kind is not type(None)})
+        nullable = kinds.total() < rows
+        if self._dates is not None:
+            return replace(self._dates.column(), nullable=nullable), ""
+        numbers, note = kinds[int] + kinds[float], ""
+        if numbers and self._reading.parses:
+            del kinds[_SheetError]
+            if kinds[str] * RARE <= numbers:
+                del kinds[str]
+            elif kinds[str] < numbers and not kinds[_Code] and self._declared is None:
+                note = f"column {self._name} was read as text, because it has {self._example[:40]!r} among its numbers"
+        type_ = self._type(set(kinds)) if self._declared is None else self._declared.type
+        if type_ == "int64" and self.largest > _EXACT_MAX:
+            type_ = JSON if self.largest >= 2**63 and self._declared is None else EXACT if nullable else type_
+        is_parsed = type_ == JSON and set(kinds) == {int}
+        return Column(self._name, type_, "integer" if is_parsed else "", nullable=nullable), note
+
+    def _type(self, kinds: set[type]) -> str:
+        if kinds <= {int, float}:
+            return "int64" if kinds == {int} else "float64"
+        if kinds == {bool}:
+            return "bool"
+        if kinds <= ({date, datetime} if self._reading.dates else {datetime}):
+            return DATETIME
+        return JSON if self._has_values else TEXT
+
+
+def value_of(cell: object, column: Column, reading: Reading) -> object:
+    """A cell as a Python value that fits its column; None if it is missing. Raises RowError."""
+    type_ = column.type
+    if type(cell) is not str:
+        if cell is None or cell != cell:
+            return None
+    elif type_ in (TEXT, JSON, BYTES) and not column.format:
+        if reading.parses and (cell in reading.markers or not cell.strip()):
+            return None
+    elif cell.strip().lower() in MISSING:
+        return None
+    if type_ == TEXT:
+        return cell if isinstance(cell, str) else _as_text(cell, column)
+    if type_ == JSON and not column.format:
+        return cell
+    found = _CONVERTERS.get(type_, _as_number)(cell, column)
+    if found is None:
+        what = f"the text {cell[:40]!r}" if isinstance(cell, str) else f"{cell}"[:40]
+        raise RowError(f"holds {what} in column {_shown(column)}, which has {_described(column)}")
+    return found
+
+
+def _as_text(cell: object, column: Column) -> str:
+    """JSON does not specify that 10115 is a string."""
+    if isinstance(cell, int | float):
+        return str(cell).removesuffix(".0")
+    raise RowError(f"holds {f'{cell}'[:40]} in column {_shown(column)}, which has text")
+
+
+def _as_number(cell: object, column: Column) -> object:
+    found = number(cell) if isinstance(cell, str) else cell
+    if not isinstance(found, int | float):
+        return None
+    if column.type == "bool":
+        return bool(found) if found in (0, 1) else None
+    if column.type == JSON:
+        return found
+    if column.type.startswith("float"):
+        return found if isinstance(found, float) or abs(found) < 10**308 else None
+    limit = 2**31 if column.type == "int32" else 2**63
+    return int(found) if -limit <= found < limit and found == int(found) else None
+
+
+def _as_bytes(cell: object, column: Column) -> object:
+    try:
+        return base64.b64decode("".join(cell.split()), validate=True) if isinstance(cell, str) else cell
+    except (binascii.Error, ValueError):
+        return None
+
+
+_CONVERTERS: Final = {DATETIME: lambda cell, column: dates.parse(cell, column.format), BYTES: _as_bytes}
+
+
+def _shown(column: Column) -> object:
+    return column.name + 1 if isinstance(column.name, int) else column.name
+
+
+def _described(column: Column) -> str:
+    if column.type == DATETIME:
+        return f"dates as {column.format}" if "%" in column.format else "dates: write it as 2026-03-04"
+    return {BYTES: "base64", "bool": "booleans", "int32": "32-bit integers"}.get(column.type, "numbers")
+
+
+def dtype_of(column: Column) -> str:
+    """Beside a missing value, pandas makes floats of integers, and objects of booleans."""
+    if column.nullable and column.type in ("int32", "int64", "bool"):
+        return "object" if column.type == "bool" else "float64"
+    return "object" if column.type in (JSON, BYTES) else column.type
+
+
+def to_array(values: list[Any], column: Column) -> Any:
+    """The results of `value_of` as the column of a Frame."""
+    dtype = dtype_of(column)
+    if dtype == DATETIME:
+        return dates.to_array(values, column)
+    if dtype in (EXACT, TEXT) and (pandas_type := _pandas_type(dtype)) is not None:
+        import pandas
+
+        return pandas.array(values, pandas_type)
+    if dtype in ("object", TEXT):
+        return np.fromiter((np.nan if one is None else one for one in values), object, len(values))
+    is_float = dtype.startswith("float")  # elsewhere None stands for a row error
+    return np.array(values if is_float else [one or 0 for one in values], dtype)
+
+
+@cache
+def _pandas_type(name: str) -> Any:
+    """None: before version 3, pandas keeps strings as objects."""
+    import pandas
+
+    found = pandas.Int64Dtype() if name == EXACT else pandas.Series(["text"]).dtype
+    return None if isinstance(found, np.dtype) else found

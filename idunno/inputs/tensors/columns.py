@@ -1,0 +1,77 @@
+# Converts the columns of an Arrow table to a model's input tensors, without a Python object for
+# each cell.
+#
+# Rule 1: rows that do not convert as a whole are read again, cell by cell (feeds.py). Both paths
+#         give the same arrays.
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+
+from idunno.inputs.common import values
+from idunno.inputs.common.rows import Array, ArrowRows, Budget, Chunk, Converted, Planned, Reader, read_fast
+from idunno.inputs.tensors.feeds import cell_slices, flat_shape
+from idunno.models.plans import Plan
+from idunno.models.signature import TEXT, Signature, TensorSpec
+
+
+class Tensors:
+    """A Reader for a model of numbers and strings."""
+
+    def __init__(self, source: Reader, signature: Signature) -> None:
+        self._source, self._specs = source, signature.inputs
+        self.note, self.count, self.close = source.note, source.count, source.close
+
+    def plan(self) -> Plan:
+        return self._source.plan() if isinstance(self._source, Planned) else Plan()
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        chunk = read_fast(self._source, first, last, budget)
+        if not isinstance(chunk.rows, ArrowRows):
+            return chunk
+        arrays = _arrays(chunk.rows.table.columns, self._specs)
+        if arrays is None:
+            return self._source.read(first, first + len(chunk.ids), budget)
+        return Chunk(chunk.ids, Converted(arrays, {}, chunk.rows.all_text), chunk.kept)
+
+
+def _arrays(columns: Sequence[Any], specs: Sequence[TensorSpec]) -> dict[str, Array] | None:
+    found: dict[str, Array] = {}
+    try:
+        for spec, part in zip(specs, cell_slices(len(columns), specs), strict=True):
+            cells = [(_strings if spec.type == TEXT else _numbers)(column, spec) for column in columns[part]]
+            if spec.batch_axis is None or not cells or any(one is None for one in cells):
+                return None
+            shape = values.fit(flat_shape(len(cells)), spec)
+            found[spec.name] = np.stack(cells, axis=1).reshape(len(columns[0]), *shape)  # type: ignore[arg-type]
+    except values.RowError:
+        return None
+    return found
+
+
+def _numbers(column: Any, spec: TensorSpec) -> Array | None:
+    import pyarrow as pa
+
+    if pa.types.is_boolean(column.type):
+        column = column.cast(pa.uint8())
+    if not (pa.types.is_integer(column.type) or pa.types.is_floating(column.type)):
+        return None
+    array = column.to_numpy()  # floats, if a value is missing
+    if array.dtype.kind == "f" and not spec.type.startswith("float") and np.abs(array).max() >= 2**53:
+        return None  # it may have been rounded
+    return values.cast(array, values.type_of(spec))
+
+
+def _strings(column: Any, spec: TensorSpec) -> Array | None:
+    """Each distinct string is one object."""
+    import pyarrow as pa
+
+    column = column.combine_chunks()
+    if column.type in (pa.string(), pa.large_string()):
+        column = column.dictionary_encode()
+    if not pa.types.is_dictionary(column.type) or column.type.value_type not in (pa.string(), pa.large_string()):
+        return None
+    words = np.array([*(word or "" for word in column.dictionary.to_pylist()), ""], object)
+    return words[column.indices.cast(pa.int64()).fill_null(-1).to_numpy()]  # type: ignore[no-any-return]
