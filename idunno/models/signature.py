@@ -51,6 +51,8 @@ INTERACT: Final = "changes with the other queries of a run"
 """The suffix of `why` if the rows of a call change each other's outputs."""
 ALL_RANDOM: Final = "its outputs are random, so they cannot be checked"
 FAILS_TOGETHER: Final = "the model fails on a batch of rows that it takes alone"
+COMPILED: Final = "compiled"
+"""The prefix of `execution` if the model has a fast path."""
 DEFAULT: Final = "default"
 """In `sources`: neither the model nor a file beside it specifies this part."""
 

@@ -58,6 +58,8 @@ class Setup:
     prove: bool = True
     watchdog: Callable[[], AbstractContextManager[None]] = nullcontext
     """Around each call with synthetic inputs. It ends the process if the call takes too long."""
+    on_mismatch: Callable[[], None] = lambda: None
+    """Call it when `Predictor.fast` has turned itself off because it differed from `predict`."""
 
     @property
     def signature(self) -> Signature | None:

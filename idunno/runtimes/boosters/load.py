@@ -22,16 +22,19 @@ from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.runtimes.common.categories import Categories, category_column
 from idunno.runtimes.common.row_wise import why_independent
-from idunno.runtimes.common.tables import TablePredictor, labels_of, number_column, numbers, predict_of
+from idunno.runtimes.common.tables import TablePredictor, labels_of, methods_of, number_column, numbers, predict_of
+from idunno.runtimes.compiled.accelerate import accelerate
 
 
 def load_xgboost(setup: Setup) -> Predictor:
     model = xgboost_model(setup.entry)
     if (booster := inside(model)) is None and not setup.api:
-        return of_booster(model, as_estimator=model.attr("scikit_learn") is not None)
-    if booster is None:
+        predictor = of_booster(model, as_estimator=model.attr("scikit_learn") is not None)
+    elif booster is None:
         raise ModelFailed(f"{setup.entry.name} was saved by a Booster or ranker, which has only predict: omit --api")
-    return replace(with_inputs(booster, predict_of(model, setup.api)), labels=labels_of(model))
+    else:
+        predictor = replace(with_inputs(booster, predict_of(model, setup.api)), labels=labels_of(model))
+    return accelerate(predictor, model, methods_of(model, setup.api), setup)
 
 
 def xgboost_model(path: Path) -> Any:
@@ -47,10 +50,15 @@ def xgboost_model(path: Path) -> Any:
 
 
 def load_lightgbm(setup: Setup) -> Predictor:
+    model = lightgbm_model(setup.entry)
+    return accelerate(of_booster(model), model, {"": "predict"}, setup)
+
+
+def lightgbm_model(path: Path) -> Any:
     import lightgbm
 
     # Read as text: LightGBM crashes on Windows line endings.
-    return of_booster(lightgbm.Booster(model_str=setup.entry.read_text("utf-8")))
+    return lightgbm.Booster(model_str=path.read_text("utf-8"))
 
 
 def inside(model: Any) -> Any:

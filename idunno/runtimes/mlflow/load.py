@@ -16,6 +16,7 @@ from typing import Any, Final
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import TEXT, TensorSpec
 from idunno.runtimes.common.row_wise import why_independent
+from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.sklearn.load import of_estimator
 
 TYPES: Final = {
@@ -32,19 +33,21 @@ MODEL_ATTRS: Final = {"mlflow.sklearn": "sklearn_model", "mlflow.xgboost": "xgb_
 
 
 def load(setup: Setup) -> Predictor:
-    return of_folder(setup.entry, is_new=setup.signature is None)
+    return of_folder(setup.entry, setup)
 
 
-def of_folder(folder: Path, *, is_new: bool) -> Predictor:
+def of_folder(folder: Path, setup: Setup) -> Predictor:
     os.environ["MLFLOW_DISABLE_TELEMETRY"] = "true"
     import mlflow.pyfunc
 
     model = mlflow.pyfunc.load_model(str(folder))
-    if is_new and model.metadata.signature is not None and model.input_example is not None:
+    if setup.signature is None and model.metadata.signature is not None and model.input_example is not None:
         # An MlflowException means only that the example has lost its types in its file.
         with suppress(mlflow.MlflowException):
             model.predict(model.input_example)
-    return replace(_predictor(model, folder), independent=why_independent(_library_model(model)))
+    inner, method = _library_model(model), model.metadata.flavors["python_function"].get("predict_fn", "predict")
+    predictor = replace(_predictor(model, folder), independent=why_independent(inner))
+    return predictor if inner is None else accelerate(predictor, inner, {"": method}, setup)
 
 
 def _library_model(model: Any) -> Any:

@@ -22,6 +22,7 @@ from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import JSON, TensorSpec
 from idunno.runtimes.boosters import load as boosters
 from idunno.runtimes.common.tables import labels_of
+from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.mlflow import load as mlflow
 from idunno.runtimes.mlserver.find import SETTINGS, settings_of
 from idunno.runtimes.python.asynchronous import waited
@@ -41,17 +42,21 @@ def load(setup: Setup) -> Predictor:
         case "mlserver_xgboost":
             model = boosters.xgboost_model(settings.model)
         case "mlserver_lightgbm":
-            return _as_predict(boosters.load_lightgbm(replace(setup, entry=settings.model)))
+            model = boosters.lightgbm_model(settings.model)
         case "mlserver_mlflow":
-            return mlflow.of_folder(settings.model.parent, is_new=setup.signature is None)
+            return mlflow.of_folder(settings.model.parent, setup)
         case _:
             return _of_runtime(setup.entry)
     if type(model).__name__ == "Booster":  # whose file MLServer loads as an XGBRegressor
-        return _as_predict(boosters.of_booster(model, as_estimator=settings.package == "mlserver_xgboost"))
+        predictor = _as_predict(boosters.of_booster(model, as_estimator=settings.package == "mlserver_xgboost"))
+        return accelerate(predictor, model, {"predict": "predict"}, setup)
     names = [settings.extra.get("predict_fn", "predict")]
     if names == ["predict"] and hasattr(model, "predict_proba") and labels_of(model):
         names.append("predict_proba")
-    return sklearn.of_estimator(model, lambda batch: {name: _column(getattr(model, name)(batch)) for name in names})
+    predictor = sklearn.of_estimator(
+        model, lambda batch: {name: _column(getattr(model, name)(batch)) for name in names}
+    )
+    return accelerate(predictor, model, {name: name for name in names}, setup)
 
 
 def _as_predict(predictor: Predictor) -> Predictor:

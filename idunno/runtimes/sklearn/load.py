@@ -21,7 +21,8 @@ from idunno.models.signature import JSON, TEXT, TensorSpec
 from idunno.runtimes.boosters import load as boosters
 from idunno.runtimes.common.categories import Categories, category_column
 from idunno.runtimes.common.row_wise import why_independent
-from idunno.runtimes.common.tables import TablePredictor, labels_of, number_column, numbers, predict_of
+from idunno.runtimes.common.tables import TablePredictor, labels_of, methods_of, number_column, numbers, predict_of
+from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.python.load import enter
 
 _NOT_ONLY_NUMBERS: Final = ("Encoder", "Vectorizer", "Hasher", "Transformer", "Imputer")
@@ -31,8 +32,8 @@ def load(setup: Setup) -> Predictor:
     enter(setup.folder)  # for modules of the user's own steps
     model = deserialize(setup.entry)
     if type(model).__name__ == "Booster":
-        return boosters.of_booster(model)
-    return of_estimator(model, predict_of(model, setup.api))
+        return accelerate(boosters.of_booster(model), model, {"": "predict"}, setup)
+    return accelerate(of_estimator(model, predict_of(model, setup.api)), model, methods_of(model, setup.api), setup)
 
 
 def deserialize(path: Path) -> Any:

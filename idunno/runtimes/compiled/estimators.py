@@ -1,0 +1,179 @@
+# Compiles scikit-learn's linear models, forests and boosted trees.
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+from idunno.runtimes.compiled.parts import (
+    Estimator,
+    Step,
+    Transform,
+    Unsupported,
+    require_numbers,
+    softmax,
+    two_classes,
+    unchanged,
+)
+from idunno.runtimes.compiled.trees import Scorer, Tree, constant, probe_trees
+
+_LINEAR: Final = """
+    ARDRegression BayesianRidge ElasticNet ElasticNetCV GammaRegressor HuberRegressor Lars Lasso LassoCV LassoLars
+    LinearRegression LinearSVR MultiTaskElasticNet MultiTaskLasso PoissonRegressor QuantileRegressor Ridge RidgeCV
+    SGDRegressor TheilSenRegressor TweedieRegressor
+    LinearDiscriminantAnalysis LinearSVC LogisticRegression LogisticRegressionCV Perceptron RidgeClassifier
+    RidgeClassifierCV SGDClassifier
+"""
+_SPREAD: Final = np.linspace(-2, 2, 41)
+"""The values at which a linear model is checked."""
+
+
+def _linear(model: Any, given: Transform) -> Estimator:
+    require_numbers(given.features, model.n_features_in_)
+    weights = model.coef_.toarray() if hasattr(model.coef_, "toarray") else model.coef_
+    weights = np.ascontiguousarray(np.atleast_2d(weights), float)
+    for feature in given.features:
+        if not feature.probes:
+            feature.probe_at(_SPREAD)
+
+    def score(matrix: Array) -> Array:
+        # With BLAS, the last bits of a row's sum depend on the size of the batch.
+        scores: Array = np.einsum("ij,kj->ik", matrix, weights) + model.intercept_
+        return scores
+
+    if not hasattr(model, "classes_"):
+        link = model._base_loss.link.inverse if hasattr(model, "_base_loss") else unchanged
+        return Estimator(score, {"predict": link}, allows_missing=False)
+    methods = _of_classifier(model, np.greater)
+    if getattr(model, "loss", "log_loss") == "log_loss":
+        methods["predict_proba"] = _linear_probabilities(model, len(weights))
+    return Estimator(score, methods, allows_missing=False)
+
+
+def _linear_probabilities(model: Any, scores: int) -> Step:
+    from scipy.special import expit
+
+    def one_versus_rest(scores: Array) -> Array:
+        each: Array = expit(scores)
+        with np.errstate(invalid="ignore"):
+            each /= each.sum(axis=1, keepdims=True)
+        return np.nan_to_num(each, nan=1 / each.shape[1])  # all were zero
+
+    if scores == 1:
+        return lambda scores: two_classes(expit(scores))
+    # Until 1.8, LogisticRegression had both ways.
+    is_ovr = getattr(model, "multi_class", "") == "ovr" or getattr(model, "solver", "") == "liblinear"
+    return one_versus_rest if is_ovr or hasattr(model, "loss") else softmax
+
+
+def _of_classifier(model: Any, is_positive: Callable[[Array, int], Array]) -> dict[str, Step]:
+    """The methods that follow from a decision function."""
+    classes = model.classes_
+
+    def predict(scores: Array) -> Array:
+        labels: Array = classes.take(is_positive(scores[:, 0], 0) if scores.shape[1] == 1 else scores.argmax(axis=1))
+        return labels
+
+    return {"predict": predict, "decision_function": unchanged}
+
+
+def _tree(tree: Any, value: Array) -> Tree:
+    missing_left = getattr(tree, "missing_go_to_left", np.ones(tree.node_count, bool))
+    return Tree(tree.children_left, tree.children_right, tree.feature, tree.threshold, missing_left, value)
+
+
+def _add_leaves(trees: Sequence[Any], values: Sequence[Array], start: Array, matrix: Array) -> Array:
+    total = np.tile(start, (len(matrix), 1))
+    for tree, value in zip(trees, values, strict=True):
+        total += value.take(tree.apply(matrix), axis=0)
+    return total
+
+
+def _forest(model: Any, given: Transform) -> Estimator:
+    require_numbers(given.features, model.n_features_in_)
+    members, is_classifier = getattr(model, "estimators_", [model]), hasattr(model, "classes_")
+    if is_classifier and model.n_outputs_ > 1:
+        raise Unsupported("a classifier with several targets has no compiled form")
+    fitted = [one.tree_ for one in members]
+    values = [tree.value.reshape(tree.node_count, -1) for tree in fitted]
+    if is_classifier and not np.isclose(values[0][0].sum(), 1):  # until 1.4, a leaf held counts
+        values = [value / value.sum(axis=1, keepdims=True) for value in values]
+    trees = list(map(_tree, fitted, values))
+    probe_trees(given.features, trees)
+    score = Scorer(partial(_add_leaves, fitted, values, np.zeros(values[0].shape[1])), [trees], len(given.features))
+
+    def mean(total: Array) -> Array:
+        return total / len(members)
+
+    methods: dict[str, Step] = {"predict": mean}
+    if is_classifier:
+        methods = {"predict": lambda total: model.classes_.take(mean(total).argmax(axis=1)), "predict_proba": mean}
+    supports_missing = getattr(members[0], "_support_missing_values", lambda matrix: False)
+    return Estimator(score, methods, np.float32, supports_missing(np.zeros((1, 1))) and not given.is_sparse)
+
+
+def _gradient_boosting(model: Any, given: Transform) -> Estimator:
+    require_numbers(given.features, model.n_features_in_)
+    if model.init not in (None, "zero"):
+        raise Unsupported("gradient boosting has no compiled form with an init estimator")
+    start = model._raw_predict_init(np.zeros((1, model.n_features_in_), np.float32))[0]
+    groups, calls = [], []
+    for at, members in enumerate(model.estimators_.T):
+        fitted = [one.tree_ for one in members]
+        values = [model.learning_rate * tree.value[:, 0] for tree in fitted]
+        groups.append([constant(start[at]), *map(_tree, fitted, values)])
+        calls.append(partial(_add_leaves, fitted, values, start[at]))
+    probe_trees(given.features, groups[0])
+    score = Scorer(lambda matrix: np.hstack([call(matrix) for call in calls]), groups, len(given.features))
+    return Estimator(score, _of_boosting(model, np.greater_equal, unchanged), np.float32, allows_missing=False)
+
+
+def _histogram_boosting(model: Any, given: Transform) -> Estimator:
+    if model.is_categorical_ is not None:
+        raise Unsupported(f"{type(model).__name__} has no compiled form with categorical features")
+    require_numbers(given.features, model.n_features_in_)
+    from sklearn.utils._openmp_helpers import _openmp_effective_n_threads
+
+    start, threads = model._baseline_prediction.reshape(-1), _openmp_effective_n_threads()
+    groups = [
+        [constant(first), *(_of_nodes(predictor.nodes) for predictor in predictors)]
+        for first, *predictors in zip(start, *model._predictors, strict=True)
+    ]
+    probe_trees(given.features, groups[0])
+
+    def library(matrix: Array) -> Array:
+        scores = np.tile(start, (len(matrix), 1))
+        model._predict_iterations(matrix, model._predictors, scores, False, threads)
+        return scores
+
+    methods = _of_boosting(model, np.greater, model._loss.link.inverse)
+    return Estimator(Scorer(library, groups, len(given.features)), methods)
+
+
+def _of_nodes(nodes: Array) -> Tree:
+    left = np.where(nodes["is_leaf"], -1, nodes["left"].astype(np.intp))
+    missing_left, value = nodes["missing_go_to_left"], nodes["value"][:, None]
+    return Tree(left, nodes["right"], nodes["feature_idx"], nodes["num_threshold"], missing_left, value)
+
+
+def _of_boosting(model: Any, is_positive: Callable[[Array, int], Array], link: Step) -> dict[str, Step]:
+    if not hasattr(model, "classes_"):
+        return {"predict": link}
+    return _of_classifier(model, is_positive) | {"predict_proba": lambda scores: model._loss.predict_proba(scores)}
+
+
+COMPILERS: Final[dict[str, Callable[[Any, Transform], Estimator]]] = {
+    **{f"sklearn.{name}": _linear for name in _LINEAR.split()},
+    **{
+        f"sklearn.{name}{task}": compiler
+        for name, compiler in {
+            **dict.fromkeys(("DecisionTree", "ExtraTree", "ExtraTrees", "RandomForest"), _forest),
+            "GradientBoosting": _gradient_boosting,
+            "HistGradientBoosting": _histogram_boosting,
+        }.items()
+        for task in ("Classifier", "Regressor")
+    },
+}

@@ -1,0 +1,79 @@
+# Holds a compiled model against its library: on synthetic rows at load, and then on a sample of the
+# real ones.
+#
+# Rule 1: labels, types and shapes must be equal, and numbers within TOLERANCE of their size.
+# Rule 2: after one difference the library runs every call, including the one that showed it.
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from typing import Final, TypeAlias
+
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+from idunno.runtimes.compiled.model import take
+
+Arrays: TypeAlias = Mapping[str, Array]
+TOLERANCE: Final = 1e-6
+NEGLIGIBLE: Final = 1e-12
+"""A sum near zero, or 1 - p, has fewer exact digits than its terms."""
+ROWS_BETWEEN: Final = 500
+"""Between two comparisons. Otherwise every request of a quiet model would wait for the library."""
+TIME_SHARE: Final = 0.005
+"""Comparisons take at most this share of the time."""
+ROWS_COMPARED: Final = 32
+
+
+def difference(ours: Arrays, theirs: Arrays) -> str:
+    """How the compiled form's outputs differ from the library's, without their values; or ""."""
+    if list(ours) != list(theirs):
+        return "it has other outputs"
+    for name, expected in theirs.items():
+        found, what = ours[name], name or "the output"
+        if found.shape != expected.shape or (found.dtype != expected.dtype and expected.dtype.kind not in "OU"):
+            return f"{what} has another type or shape"
+        is_number = expected.dtype.kind == "f" and name != "label"
+        same = np.isclose(found, expected, TOLERANCE, NEGLIGIBLE, equal_nan=True) if is_number else found == expected
+        if wrong := np.count_nonzero(~same.reshape(len(same), -1).all(axis=1)):
+            return f"{what} differs in {wrong} of {len(same)} rows"
+    return ""
+
+
+class Guard:
+    """Calls `compiled`, and now and then `library`. `on_difference` gets the reason, once."""
+
+    def __init__(
+        self,
+        compiled: Callable[[Arrays], Arrays | None],
+        library: Callable[[Arrays], Arrays],
+        on_difference: Callable[[str], None],
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._compiled, self._library, self._on_difference, self._clock = compiled, library, on_difference, clock
+        self._is_on, self._rows_left, self._due_s = True, 0, 0.0
+
+    def __call__(self, arrays: Arrays) -> Arrays | None:
+        """None: the library must get these rows."""
+        ours = self._compiled(arrays) if self._is_on else None
+        if ours is None:
+            return None
+        count = len(next(iter(ours.values())))
+        self._rows_left -= count
+        if self._rows_left > 0 or (began_s := self._clock()) < self._due_s:
+            return ours
+        rows = slice(None, None, -(-count // ROWS_COMPARED))
+        why = self._compare(take(arrays, rows), take(ours, rows))
+        self._rows_left, self._due_s = ROWS_BETWEEN, began_s + (self._clock() - began_s) / TIME_SHARE
+        if why:
+            self._is_on = False
+            self._on_difference(why)
+        return None if why else ours
+
+    def _compare(self, arrays: Arrays, ours: Arrays) -> str:
+        try:
+            return difference(ours, self._library(arrays))
+        except MemoryError:
+            raise
+        except Exception as error:  # noqa: BLE001 - any error is a difference
+            return f"the library raises {type(error).__name__} for rows that it takes"

@@ -1,0 +1,112 @@
+# What the compilers of steps and of estimators share.
+#
+# Rule 1: all steps work on one float64 matrix. A string is a code in it, and a missing value NaN.
+# Rule 2: a step never modifies its argument, and a row's result never depends on the other rows.
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+
+Step: TypeAlias = Callable[[Array], Array]
+LARGEST: Final = 1e38
+"""Beyond it, a value may be infinite as a float32. Each library has its own rules for that."""
+
+
+class Unsupported(Exception):
+    """The model cannot be compiled. The message says why, for users."""
+
+
+class Declined(Exception):
+    """The library must get these rows, usually in order to reject them."""
+
+    def __init__(self, rows: Array) -> None:
+        self.rows = rows  # a mask
+
+
+@dataclass(frozen=True, slots=True)
+class Feature:
+    """A column of the matrix, while the model is being compiled."""
+
+    name: str = ""
+    codes: dict[str | None, float] | None = None
+    """The code of each string that a step knows. None: it holds numbers."""
+    probes: list[Any] = field(default_factory=list)
+    """Values of its input at which the model's behaviour changes. Features that are a linear
+    function of one input share the list."""
+    scale: float = 1.0
+    offset: float = 0.0
+    """The feature is `input * scale + offset`."""
+
+    def code(self, value: Any) -> float:
+        """How a value of the library looks in the matrix. Raises Unsupported."""
+        if value != value:
+            return math.nan
+        if isinstance(value, str | None) != (self.codes is not None):
+            raise Unsupported(f"the column {self.name} mixes numbers and strings")
+        return float(value) if self.codes is None else self.codes.setdefault(value, float(len(self.codes)))
+
+    def probe_at(self, values: Array) -> None:
+        self.probes.extend(((values - self.offset) / self.scale).tolist())
+
+    def then(self, scale: float, offset: float) -> Feature:
+        return replace(self, scale=self.scale * scale, offset=self.offset * scale + offset)
+
+
+@dataclass(frozen=True, slots=True)
+class Transform:
+    """Compiled steps, and what they produce."""
+
+    run: Step
+    features: Sequence[Feature]
+    is_sparse: bool = False
+    """The library would produce a sparse matrix, in which XGBoost takes zeros for missing."""
+
+
+@dataclass(frozen=True, slots=True)
+class Estimator:
+    score: Step
+    methods: Mapping[str, Step]
+    """What the library's methods return, given the scores."""
+    precision: type = np.float64
+    """Of the matrix that `score` takes."""
+    allows_missing: bool = True
+    zero_is_missing: bool = False
+
+
+def require_numbers(features: Sequence[Feature], count: int) -> None:
+    """Raises Unsupported."""
+    if len(features) != count or any(one.codes is not None for one in features):
+        raise Unsupported("its inputs are not the columns that it was trained with")
+
+
+def decline_if(cells: Array) -> None:
+    """Raises Declined for the rows with a true cell."""
+    if np.count_nonzero(cells):
+        raise Declined(cells.reshape(len(cells), -1).any(axis=1))
+
+
+def decline_extreme(matrix: Array, *, allow_missing: bool) -> None:
+    """Raises Declined."""
+    sizes = np.abs(matrix)
+    decline_if(sizes > LARGEST if allow_missing else ~(sizes <= LARGEST))
+
+
+def unchanged(matrix: Array) -> Array:
+    return matrix
+
+
+def two_classes(positive: Array) -> Array:
+    """The probabilities of both classes, given that of the second."""
+    return np.concatenate((1 - positive, positive), axis=1)
+
+
+def softmax(scores: Array) -> Array:
+    powers: Array = np.exp(scores - scores.max(axis=1, keepdims=True))
+    powers /= powers.sum(axis=1, keepdims=True)
+    return powers

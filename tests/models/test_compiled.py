@@ -1,0 +1,400 @@
+# Holds every compiled model against its library: on and beside its thresholds, with missing values
+# and unknown categories, and at every batch size. The rows are made here, not by the compiler.
+# ruff: noqa: F811
+from __future__ import annotations
+
+import json
+import re
+from importlib import import_module
+
+import numpy as np
+import pytest
+
+from idunno.runner.predictor.batches import batch_of
+from idunno.runtimes.compiled.trees import Scorer
+from tests.support.python_models import serve, write  # noqa: F401
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+NUMBERS, WORDS = ["a", "b", "c", "d"], ["plan", "city"]
+COUNT = 400
+
+
+@pytest.fixture(autouse=True)
+def walks_agree(monkeypatch):
+    """A walk that differs from the library's call is dropped, which only its speed would show. Here
+    it is an error, and each walk is used for small batches whatever the machine's timing."""
+
+    def tune(scorer, matrix):
+        np.testing.assert_array_equal(scorer._walk(matrix), scorer._library(matrix))
+        scorer._rows_max = 16
+
+    monkeypatch.setattr(Scorer, "tune", tune)
+
+
+def make(name, **settings):
+    """An estimator or a transformer by its class name."""
+    modules = "linear_model ensemble tree svm preprocessing impute discriminant_analysis decomposition"
+    for module in (*(f"sklearn.{one}" for one in modules.split()), "xgboost", "lightgbm"):
+        if hasattr(import_module(module), name):
+            made = getattr(import_module(module), name)(**settings)
+            usual = {"random_state": 0, "n_estimators": 12, "verbose": -1 if module == "lightgbm" else 0}
+            usual |= {"max_iter": 12} if name.startswith("Hist") else {}
+            known = made.get_params().keys() | ({"verbose"} if module == "lightgbm" else set())
+            return made.set_params(**{key: usual[key] for key in usual.keys() & known - settings.keys()})
+    raise AssertionError(name)
+
+
+def training(target, *, missing=False):
+    """A table with columns on very different scales, and its target."""
+    import pandas as pd
+
+    random = np.random.default_rng(0)
+    table = pd.DataFrame(random.normal(size=(COUNT, 4)) * [1, 0.01, 30, 1] + [0, 0, 100, 0], columns=NUMBERS)
+    table["d"] = table["d"].round()
+    table["plan"] = random.choice(["basic", "pro", "team", "rare"], COUNT, p=[0.5, 0.3, 0.19, 0.01])
+    table["city"] = random.choice([f"city {n}" for n in range(12)], COUNT)
+    score = table.a + table.b * 100 * table.d + (table.plan == "pro") + table.city.str[-1].isin(list("147")) * 2
+    if missing:
+        table = table.mask(random.random(table.shape) < 0.1)
+        score += table.c.isna() * 2
+    score = score.to_numpy() + random.normal(size=COUNT) / 2
+    targets = {
+        "two": (score > 0.5).astype(int),
+        "three": np.digitize(score, [0, 1.5]),
+        "words": np.array(["low", "mid", "high"])[np.digitize(score, [0, 1.5])],
+        "value": score,
+        "positive": np.exp(score / 3),
+        "values": np.column_stack((score, -(score**2))),
+    }
+    return table, targets[target]
+
+
+def thresholds(model):
+    """Each split's column and threshold, by the library's public description."""
+    if hasattr(model, "get_booster") or hasattr(model, "get_dump"):
+        booster = model.get_booster() if hasattr(model, "get_booster") else model
+        found = re.findall(r"\[(\w+)<([^\]]+)\]", "".join(booster.get_dump()))
+        return [(name, float(np.float32(value))) for name, value in found]
+    if hasattr(model, "booster_") or hasattr(model, "trees_to_dataframe"):
+        nodes = getattr(model, "booster_", model).trees_to_dataframe().query("decision_type == '<='")
+        return list(zip(nodes.split_feature, nodes.threshold, strict=True))
+    if hasattr(model, "_predictors"):
+        nodes = np.concatenate([one.nodes for round_ in model._predictors for one in round_])
+        return [(NUMBERS[node["feature_idx"]], node["num_threshold"]) for node in nodes if not node["is_leaf"]]
+    trees = [one.tree_ for one in np.ravel(getattr(model, "estimators_", [model])) if hasattr(one, "tree_")]
+    return [(NUMBERS[at], on) for tree in trees for at, on in zip(tree.feature, tree.threshold, strict=True) if at >= 0]
+
+
+def around(table, splits):
+    """Rows of the table in which a cell is on or beside a threshold, or is a zero."""
+    splits = [(name, on) for name, on in splits if abs(on) < 1e30]
+    cells = [(name, tiny) for name in NUMBERS for tiny in (0.0, -0.0, 1e-36, -1e-36, 1e-30)]
+    for name, on in splits[:: len(splits) // 150 + 1]:
+        for exact in (np.float64(on), np.float32(on)):
+            cells += [(name, float(np.nextafter(exact, type(exact)(to)))) for to in (-np.inf, exact, np.inf)]
+    rows = table.sample(len(cells), replace=True, random_state=0).reset_index(drop=True)
+    for name in NUMBERS:
+        rows[name] = [value if of == name else old for (of, value), old in zip(cells, rows[name], strict=True)]
+    return rows
+
+
+def arrays_of(signature, table):
+    def array(spec):
+        if spec.type == "text":
+            return table[spec.name].astype(object).fillna("").to_numpy(object)
+        return (table[list(spec.columns or NUMBERS)] if spec.row_shape else table[spec.name]).to_numpy(spec.type)
+
+    return {spec.name: array(spec) for spec in signature.inputs}
+
+
+def named(result):
+    return result if isinstance(result, dict) else {"": result}
+
+
+def methods(model):
+    if hasattr(model, "predict_proba"):
+        return lambda table: {"label": model.predict(table), "probabilities": model.predict_proba(table)}
+    return model.predict
+
+
+def hold(served, library, *tables, accepted=1):
+    """The fast path equals the library on each table, or declines one that the library rejects.
+    It takes at least the first `accepted` tables."""
+    assert served.signature.execution.startswith("compiled"), served.signature.execution
+    predictor = served.child.model()._predictor
+    for number, table in enumerate(tables):
+        arrays = arrays_of(served.signature, table)
+        ours = predictor.fast(arrays)
+        if ours is None:
+            assert number >= accepted
+            with pytest.raises(Exception):  # noqa: B017 - each library has its own
+                predictor.predict(batch_of(predictor.form, served.signature.inputs, arrays))
+            continue
+        ours, theirs = named(ours), named(library(table))
+        assert list(ours) == list(theirs)
+        for name, expected in theirs.items():
+            assert (ours[name].dtype, ours[name].shape) == (expected.dtype, expected.shape)
+            if expected.dtype.kind == "f":
+                np.testing.assert_allclose(ours[name], expected, rtol=1e-6 if expected.itemsize == 4 else 1e-9)
+            else:
+                np.testing.assert_array_equal(ours[name], expected)
+        for size in (1, 3, 16):  # no bit depends on the batch
+            for first in range(0, min(len(table), 60 * size), size):
+                part = named(predictor.fast({name: one[first : first + size] for name, one in arrays.items()}))
+                assert all(np.array_equal(part[name], ours[name][first : first + size]) for name in ours)
+
+
+def with_gaps(table, columns):
+    gaps = np.random.default_rng(1).random(table.shape) < 0.3
+    return table.mask(gaps & table.columns.isin(columns))
+
+
+@pytest.fixture
+def deploy(tmp_path, serve):
+    def deployed(model, toml="", api=""):
+        import joblib
+
+        folder = write(tmp_path / "given", {"model.toml": toml})
+        joblib.dump(model, folder / "m.joblib")
+        return serve(folder, api=api)
+
+    return deployed
+
+
+TREES = [
+    *((f"{name}Classifier", "words", {}) for name in ("DecisionTree", "ExtraTree", "ExtraTrees", "RandomForest")),
+    *((f"{name}Regressor", "value", {}) for name in ("DecisionTree", "ExtraTree", "ExtraTrees", "RandomForest")),
+    ("RandomForestClassifier", "two", {"class_weight": "balanced", "min_samples_leaf": 3}),
+    ("RandomForestRegressor", "values", {}),
+    *((f"{name}GradientBoostingClassifier", target, {}) for name in ("", "Hist") for target in ("two", "words")),
+    ("GradientBoostingClassifier", "two", {"loss": "exponential", "init": "zero"}),
+    ("GradientBoostingRegressor", "value", {"loss": "huber"}),
+    ("HistGradientBoostingRegressor", "value", {}),
+    ("HistGradientBoostingRegressor", "positive", {"loss": "poisson"}),
+    ("XGBClassifier", "two", {}),
+    ("XGBClassifier", "two", {"n_estimators": 60, "learning_rate": 1, "reg_lambda": 0, "min_child_weight": 0}),
+    ("XGBClassifier", "two", {"booster": "dart", "rate_drop": 0.3}),
+    ("XGBClassifier", "two", {"tree_method": "exact", "gamma": 3}),
+    ("XGBClassifier", "three", {}),
+    ("XGBClassifier", "three", {"objective": "multi:softmax", "num_parallel_tree": 2}),
+    ("XGBClassifier", "three", {"multi_strategy": "multi_output_tree"}),
+    ("XGBRFClassifier", "three", {}),
+    ("XGBRFRegressor", "value", {}),
+    ("XGBRegressor", "value", {"grow_policy": "lossguide", "max_depth": 0, "max_leaves": 40}),
+    ("XGBRegressor", "value", {"gamma": 1e9}),
+    ("XGBRegressor", "values", {}),
+    *(("XGBRegressor", "positive", {"objective": one}) for one in ("count:poisson", "reg:gamma", "reg:tweedie")),
+    *(("XGBRegressor", "two", {"objective": one}) for one in ("reg:logistic", "binary:hinge", "binary:logitraw")),
+    *(("LGBMClassifier", target, {}) for target in ("two", "words")),
+    ("LGBMClassifier", "three", {"objective": "multiclassova", "zero_as_missing": True}),
+    ("LGBMRegressor", "value", {"linear_tree": True}),
+    ("LGBMRegressor", "positive", {"objective": "poisson"}),
+]
+REGRESSORS = """ARDRegression BayesianRidge ElasticNet ElasticNetCV GammaRegressor HuberRegressor Lars Lasso LassoCV
+LassoLars LinearRegression LinearSVR PoissonRegressor QuantileRegressor Ridge RidgeCV SGDRegressor TheilSenRegressor
+TweedieRegressor"""
+CLASSIFIERS = """LinearDiscriminantAnalysis LinearSVC LogisticRegression LogisticRegressionCV Perceptron RidgeClassifier
+RidgeClassifierCV SGDClassifier"""
+LINEAR = [
+    *((name, "positive", {}) for name in REGRESSORS.split()),
+    *((name, "values", {}) for name in ("LinearRegression", "MultiTaskElasticNet", "MultiTaskLasso")),
+    *((name, target, {}) for name in CLASSIFIERS.split() for target in ("two", "words")),
+    *(("SGDClassifier", target, {"loss": "log_loss"}) for target in ("two", "three")),
+]
+
+
+@pytest.mark.parametrize(("name", "target", "settings"), TREES + LINEAR, ids=str)
+def test_an_estimator_equals_its_library(deploy, name, target, settings):
+    takes_missing = (name, target, settings) in TREES and not name.startswith("Gradient")
+    table, values = training(target, missing=takes_missing)
+    table = table[NUMBERS]
+    model = make(name, **settings).fit(table, values)
+    tables = around(table, thresholds(model)), with_gaps(table, NUMBERS)
+    hold(deploy(model), methods(model), *tables, accepted=1 + takes_missing)
+
+
+def test_trees_that_never_saw_a_missing_value_route_it_as_their_library_does(deploy):
+    table, values = training("two")
+    for name in ("RandomForestClassifier", "HistGradientBoostingClassifier", "XGBClassifier", "LGBMClassifier"):
+        model = make(name).fit(table[NUMBERS].to_numpy(), values)
+        hold(
+            deploy(model), lambda rows, model=model: methods(model)(rows.to_numpy()), with_gaps(table[NUMBERS], NUMBERS)
+        )
+
+
+@pytest.mark.parametrize("name", ["XGBClassifier", "LGBMClassifier"])
+@pytest.mark.parametrize("target", ["two", "three"])
+def test_boosted_trees_with_categories(deploy, name, target):
+    import pandas as pd
+
+    table, values = training(target, missing=True)
+    table["d"] = table["d"].fillna(0).astype(int)
+    types = {column: pd.CategoricalDtype(sorted(table[column].dropna().unique())) for column in (*WORDS, "d")}
+    settings = {"enable_categorical": True} if name[0] == "X" else {"min_data_per_group": 5, "cat_smooth": 1}
+    model = make(name, **settings).fit(table.astype(types), values)
+
+    def library(rows):
+        known = {column: rows[column].where(rows[column].isin(one.categories)) for column, one in types.items()}
+        return methods(model)(rows.assign(**known).astype(types))
+
+    near = around(table, thresholds(model)).assign(d=1)
+    unknown = table.assign(city="Oslo"), table.assign(d=77)
+    hold(deploy(model), library, near, with_gaps(table, table.columns), *unknown, accepted=2 if name[0] == "X" else 4)
+
+
+def pipeline(numbers, words, last, **settings):
+    from sklearn.compose import ColumnTransformer
+    from sklearn.pipeline import make_pipeline
+
+    parts = [("numbers", make_pipeline(*numbers), ["c", "a", "b"]), ("words", make_pipeline(*words), WORDS)]
+    return make_pipeline(ColumnTransformer(parts, **settings), last)
+
+
+SCALERS = [
+    ("StandardScaler", {}),
+    ("StandardScaler", {"with_mean": False}),
+    ("StandardScaler", {"with_std": False}),
+    ("MinMaxScaler", {"feature_range": (-3, 2), "clip": True}),
+    ("MaxAbsScaler", {}),
+    ("RobustScaler", {}),
+    ("RobustScaler", {"with_centering": False}),
+]
+ENCODERS = [
+    ("OneHotEncoder", {}),
+    ("OneHotEncoder", {"handle_unknown": "ignore", "sparse_output": False}),
+    ("OneHotEncoder", {"handle_unknown": "ignore", "drop": "first"}),
+    ("OneHotEncoder", {"handle_unknown": "infrequent_if_exist", "min_frequency": 30}),
+    ("OneHotEncoder", {"handle_unknown": "infrequent_if_exist", "max_categories": 3, "drop": "first"}),
+    ("OrdinalEncoder", {"encoded_missing_value": -2}),
+    ("OrdinalEncoder", {"handle_unknown": "use_encoded_value", "unknown_value": -1, "encoded_missing_value": -2}),
+    ("OrdinalEncoder", {"max_categories": 3, "encoded_missing_value": -2}),
+]
+
+
+@pytest.mark.parametrize("last", ["LogisticRegression", "RandomForestClassifier", "XGBClassifier", "LGBMClassifier"])
+@pytest.mark.parametrize("case", range(len(ENCODERS)))
+def test_a_pipeline_equals_its_library(deploy, case, last):
+    table, values = training("three", missing=True)
+    table["d"] = table["d"].fillna(0)
+    (scaler, scaling), (encoder, encoding) = SCALERS[case % len(SCALERS)], ENCODERS[case]
+    numbers = [make("SimpleImputer", strategy="median", add_indicator=case % 2 == 0), make(scaler, **scaling)]
+    fill = [make("SimpleImputer", strategy=("most_frequent", "constant")[case % 2])] if case % 3 == 0 else []
+    settings = {
+        "remainder": ("drop", "passthrough")[case % 2 and last[0] != "X" and "GBM" not in last],
+        "sparse_threshold": (1, 0.3)[case % 4 == 3],
+    }
+    model = pipeline(numbers, [*fill, make(encoder, **encoding)], make(last), **settings).fit(table, values)
+    # A boosted tree's thresholds are values of its training data, scaled.
+    near = around(table, [(name, on) for name in NUMBERS for on in table[name].dropna()])
+    tables = table, near, with_gaps(table, ["a", "b", "c", *WORDS]), table.assign(city="Oslo"), with_gaps(table, ["d"])
+    hold(deploy(model), methods(model), *tables, accepted=3)
+
+
+def test_encoded_numbers_markers_empty_columns_and_searches(deploy):
+    from sklearn.compose import make_column_transformer
+    from sklearn.model_selection import GridSearchCV
+    from sklearn.pipeline import make_pipeline
+
+    table, values = training("value")
+    table = table.assign(c=np.nan, d=table.d.astype(int))
+    steps = make_column_transformer(
+        (make("OneHotEncoder", handle_unknown="ignore", sparse_output=False), ["d", "plan"]),
+        (make("SimpleImputer"), ["b", "c"]),
+        (make("SimpleImputer", missing_values=0.0), [0]),
+    )
+    inner = make_pipeline(steps, "passthrough", make("StandardScaler"), make("Ridge"))
+    model = GridSearchCV(inner, {"ridge__alpha": [1, 2]}, cv=2).fit(table, values)
+    tables = around(table.assign(c=1.0), []), with_gaps(table, ["b", "d", "plan"]), with_gaps(table, ["a"])
+    hold(deploy(model), model.predict, *tables, accepted=2)
+
+
+def test_many_blocks_of_rows_and_another_method(deploy):
+    table, values = training("three")
+    model = pipeline([make("StandardScaler")], [make("OneHotEncoder")], make("LinearSVC")).fit(table, values)
+    hold(deploy(model, api="decision_function"), model.decision_function, table.sample(40_000, replace=True))
+
+
+def test_files_of_boosters_mlserver_and_mlflow(tmp_path, serve):
+    import mlflow
+    import xgboost
+
+    table, values = training("two", missing=True)
+    table = table[NUMBERS]
+    boosted, light = (make(name).fit(table, values) for name in ("XGBClassifier", "LGBMClassifier"))
+    booster = xgboost.train({"objective": "binary:logistic"}, xgboost.DMatrix(table, values), 5)
+    boosted.save_model(tmp_path / "classifier.ubj")
+    booster.save_model(tmp_path / "booster.json")
+    light.booster_.save_model(tmp_path / "light.txt")
+    hold(serve(tmp_path / "classifier.ubj"), methods(boosted), table)
+    hold(serve(tmp_path / "booster.json"), lambda rows: booster.predict(xgboost.DMatrix(rows)), table)
+    hold(serve(tmp_path / "light.txt"), light.booster_.predict, table)
+
+    def mlserver(runtime, name, file):
+        settings = json.dumps({"name": "m", "implementation": runtime})
+        return serve(write(tmp_path / runtime, {"model-settings.json": settings, name: (tmp_path / file).read_bytes()}))
+
+    def both(rows):
+        return {"predict": boosted.predict(rows)[:, None], "predict_proba": boosted.predict_proba(rows)}
+
+    hold(mlserver("mlserver_xgboost.XGBoostModel", "model.ubj", "classifier.ubj"), both, table)
+    served = mlserver("mlserver_lightgbm.LightGBMModel", "model.bst", "light.txt")
+    hold(served, lambda rows: {"predict": light.booster_.predict(rows)[:, None]}, table)
+
+    mixed = training("two")[0].astype({"d": "int64"})
+    linear = pipeline([make("StandardScaler")], [make("OneHotEncoder")], make("LogisticRegression")).fit(mixed, values)
+    pickled = {"serialization_format": "cloudpickle"}
+    for number, (flavour, model, rows, settings) in enumerate(
+        [
+            (mlflow.sklearn, linear, mixed, pickled),
+            (mlflow.sklearn, linear, mixed, pickled | {"pyfunc_predict_fn": "predict_proba"}),
+            (mlflow.xgboost, boosted, table, {}),
+            (mlflow.xgboost, booster, table.astype("float32"), {}),
+            (mlflow.lightgbm, light.booster_, table, {}),
+        ]
+    ):
+        path, signature = tmp_path / f"mlflow-{number}", mlflow.models.infer_signature(rows.dropna())
+        flavour.save_model(model, path, signature=signature, pip_requirements=["mlflow"], **settings)
+        hold(serve(path), mlflow.pyfunc.load_model(path).predict, rows)
+
+
+def test_the_library_runs_what_is_not_listed_and_the_signature_says_why(deploy):
+    from sklearn.pipeline import make_pipeline
+
+    table, values = training("two")
+    table = table[NUMBERS]
+    for model, toml, why in [
+        (make("SVC"), "", "SVC has no compiled form"),
+        (make_pipeline(make("PCA"), make("LogisticRegression")), "", "PCA has no compiled form"),
+        (make("XGBClassifier", missing=0.0), "", "a number for missing values"),
+        (make("LogisticRegression"), "accelerate = false", "model.toml says accelerate = false"),
+    ]:
+        served = deploy(model.fit(table, values), toml)
+        assert re.fullmatch(f"by its library: .*{why}", served.signature.execution)
+        found = served(table[:20].to_dict("records"))
+        assert [one["label"] if isinstance(one, dict) else one for one in found] == model.predict(table[:20]).tolist()
+
+
+def test_a_wrong_compiler_fails_the_check(deploy, monkeypatch):
+    from dataclasses import replace
+
+    from idunno.runtimes.compiled import estimators
+
+    def in_32_bits(model, given):
+        right = histogram_boosting(model, given)
+        return replace(right, score=lambda matrix: right.score(matrix.astype("float32").astype(float)))
+
+    histogram_boosting = estimators.COMPILERS["sklearn.HistGradientBoostingRegressor"]
+    monkeypatch.setitem(estimators.COMPILERS, "sklearn.HistGradientBoostingRegressor", in_32_bits)
+    table, values = training("value")
+    served = deploy(make("HistGradientBoostingRegressor").fit(table[NUMBERS], values))
+    assert "failed the check: the output differs in" in served.signature.execution
+
+
+def test_rows_that_the_library_rejects_get_its_error(deploy):
+    table, values = training("two")
+    model = pipeline([make("StandardScaler")], [make("OneHotEncoder")], make("LogisticRegression")).fit(table, values)
+    row = table.drop(columns="d").iloc[0].to_dict()
+    good, unknown, missing = deploy(model)([row, row | {"plan": "gold"}, row | {"a": None}])
+    assert good["probabilities"] == pytest.approx(model.predict_proba(table[:1])[0])
+    assert "unknown categories ['gold']" in unknown
+    assert "contains NaN" in missing
