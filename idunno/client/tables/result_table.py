@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from typing import IO, Any, Final
 
 import numpy as np
@@ -22,6 +23,8 @@ from idunno.models.signature import Signature
 SPOOL_BYTES: Final = 32 * 1024 * 1024
 VALUES_ROWS: Final = 1_024
 """The outputs of a request that become one block."""
+PREVIEW_COLUMNS: Final = 3
+PREVIEW_CHARACTERS: Final = 200
 QUERY: Final = "query"
 ERROR: Final = "error"
 PREFIX: Final = "prediction_"
@@ -87,6 +90,17 @@ class ResultTable:
                 nullable = pandas.UInt64Dtype() if column.type == pa.uint64() else pandas.Int64Dtype()
                 frame[name] = nullable.__from_arrow__(column)
         return frame.set_axis(index) if index is not None and len(index) == len(frame) else frame
+
+    def preview(self, rows: int) -> list[list[str | None]]:
+        """The header and some of the first rows, as short texts. Of a wide table: the first and the
+        last columns."""
+        schema, batches = self._batches(typed=False)
+        shown = [at for at in range(len(schema)) if at < 1 or at >= len(schema) - PREVIEW_COLUMNS]
+        first = [
+            [cells.to_text(batch.column(at)[:rows]).to_pylist() for at in shown] for batch in islice(batches, rows)
+        ]
+        found = [[schema.names[at] for at in shown], *(row for some in first for row in zip(*some, strict=True))]
+        return [[cell and cell[:PREVIEW_CHARACTERS] for cell in row] for row in found[: rows + 1]]
 
     def write(self, file: IO[bytes], format: str, *, escape_formulas: bool = True) -> None:
         """Raises TooLarge for a sheet, InvalidArgument, OSError."""

@@ -1,9 +1,10 @@
-// Deploy by dropping a file or a folder anywhere; an image goes to the model that is open.
+// Deploy by dropping a file or a folder anywhere; an image or a table goes to the model that is open.
 import { html, part } from './dom.js'
 import { upload } from './store.js'
 import { State, Bar, bytes, many, percent } from './ui.js'
 import { ofDrop, ofFiles } from './upload.js'
 import { Ring } from './ring.js'
+import { tableTarget } from './views/score.js'
 import { imageTarget } from './views/try.js'
 
 const nameOf = ({ name, files }) => (files ? name : name.replace(/\.[a-z0-9]+$/i, '')).toLowerCase().replace(/[^a-z0-9._-]+/g, '-').slice(0, 63).replace(/^[-._]+|[-._]+$/g, '') || 'model'
@@ -17,7 +18,7 @@ export function Choose(text) {
 }
 
 function Target({ members, may, you }) {
-  const [title, more] = imageTarget.current ? ['Drop to try', 'or a model, to deploy it'] : may ? ['Drop to deploy', `on ${members.filter(m => m.state === 'active').length} machines`] : you.name ? ['Readers cannot deploy', 'ask an admin'] : ['Sign in to deploy', 'idunno dashboard']
+  const [title, more] = imageTarget.current ? ['Drop to try', 'or a model, to deploy it'] : tableTarget.current ? ['Drop a table to score', 'or a model, to deploy it'] : may ? ['Drop to deploy', `on ${members.filter(m => m.state === 'active').length} machines`] : you.name ? ['Readers cannot deploy', 'ask an admin'] : ['Sign in to deploy', 'idunno dashboard']
   return html`<div class="over">${Ring({ members: members.map(m => ({ ...m, load: 1 })), size: 380, hub: html`<b>${title}</b><span>${more}</span>` })}</div>`
 }
 
@@ -39,7 +40,9 @@ export const Drop = part((redraw, signal) => {
     redraw()
     if (!event.dataTransfer.files.length) return
     const dropped = await ofDrop(event.dataTransfer)
-    dropped.isImage && imageTarget.current ? imageTarget.current(dropped.body) : deployer.start(dropped)
+    if (dropped.isImage && imageTarget.current) imageTarget.current(dropped.body)
+    else if (dropped.isTable && tableTarget.current) tableTarget.current(dropped)
+    else deployer.start(dropped)
   }
   addEventListener('dragenter', enter(1), { signal })
   addEventListener('dragleave', enter(-1), { signal })
@@ -67,8 +70,8 @@ export const Drop = part((redraw, signal) => {
 
   const cancel = () => { if (sent < 1) sending?.abort() } // a completed upload is deployed
 
-  const ImageHint = models => html`<h2 id="deploy-title">${pending.name} is an image</h2><p>Open a model that accepts images, then drop it there.</p>
-    <ul class="takers">${models.filter(m => m.takes_pictures).slice(0, 8).map(m => html`<li><a href="#/models/${encodeURIComponent(m.model)}" .onclick=${close}>${m.model}</a></li>`)}</ul>
+  const Hint = models => html`<h2 id="deploy-title">${pending.name} is ${pending.isImage ? 'an image' : 'a table'}</h2><p>Open a model that accepts ${pending.isImage ? 'images' : 'tables'}, then drop it there.</p>
+    <ul class="takers">${models.filter(m => !m.takes_pictures === !pending.isImage).slice(0, 8).map(m => html`<li><a href="#/models/${encodeURIComponent(m.model)}" .onclick=${close}>${m.model}</a></li>`)}</ul>
     <p class="actions"><button type="button" .onclick=${close}>Close</button></p>`
 
   const Done = () => html`<h2 id="deploy-title">${done.model} is deployed</h2><p>${State('deployed', `version ${done.version}`)} on ${done.workers.join(', ')} after ${done.seconds.toFixed(1)} s.</p>
@@ -85,6 +88,6 @@ export const Drop = part((redraw, signal) => {
   return ({ data: { members, models, status, you } }) => {
     const may = you.role !== 'reader'
     return html`${over > 0 && Target({ members, may, you })}<dialog id="deploy" aria-labelledby="deploy-title" .onclose=${cancel}>
-      ${pending && (pending.isImage ? ImageHint(models) : done ? Done() : Form(may, you, status.scheduler, models.find(m => m.model === name)))}</dialog>`
+      ${pending && (pending.isImage || pending.isTable ? Hint(models) : done ? Done() : Form(may, you, status.scheduler, models.find(m => m.model === name)))}</dialog>`
   }
 })

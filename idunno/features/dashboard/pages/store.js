@@ -48,6 +48,15 @@ async function content(response, reviver) {
 export const call = async (path, args, options) => content(await send(url(path, args), options))
 export const callExactly = async (path, options) => content(await send(path, options), exact)
 
+// A link cannot send the proof, so the page fetches the file and hands it to the browser.
+export async function download(path, args, name) {
+  const response = await send(url(path, args))
+  if (!response.ok) await content(response)
+  const link = Object.assign(document.createElement('a'), { href: URL.createObjectURL(await response.blob()), download: name })
+  link.click()
+  setTimeout(() => URL.revokeObjectURL(link.href), 60000)
+}
+
 // Like call, for a file or a form: only XMLHttpRequest reports upload progress.
 export function upload(path, args, body, onProgress, signal) {
   const request = new XMLHttpRequest()

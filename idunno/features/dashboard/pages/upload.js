@@ -3,6 +3,7 @@ import { bytes, count } from './ui.js'
 
 const BYTES_MAX = 64 * 2 ** 20, FILES_MAX = 1000
 const HEADER_BYTES = 1000 // at most, before each file of a form
+const TABLE = /\.(csv|tsv|xlsx?|ods|parquet|feather|arrow|jsonl|ndjson)(\.gz)?$/i // .json and .txt may be models
 const isLeftOut = name => name.startsWith('.') || name === '__pycache__' || name === '__MACOSX' // as by `idunno deploy`
 const called = (entry, method) => new Promise((resolve, reject) => entry[method](resolve, reject))
 
@@ -34,12 +35,12 @@ function ofFolder(name, files) {
   return { name, size, body, args: { folder: name }, files: files.size, problem }
 }
 
-// An upload is { name, size, body, args, files, isImage, problem }. `problem` is why it cannot be
-// sent.
+// An upload is { name, size, body, args, files, isImage, isTable, problem }. `problem` is why it
+// cannot be sent.
 export function ofFiles(files) {
   if (files.length > 1) return ofFolder('model', new Map(files.map(file => [file.name, file])))
   const [file] = files, { name, size } = file
-  return { name, size, body: file, args: { file: name }, isImage: file.type.startsWith('image/'), problem: tooLarge(size) }
+  return { name, size, body: file, args: { file: name }, isImage: file.type.startsWith('image/'), isTable: TABLE.test(name), problem: tooLarge(size) }
 }
 
 // Call it in the drop handler: afterwards the browser empties `transfer`.

@@ -10,18 +10,18 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
-from urllib.parse import parse_qsl
 
 import msgspec
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
 from idunno.features.dashboard.api import WATCH, Watch
 from idunno.features.dashboard.core.log_lines import newest
-from idunno.features.dashboard.routes.pages import PRIVATE, serve_file
+from idunno.features.dashboard.routes.pages import PRIVATE, query_of, respond_json, serve_file
+from idunno.features.dashboard.routes.tables import Tables
 from idunno.features.dashboard.routes.viewers import ANONYMOUS, Viewers
 from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.forms import fields
-from idunno.gateway.http.request import JSON, Request
+from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import Action, HttpRoute
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.native.routes import NativeRoutes
@@ -60,6 +60,7 @@ class Dashboard:
         yield HttpRoute("GET", "/api/logs", action(self._logs), early=True)
         yield HttpRoute("POST", "/api/try/{model}", action(self._predict))
         yield HttpRoute("POST", "/api/deploy/{model}", action(self._deploy))
+        yield from Tables(self._clients, self._viewers).routes()
 
     def needs_no_key(self, request: Request) -> bool:
         """Called before a body is read."""
@@ -69,7 +70,7 @@ class Dashboard:
         return not has_body or self._viewers.was_signed_in(request)
 
     def _root(self, request: Request, index: Action) -> None:
-        if (key := _query(request).get("key")) is not None:
+        if (key := query_of(request).get("key")) is not None:
             self._clients.action(self._sign_in)(request, key=key)
         elif b"text/html" in request.headers.get(b"accept", b""):
             serve_file(request, "index.html")
@@ -137,6 +138,7 @@ class Dashboard:
         viewer, body = await self._viewers.viewer(request), dict[str, Any](inputs=None, labels=())
         if (signature := self._service.route(model).signature) is not None:
             body |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
+            body["schema"] = signature.schema
         async with self._clients.cluster_of(viewer.name) as cluster:
             with suppress(PermissionDenied):
                 body["quality"] = await cluster.drift(model)
@@ -144,7 +146,7 @@ class Dashboard:
                 with suppress(IdunnoError, TimeoutError):  # without a quorum, the page shows numbers
                     async with asyncio.timeout(STORE_S):
                         body["labels"] = (await cluster.signature(model)).labels
-        _respond(request, body)
+        respond_json(request, body)
 
     async def _trainings(self, request: Request) -> None:
         """Trainings are in the file store, so they are not part of the snapshot, which needs no
@@ -153,10 +155,10 @@ class Dashboard:
         with suppress(IdunnoError, TimeoutError):
             async with asyncio.timeout(STORE_S), self._clients.cluster_of(user.name) as cluster:
                 found = (await cluster.trainings())[-TRAININGS_SHOWN:]
-        _respond(request, {"trainings": found})
+        respond_json(request, {"trainings": found})
 
     async def _logs(self, request: Request) -> None:
-        user, args = await self._viewers.user(request), _query(request)
+        user, args = await self._viewers.user(request), query_of(request)
         since = args.get("since", "")
         try:
             async with self._clients.cluster_of(user.name) as cluster:
@@ -169,9 +171,9 @@ class Dashboard:
                 )
         except InvalidArgument as error:
             # With the status 200, because browsers list each refused request in their console.
-            return _respond(request, {"error": str(error), "code": error.code})
+            return respond_json(request, {"error": str(error), "code": error.code})
         body = {name: getattr(found, name) for name in ("counts", "seconds", "truncated", "unreachable", "gone")}
-        return _respond(request, {"matches": await asyncio.to_thread(newest, found.matches), **body})
+        return respond_json(request, {"matches": await asyncio.to_thread(newest, found.matches), **body})
 
     async def _predict(self, request: Request, model: str) -> None:
         if self._viewers.is_open:
@@ -183,7 +185,7 @@ class Dashboard:
 
     async def _deploy(self, request: Request, model: str) -> None:
         """The body is a file, or a form with the files of a folder."""
-        user, args = await self._viewers.user(request, Role.USER), _query(request)
+        user, args = await self._viewers.user(request, Role.USER), query_of(request)
         began_s = self._service.clock()
         if name := args.get("folder"):
             form = fields(request.body, request.headers.get(b"content-type", b""))
@@ -197,15 +199,7 @@ class Dashboard:
             info = await cluster.deploy(model, folder / name)
         workers = [worker.node for worker in info.workers if worker.state == "ready"]
         body = {"model": info.model, "version": info.version, "state": info.state, "workers": workers}
-        _respond(request, body | {"seconds": round(self._service.clock() - began_s, 3)})
-
-
-def _query(request: Request) -> dict[str, str]:
-    return dict(parse_qsl(request.target.partition(b"?")[2].decode(errors="replace")))
-
-
-def _respond(request: Request, value: Any) -> None:
-    request.respond(msgspec.json.encode(value), kind=JSON, headers=PRIVATE)
+        respond_json(request, body | {"seconds": round(self._service.clock() - began_s, 3)})
 
 
 def _cancel(task: asyncio.Task[Any]) -> None:

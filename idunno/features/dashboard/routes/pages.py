@@ -1,4 +1,4 @@
-# The files of the dashboard.
+# The files of the dashboard, and what its routes share.
 #
 # Rule 1: they are the same for all users and hold no data, so they need no key.
 # Rule 2: a page may load only these files, may call only this server, and may not be framed.
@@ -7,6 +7,9 @@ from __future__ import annotations
 from functools import cache
 from importlib.resources import files
 from typing import Final
+from urllib.parse import parse_qsl
+
+import msgspec
 
 from idunno.base.errors import NotFound
 from idunno.gateway.http.request import Request
@@ -31,6 +34,14 @@ def serve_file(request: Request, name: str) -> None:
     if content is None:
         raise NotFound(f"the dashboard has no file {name[:80]!r}")
     request.respond(content, kind=CONTENT_TYPES[name.rpartition(".")[2]], headers=_HEADERS)
+
+
+def query_of(request: Request) -> dict[str, str]:
+    return dict(parse_qsl(request.target.partition(b"?")[2].decode(errors="replace")))
+
+
+def respond_json(request: Request, value: object) -> None:
+    request.respond(msgspec.json.encode(value), headers=PRIVATE)
 
 
 @cache

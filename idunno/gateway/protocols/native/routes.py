@@ -13,10 +13,12 @@ from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Chunk, ModelRoute, Outputs, PackedRows
+from idunno.gateway.inference.labels import labels_of
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
 from idunno.gateway.protocols.common.bodies import body_of, likely_mistake
 from idunno.gateway.protocols.common.predictions import KEY, PREFER, HttpPrediction, check_ready, wait_for_signature
+from idunno.gateway.protocols.common.tables import CSV, prefers_csv, respond_csv
 from idunno.models.signature import batching_reason, call_timeout_s
 from idunno.wire.calls import Role
 
@@ -111,6 +113,9 @@ class _Values(HttpPrediction):
     __slots__ = ()
 
     def write(self, outputs: Outputs) -> None:
+        if CSV in (accept := self.request.headers.get(b"accept", b"")) and prefers_csv(accept):
+            respond_csv(self.request, outputs, labels_of(self.service, self.model, outputs))
+            return
         note = b',"note":%b' % msgspec.json.encode(outputs.note) if outputs.note else b""
         if type(outputs) is ApplicationResponse:
             note += b',"variants":%b' % msgspec.json.encode(outputs.variants)

@@ -22,7 +22,7 @@ const Row = part(() => ({ m, machines, open }) => {
 })
 
 const Machines = names => names.length ? names.map((name, i) => html`${i > 0 && ', '}<a href="#/machines/${encodeURIComponent(name)}">${name}</a>`) : 'none'
-const specOf = ({ name, type, shape, batch_axis }) => `${name}: ${type} ${shape.map((n, axis) => axis === batch_axis ? 'n' : n ?? '?').join(' × ')}`
+const specOf = ({ name, type, shape, batch_axis, meaning, columns }) => type === 'json' ? (meaning === 'columns' ? `a table${columns.length ? `: ${columns.join(', ')}` : ''}` : 'any JSON value') : `${name}: ${type} ${shape.map((n, axis) => axis === batch_axis ? 'n' : n ?? '?').join(' × ')}`
 
 // The open model's signature and drift are fetched each minute, and when its version or state
 // changes.
@@ -32,7 +32,7 @@ const Details = part((redraw, signal) => {
     const response = await call(`/api/models/${encodeURIComponent(m.model)}`, {}, { signal }).catch(error => ({ error: error.message }))
     if (wanted !== fetchedFor) return
     // The form keeps its values as long as the inputs are the same.
-    const form = JSON.stringify([response.inputs, response.labels])
+    const form = JSON.stringify([response.inputs, response.schema, response.labels])
     about = response.error && about ? about : form === about?.form ? { ...about, quality: response.quality } : { ...response, form }
     redraw()
   }
@@ -44,7 +44,7 @@ const Details = part((redraw, signal) => {
         <div><h2>${m.model}</h2><p>${State(m.state)} version ${m.version}</p></div><a class="close" href="#/models" aria-label="Close ${m.model}">✕</a></div>
       <p class="why ${m.state}">${/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why}.</p>
       ${about?.error && html`<p class="bad">✕ ${about.error}</p>`}
-      ${list(m.state === 'deployed' && about?.inputs ? [about] : [], a => a.form, a => Try({ model: m.model, inputs: a.inputs, images: a.pictures, labels: a.labels }))}
+      ${list(m.state === 'deployed' && about?.inputs ? [about] : [], a => a.form, a => Try({ model: m.model, inputs: a.inputs, schema: a.schema, images: a.pictures, labels: a.labels }))}
       ${about?.quality && Drift(about.quality)}
       <dl><dt>Workers</dt><dd>${Machines(m.workers)}</dd><dt>Loaded on</dt><dd>${Machines(m.loaded)}</dd>
         ${about?.inputs && html`<dt>Inputs</dt><dd>${about.inputs.slice(0, 6).map(specOf).join('; ')}${about.inputs.length > 6 && ` and ${about.inputs.length - 6} more`}</dd>`}

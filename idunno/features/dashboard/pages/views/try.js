@@ -1,6 +1,7 @@
 // A form to try a model with an image, a string, a row or raw data, depending on its signature.
 import { html, part } from '../dom.js'
 import { callExactly } from '../store.js'
+import { Score } from './score.js'
 import { Bar, Command, percent, took, quoted, WITH_KEY } from '../ui.js'
 
 const FIELDS_MAX = 40
@@ -80,9 +81,17 @@ const Cells = part(redraw => {
   }
 })
 
-function TextInput(label, predict) {
+// A row for a model that takes a DataFrame, as JSON; '' if its columns are unknown.
+const EXAMPLES = { text: '', bytes: '', bool: false, datetime: '2025-01-31', json: null }
+function exampleOf([{ type, columns }], schema) {
+  const types = new Map([...columns.map(name => [name, 'json']), ...schema.map(({ name, type }) => [name, type])])
+  const cells = [...types].map(([name, type]) => `${JSON.stringify(name)}: ${JSON.stringify(type in EXAMPLES ? EXAMPLES[type] : 0)}`)
+  return type === 'json' && cells.length ? `{${cells.join(', ')}}` : ''
+}
+
+function TextInput(label, predict, example = '') {
   const send = event => { event.preventDefault(); predict(event.target.elements.text.value) }
-  return html`<form class="words" .onsubmit=${send}><textarea name="text" rows="3" aria-label=${label} placeholder=${label} required></textarea>
+  return html`<form class="words" .onsubmit=${send}><textarea name="text" rows="3" aria-label=${label} placeholder=${label} .value=${example} required></textarea>
     <button type="submit" class="main">Predict</button></form>`
 }
 
@@ -120,14 +129,16 @@ export const Try = part(redraw => {
     const given = await callExactly(`/api/try/${encodeURIComponent(name)}`, { method: 'POST', body, headers: { 'Content-Type': type } }).catch(error => ({ error: error.message }))
     if (mine === sent) show({ ...given, seconds: (performance.now() - began) / 1000 })
   }
-  return ({ model, inputs, images, labels }) => {
+  return ({ model, inputs, schema = [], images, labels }) => {
     name = model
     if (fields === undefined) fields = fieldsOf(inputs)
     const isText = fields?.length === 1 && fields[0].text, takesImages = images || inputs.some(input => input.type === 'bytes' && input.meaning === 'picture')
-    const box = takesImages ? ImageInput({ predict }) : isText ? TextInput('Input text', text => predict(rowOf(fields, [text]))) : fields ? Cells({ fields, predict, fail }) : TextInput('A row as JSON, or rows as CSV', predict)
-    const data = takesImages ? '--data-binary @image.png' : fields ? `-d ${quoted(rowOf(fields, blank(fields)))}` : '--data-binary @rows.json'
+    const example = exampleOf(inputs, schema), takesTables = !takesImages && inputs.every(input => input.type !== 'bytes')
+    const box = takesImages ? ImageInput({ predict }) : isText ? TextInput('Input text', text => predict(rowOf(fields, [text]))) : fields ? Cells({ fields, predict, fail }) : TextInput('A row as JSON, or rows as CSV', predict, example)
+    const data = takesImages ? '--data-binary @image.png' : fields ? `-d ${quoted(rowOf(fields, blank(fields)))}` : example ? `-d ${quoted(example)}` : '--data-binary @rows.json'
     return html`<section class="try" aria-label="Try it"><h3>Try it</h3>${box}
       <div class="answer" aria-live="polite">${response && (response.error ? html`<p class="bad">✕ ${response.error}</p>` : Prediction(response, labels))}</div>
-      ${Command({ text: `curl ${location.origin}/models/${encodeURIComponent(model)} ${WITH_KEY}${data}` })}</section>`
+      ${Command({ text: `curl ${location.origin}/models/${encodeURIComponent(model)} ${WITH_KEY}${data}` })}</section>
+      ${takesTables && Score({ model, isText })}`
   }
 })

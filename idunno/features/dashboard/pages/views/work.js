@@ -2,6 +2,7 @@
 import { html, list, part } from '../dom.js'
 import { call } from '../store.js'
 import { State, Command, Empty, SignIn, many, count, span, percent } from '../ui.js'
+import { Downloads } from './score.js'
 import { Stream, colour } from './stream.js'
 
 function Job(job, now) {
@@ -12,7 +13,8 @@ function Job(job, now) {
       <p><span>${job.queries > 0 && job.state !== 'success' ? `${percent(share)} of ${queries}` : queries}</span>
         ${job.errors > 0 && html`<span class="bad">${count(job.errors)} with an error: <code>idunno results ${job.job.slice(0, 8)}</code></span>`}</p>
       ${job.reason && job.state !== 'planning' && html`<p class="reasons">${job.reason}</p>`}
-      ${job.failures.length > 0 && html`<ul class="reasons">${job.failures.map(f => html`<li><b>${count(f.count)} ×</b> ${f.reason}, first in ${f.example}</li>`)}</ul>`}</div>
+      ${job.failures.length > 0 && html`<ul class="reasons">${job.failures.map(f => html`<li><b>${count(f.count)} ×</b> ${f.reason}, first in ${f.example}</li>`)}</ul>`}
+      ${!running && job.queries > 0 && Downloads({ job: job.job, name: `${job.model}-${job.job.slice(0, 8)}` })}</div>
     <p class="left">${running ? left : html`${State(job.state, job.state === 'success' ? 'done' : job.state)} <span class="quiet">${span(now - job.finished)} ago</span>`}</p></li>`
 }
 

@@ -1,0 +1,125 @@
+# The routes with which the dashboard scores a table, and downloads a job's results.
+#
+# Rule 1: a table is built in a thread and a temporary file, never on the loop or in memory.
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing, asynccontextmanager, suppress
+from typing import IO, TYPE_CHECKING, Any, Final
+
+from idunno.base.errors import Conflict, Exhausted, InvalidArgument
+from idunno.base.os_errors import reason
+from idunno.features.dashboard.routes.pages import PRIVATE, query_of, respond_json
+from idunno.features.dashboard.routes.viewers import Viewers
+from idunno.gateway.access.clients import UserClients, folder_of
+from idunno.gateway.http.request import Request
+from idunno.gateway.http.router import HttpRoute
+from idunno.wire.calls import Role
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+
+TABLES_MAX: Final = 2
+"""Those that are built or sent at once. They share the CPU with online requests."""
+WAIT_S: Final = 10.0
+"""For a job to finish. The page then asks again."""
+PIECE_BYTES: Final = 256 * 1024
+PREVIEW_ROWS: Final = 5
+CONTENT_TYPES: Final = {
+    "csv": b"text/csv; charset=utf-8",
+    "xlsx": b"application/vnd.openxmlformats-officedocument.spreadsheetml.sheet",
+    "parquet": b"application/vnd.apache.parquet",
+    "jsonl": b"application/x-ndjson",
+}
+
+
+class Tables:
+    def __init__(self, clients: UserClients, viewers: Viewers) -> None:
+        self._clients, self._viewers, self._building = clients, viewers, 0
+
+    def routes(self) -> Iterator[HttpRoute]:
+        action = self._clients.action
+        yield HttpRoute("POST", "/api/score/{model}", action(self._score))
+        yield HttpRoute("GET", "/api/jobs/{job}", action(self._job))
+        yield HttpRoute("GET", "/api/jobs/{job}/results", action(self._download))
+
+    async def _score(self, request: Request, model: str) -> None:
+        """Submit the body as a job that keeps the columns in `keep`, or all."""
+        user, args = await self._viewers.user(request, Role.USER), query_of(request)
+        name, keep = args.get("file", "table.csv"), [one.strip() for one in args.get("keep", "").split(",")]
+        keep = list(filter(None, keep))
+        async with self._clients.cluster_of(user.name) as cluster, folder_of({name: request.body}) as folder:
+            job = await cluster.infer(model, folder / name, keep=keep, keep_all=not keep, column=args.get("column", ""))
+        respond_json(request, {"job": job.id})
+
+    async def _job(self, request: Request, job: str) -> None:
+        """The job after a short wait for its end, and then with its first results."""
+        from idunno.client.files.local_files import in_thread
+
+        user, finished = await self._viewers.user(request), None
+        async with self._clients.cluster_of(user.name) as cluster:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(WAIT_S):
+                    finished = await cluster.wait(job)
+            body: dict[str, Any] = {"job": finished or await cluster.job(job)}
+            if finished is not None and finished.queries:
+                async with self._turn(), cluster._table(finished.job, warn=lambda note: None) as table:
+                    body["preview"] = await in_thread(table.preview, PREVIEW_ROWS)
+                    body["notes"] = table.notes
+        respond_json(request, body)
+
+    async def _download(self, request: Request, job: str) -> None:
+        user, format = await self._viewers.user(request), query_of(request).get("format", "csv")
+        if format not in CONTENT_TYPES:
+            raise InvalidArgument(f"{format[:40]!r} is not a format for results: use {', '.join(CONTENT_TYPES)}")
+        async with self._turn():
+            try:
+                with tempfile.TemporaryFile() as file:
+                    async with self._clients.cluster_of(user.name) as cluster:
+                        await _write(cluster, job, format, file)
+                    await _send(request, file, format)
+            except OSError as error:
+                raise Exhausted(f"the node cannot write the file: {reason(error)}; use `idunno results`") from error
+
+    @asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        if self._building >= TABLES_MAX:
+            raise Exhausted(f"this node is preparing {TABLES_MAX} tables: try again, or use `idunno results`")
+        self._building += 1
+        try:
+            yield
+        finally:
+            self._building -= 1
+
+
+async def _write(cluster: Cluster, job: str, format: str, file: IO[bytes]) -> None:
+    from idunno.client.files.local_files import in_thread
+
+    info = await cluster.job(job)
+    if info.finished is None:
+        raise Conflict(f"job {info.job} is {info.state}: wait for its end")
+    if format != "jsonl":
+        async with cluster._table(info.job, warn=lambda note: None) as table:
+            await in_thread(table.write, file, format)
+        return
+    async with aclosing(cluster._line_batches(info.job, None)) as batches:
+        async for lines in batches:
+            await in_thread(file.writelines, lines)
+
+
+async def _send(request: Request, file: IO[bytes], format: str) -> None:
+    from idunno.client.files.local_files import in_thread
+
+    if request.is_over:
+        return
+    file.seek(0)
+    request.begin_stream(CONTENT_TYPES[format], PRIVATE + b"content-disposition: attachment\r\n")
+    has_room = asyncio.Event()
+    request.on_disconnect = request.on_drain = has_room.set
+    while request.method != b"HEAD" and not request.is_over and (piece := await in_thread(file.read, PIECE_BYTES)):
+        has_room.clear()
+        if not request.stream(piece) and not request.is_over:
+            await has_room.wait()  # a client that stops reading is disconnected
+    request.end_stream()
