@@ -167,7 +167,7 @@ class RequestHandler:
         try:
             batch = self._read_batch(message, data, model)
             is_apart = model.signature.whole and (message.apart or not message.tensors or len(batch.rows) == 1)
-            outputs, parts = (self._run_apart if is_apart else self._run_model)(message, model, batch)
+            outputs, parts = (self._run_apart if is_apart else self._run_together)(message, model, batch)
             if not model.signature.merged and not model.signature.whole:
                 _warn_unbatched(model, batch)
         finally:
@@ -211,6 +211,9 @@ class RequestHandler:
 
     def _record_verdict(self, stored: Signature, checked: Signature, took_s: float) -> None:
         """A request's few rows may pass by chance, so a pass is kept only after PASSES_NEEDED."""
+        if stored.whole and not checked.whole:  # it must not change how other callers' tables are run
+            self._pass_count, self._verdict = -math.inf, None
+            return
         has_passed = checked.whole or (checked.batched and not checked.missing_apart)
         self._pass_count += max(1.0, took_s) if has_passed else 0
         if not has_passed or self._pass_count >= PASSES_NEEDED:
@@ -242,6 +245,13 @@ class RequestHandler:
             else:
                 outputs, parts = outputs + some, parts + data
         return outputs, parts
+
+    def _run_together(self, message: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
+        try:
+            return self._run_model(message, model, batch)
+        except Resized as resized:  # the gateway of an earlier release cannot read such a response
+            batch.errors.update(dict.fromkeys(range(len(batch.rows)), ModelFailed(str(resized))))
+            return [], []
 
     def _run_model(self, message: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
         try:

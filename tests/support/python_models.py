@@ -43,7 +43,7 @@ class Served:
             raise ValueError(answer.text)
         return answer
 
-    def __call__(self, content, kind="json", **chosen):
+    def __call__(self, content, kind="json", task_rows=0, **chosen):
         """For each query its output, or "error: ..."."""
         path = self.work / f"input-{len(os.listdir(self.work))}"
         text = json.dumps(content) if kind == "json" and not isinstance(content, bytes) else content
@@ -51,10 +51,12 @@ class Served:
         options = encode(Options(**chosen))
         counted = self._handle(Count(str(path), kind, "2", options, may_plan=True))
         self.note = counted.note
-        self._handle(
-            Run(str(path), kind, 0, counted.queries, f"{path}.out", counted.rules, options=options, plan=counted.plan)
-        )
-        lines = map(json.loads, Path(f"{path}.out").read_text().splitlines())
+        step = counted.queries if counted.whole_rows else task_rows or counted.queries
+        lines = []
+        for first in range(0, counted.queries, step):
+            rows = first, min(first + step, counted.queries)
+            self._handle(Run(str(path), kind, *rows, f"{path}.out", counted.rules, options=options, plan=counted.plan))
+            lines += map(json.loads, Path(f"{path}.out").read_text().splitlines())
         return [line["output"] if "output" in line else f"error: {line['error']}" for line in lines]
 
 

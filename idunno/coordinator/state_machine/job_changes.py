@@ -92,7 +92,7 @@ def _complete_task(machine: MachineState, command: c.CompleteTask, caller: Calle
 def _fail_attempt(machine: MachineState, command: c.FailAttempt, caller: Caller) -> msgspec.Struct:
     done = machine.ledger.fail_attempt(command, machine.now_ms)
     if done.counted:
-        machine.emit(e.JobChanged(command.job, command.task))
+        machine.emit(e.JobChanged(command.job) if command.ends_job else e.JobChanged(command.job, command.task))
     return done
 
 

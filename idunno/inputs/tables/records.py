@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import csv
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
-from itertools import islice
 from typing import IO, Final
 
 from idunno.base.errors import InvalidArgument
@@ -72,18 +72,21 @@ def _used(header: Sequence[str], body: Sequence[Record], want: ColumnSpec, signa
 
 
 def head_of_text(file: IO[bytes]) -> list[list[str]]:
-    """The first records of a text table. `file` stays where it is. Raises InvalidArgument."""
+    """The first records of a text table. `file` stays where it is."""
     start = file.tell()
     lines = [decode_sample(line) for line in file.readlines(HEAD_BYTES)[:HEAD_ROWS]]
     file.seek(start)
     separators = "\t;|,"
     if lines and lines[0].lower().startswith("sep=") and len(lines[0].rstrip("\r\n")) == 5:
         separators = lines.pop(0)[4]
-    try:
-        readers = (csv.reader(lines, delimiter=one, skipinitialspace=True) for one in separators)
-        return max((list(islice(reader, HEAD_ROWS)) for reader in readers), key=_evenness)
-    except csv.Error as error:
-        raise InvalidArgument(f"the input is not a readable table: {error}; save it as .jsonl") from error
+    return max((list(_records(lines, separator)) for separator in separators), key=_evenness)
+
+
+def _records(lines: list[str], separator: str) -> Iterator[list[str]]:
+    reader = csv.reader(lines, delimiter=separator, skipinitialspace=True)
+    while reader.line_num < len(lines):
+        with suppress(csv.Error):  # it gets a row error later
+            yield next(reader, [])
 
 
 def _evenness(records: Sequence[Record]) -> int:

@@ -27,14 +27,14 @@ from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.common.values import type_of
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models.model_toml import FILE_BYTES_MAX
-from idunno.models.signature import Signature, TensorSpec, rows_interact
+from idunno.models.plans import FOUND_LATE
+from idunno.models.signature import FAILS_TOGETHER, Signature, TensorSpec, rows_interact
 from idunno.runner.batching import invariance, missing_values, rejections
 from idunno.runner.batching.comparison import Baseline
 from idunno.runner.interface import outputs
 from idunno.runner.interface.model import (
     CHECK_ROWS,
     CHUNK_BYTES,
-    FOUND_LATE,
     BatchRejected,
     Resized,
     Results,
@@ -238,25 +238,25 @@ class BatchedModel(ABC):
         return not batched or (missing_apart and bool(missing_values.missing_mask(group.rows).any()))
 
     def _run_unsplit(self, group: Group, call: Call[T], output: RowGetter[T]) -> T | None:
-        """Run all rows in one call. None: the model cannot take so many, or it turns out to reorder
-        its outputs. Raises BatchRejected, Resized."""
+        """Run all rows in one call. None: they must run one by one, since the model cannot take so
+        many, or turns out to reorder its outputs. Raises BatchRejected, Resized."""
         count, began_s = len(group.indices), time.perf_counter()
         try:
             result = call(0, count)
         except BatchRejected as error:
             self._check_resized(group, error)
-            if count == 1 or rows_interact(self.signature) or self._takes_copies(group, 0, count, error) is not False:
+            is_final = count == 1 or rows_interact(self.signature) or rejections.is_oom(error.reason)
+            if is_final or self._takes_copies(group, 0, count) is not False:
                 raise
+            self.signature = replace(self.signature, batched=False, whole=False, why=FAILS_TOGETHER)
             return None
         if count > 1 and self._may_check and time.perf_counter() - began_s < SLOW_S:
             self._check_if_distinct(group, {i: output(result, i) for i in sample_indices(count)})
         return result if self.signature.whole else None
 
-    def _takes_copies(self, group: Group, row: int, count: int, error: BatchRejected | None = None) -> bool | None:
+    def _takes_copies(self, group: Group, row: int, count: int) -> bool | None:
         """Whether the model takes `count` copies of a row. If so, the values of a batch made it
         fail, and not its size. None: it rejects the row alone."""
-        if error is not None and rejections.is_oom(error.reason):
-            return False
         for size in (1, count):
             try:
                 self._run(invariance.take(group.rows, [row] * size), group.shared, size)

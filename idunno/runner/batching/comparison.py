@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -85,6 +86,18 @@ class Baseline:
                 yield path, np.asarray(np.isclose(first, second, rtol=0, atol=atol, equal_nan=True))
             else:
                 yield path, np.asarray(first == second)
+
+
+def columns_differ(one: dict[str, Any], other: dict[str, Any]) -> bool:
+    """Whether two results for the same rows differ by more than rounding."""
+    for name in one.keys() | other.keys():
+        first, second = one.get(name), other.get(name)
+        with suppress(ValueError):  # arrays have no truth value
+            if isinstance(first, list) and first == second:  # much faster
+                continue
+        if Baseline([first]).differs_from([second]):
+            return True
+    return False
 
 
 def _fields(value: Any, path: Path = ()) -> Iterator[tuple[Path, Array]]:

@@ -16,11 +16,6 @@ from idunno.inputs.tensors.feeds import Group
 from idunno.models.signature import Signature
 from idunno.runner.interface.outputs import Columns
 
-FOUND_LATE: Final = (
-    'the model\'s rows affect each other, which the check before the job did not show: set batch = "request" in '
-    "model.toml to run all rows in one call, or batch = false to run each by itself"
-)
-
 
 class RowOutput(msgspec.Struct, frozen=True, gc=False):
     """A model's output for one row: a JSON value (numbers, strings, lists, dicts)."""

@@ -1,6 +1,7 @@
 # Plans jobs and runs their tasks, in the model's process.
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -11,16 +12,17 @@ from msgspec.structs import replace
 from idunno.base.errors import Cancelled, IdunnoError, InvalidArgument
 from idunno.base.latency import TimingTotal
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Planned, Reader
+from idunno.inputs.common.rows import HEAD_ROWS, Budget, Chunk, Planned, Reader
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.control import SOURCES_MAX, Count, Counted, Ran, Run
 from idunno.models import options, parameters, plans, results
-from idunno.models.plans import Plan
+from idunno.models.plans import FOUND_LATE, Plan
 from idunno.models.signature import Signature, batching_note, row_size, rules_of
 from idunno.runner.batching import merging
-from idunno.runner.interface.model import FOUND_LATE, Model, Rejected, Resized, Results
+from idunno.runner.batching.rejections import is_oom
+from idunno.runner.interface.model import BatchRejected, Model, Rejected, Resized, Results
 from idunno.runner.jobs import encoding, verdicts
 from idunno.runner.jobs.tally import Tally
 from idunno.runner.jobs.task_output import TaskOutput
@@ -73,8 +75,10 @@ class Tasks:
         plan: Plan = self._in_thread(source.plan) if isinstance(source, Planned) else Plan()
         warning = model.note(lambda: self._in_thread(lambda: source.read(0, self._head_rows(count), Budget())))
 
-        def read(indices: Sequence[int]) -> list[Chunk]:
-            chunks: list[Chunk] = self._in_thread(lambda: [source.read(i, i + 1, Budget()) for i in indices])
+        def read(spans: Sequence[range]) -> list[Chunk]:
+            chunks: list[Chunk] = self._in_thread(
+                lambda: [one for rows in spans for one in _chunks(source, rows, Budget())]
+            )
             model.params = params
             return chunks
 
@@ -83,10 +87,12 @@ class Tasks:
         if is_shared and found.batched is not None:
             model.signature = found
         plan = verdicts.with_verdict(plan, found) if request.may_plan else Plan()
-        apart = batching_note(found if request.may_plan else model.signature) if count > 1 and not plan.one_call else ""
+        apart = batching_note(found) if count > 1 and not plan.one_call else ""
+        if model.signature.batched and found.batched is False and not request.may_plan:
+            apart = "the model's rows affect each other, but are split: `idunno upgrade` allows one call for a job"
         note = one_line("; ".join(filter(None, (source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX)
         width = len(plan.schema) if plan.schema else sum(row_size(spec) or 1 for spec in stored.inputs)
-        whole_rows = max(1, verdicts.ONE_CALL_CELLS_MAX // width) if plan.one_call else 0
+        whole_rows = verdicts.one_call_rows(count, width, os.path.getsize(request.path)) if plan.one_call else 0
         new = None if model.signature is stored else model.signature
         return Counted(count, rules, note, plans.encode(plan), whole_rows, new)
 
@@ -177,25 +183,33 @@ class Tasks:
 
     def _predict_whole(self, source: Reader, first: int, task: Run, budget: Budget) -> tuple[int, Chunk, Results]:
         """All rows of the task in one call. Raises BatchRejected."""
-        signature, chunks, errors, at = self._model.signature, list[Chunk](), dict[int, Bad](), 0
+        signature, rows, chunks = self._model.signature, range(first, task.last), list[Chunk]()
         parts: merging.Groups = []
-        while first + at < task.last:
-            chunk = _read(source, first + at, task.last, budget)
+        for chunk in _chunks(source, rows, budget):
             groups, bad = feeds(chunk, signature)
+            for index, error in sorted(bad.items()):  # its neighbours would get other outputs without it
+                raise InvalidArgument(f"the model needs all rows in one call, but row {chunk.ids[index]} {error.error}")
             parts += [(group, group.indices) for group in groups]
-            errors |= {at + index: error for index, error in bad.items()}
             chunks.append(Chunk(chunk.ids, (), chunk.kept))
-            at += len(chunk.ids)
-        whole, merged = Chunk.joined(chunks), merging.merge([parts], signature)
-        if len(merged) > 1:
-            raise InvalidArgument("the model must get all rows in one call, but they have different shapes")
+        whole, parts = Chunk.joined(chunks), merging.merge([parts], signature)
+        if len(parts) > 1:
+            raise InvalidArgument("the model needs all rows in one call, but they have different shapes")
         try:
-            return at, whole, Results(self._model.predict_whole(merged[0][0]) if merged else {}, errors)
+            return len(rows), whole, Results(self._model.predict_whole(parts[0][0]), {})
         except Resized as resized:
-            if errors or whole.kept is not None or (first, at) != (0, source.count()):
-                why = "some rows cannot be read" if errors else "--keep and --batch-size need one for each row"
-                raise InvalidArgument(f"{resized}, and {why}") from resized
-            return at, Chunk(range(resized.count), ()), Results(resized.columns, {})
+            if whole.kept is not None or rows != range(source.count()):
+                raise InvalidArgument(f"{resized}, but --keep and --batch-size need one for each row") from resized
+            return len(rows), Chunk(range(resized.count), ()), Results(resized.columns, {})
+        except BatchRejected as error:  # another attempt would end alike, unless memory was short
+            raise error if is_oom(error.reason) else InvalidArgument(str(error)) from error.__cause__
+
+
+def _chunks(source: Reader, rows: range, budget: Budget) -> Iterator[Chunk]:
+    first = rows.start
+    while first < rows.stop:
+        chunk = _read(source, first, rows.stop, budget)
+        first += len(chunk.ids)
+        yield chunk
 
 
 def _read(source: Reader, first: int, last: int, budget: Budget) -> Chunk:

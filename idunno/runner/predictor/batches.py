@@ -116,6 +116,13 @@ def _frame(specs: Sequence[TensorSpec], arrays: Mapping[str, Any]) -> object:
     return pandas.DataFrame(columns)
 
 
+def is_permuted(result: Any) -> bool:
+    """Whether this is a pandas object with the index 0, 1, 2 ... in another order."""
+    if not hasattr(result, "iloc") or result.index.is_monotonic_increasing or result.index.dtype.kind != "i":
+        return False
+    return np.array_equal(np.sort(result.index), np.arange(len(result)))
+
+
 def columns_of(result: Any, count: int) -> Columns:
     """What the function returned for `count` rows. Raises InvalidOutput."""
     if result is None:

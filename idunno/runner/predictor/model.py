@@ -47,6 +47,7 @@ from idunno.runner.predictor.batches import (
     chunk_json,
     column_quoted_in,
     columns_of,
+    is_permuted,
     items_of,
     spec_of,
 )
@@ -191,7 +192,22 @@ class PredictorModel(BatchedModel):
         batch = batch_of(predictor.form, self.signature.inputs, given)
         if predictor.stream_only:
             return list(map(self._collect_stream, items_of(predictor.form, batch)))
-        return predictor.predict(batch, **deepcopy(self.params)) if self.params else predictor.predict(batch)
+        result = self._call_predict(batch)
+        return self._in_input_order(result, given) if predictor.form == "frame" and is_permuted(result) else result
+
+    def _call_predict(self, batch: object) -> Any:
+        return (
+            self._predictor.predict(batch, **deepcopy(self.params)) if self.params else self._predictor.predict(batch)
+        )
+
+    def _in_input_order(self, result: Any, given: Mapping[str, Array]) -> Any:
+        """A sorted frame still has its input's index. The result of a lookup has the keys as its
+        index, which may look the same: but then a row that is run alone keeps its key."""
+        if len(result) != len(next(iter(given.values()))):
+            return result
+        row = int(np.argmax(result.index))
+        alone = self._call_predict(batch_of("frame", self.signature.inputs, invariance.take(given, [row])))
+        return result.sort_index() if hasattr(alone, "iloc") and list(alone.index) == [0] else result
 
     def _collect_stream(self, item: object) -> object:
         """The whole output of a stream: its strings joined, or else the list of its chunks."""

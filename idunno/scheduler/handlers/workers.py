@@ -149,6 +149,8 @@ class WorkerCalls:
         command = FailAttempt(
             request.job, request.task, request.node, request.attempt, self._error_of(request), fatal=request.fatal
         )
+        if request.ends_job and self._cluster.machine.roster.machine_version >= 6:
+            command = msgspec.structs.replace(command, ends_job=True)
         leading.dispatch.reporting(request.job, request.task, request.node)
         try:
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))

@@ -31,7 +31,7 @@ class SharedFiles:
         """Where the process writes the output of a task."""
         self._folders = (f"{sandbox.given}/{number}" for number in itertools.count())
         self._path = sandbox.path
-        self._inputs: dict[str, str] = {}  # least recently used first
+        self._inputs: dict[str, tuple[str, object]] = {}  # least recently used first
 
     async def share_model(self, folder: str, *, runs_code: bool) -> str:
         """The path at which the process finds the model's folder."""
@@ -44,14 +44,17 @@ class SharedFiles:
     async def share_input(self, path: str) -> str:
         """The path at which the process finds an input. It is stable while the process has it
         open."""
-        sandbox_path = self._inputs.pop(path, "")
+        sandbox_path, copied = self._inputs.pop(path, ("", None))
+        if copied is not None and copied != await on_disk(lambda: _version(path)):  # it has got more blocks
+            await on_disk(lambda: folders.remove(os.path.dirname(sandbox_path)))
+            sandbox_path = ""
         if not sandbox_path:
             if len(self._inputs) >= SOURCES_MAX:
-                oldest = self._inputs.pop(next(iter(self._inputs)))
+                oldest, _ = self._inputs.pop(next(iter(self._inputs)))
                 await on_disk(lambda: folders.remove(os.path.dirname(oldest)))
             sandbox_path = f"{next(self._folders)}/{os.path.basename(path)}"
-            await on_disk(lambda: folders.link(path, sandbox_path))
-        self._inputs[path] = sandbox_path
+            copied = await on_disk(lambda: _share(path, sandbox_path))
+        self._inputs[path] = sandbox_path, copied
         return sandbox_path
 
     async def take_output(self, path: str, size: int) -> bool:
@@ -79,3 +82,15 @@ def _external_data(graph: Path) -> Iterator[Path]:
             piece = piece[-256:] + more  # a key and its value are shorter
             for match in _LOCATION.finditer(piece):
                 yield graph.parent / os.fsdecode(piece[match.end() : match.end() + match[1][0]])
+
+
+def _version(path: str) -> object:
+    found = os.stat(path)
+    return found.st_mtime_ns, found.st_blocks
+
+
+def _share(path: str, target: str) -> object:
+    """The version that was copied, on a file system without hard links; else None."""
+    version = _version(path)
+    folders.link(path, target)
+    return None if os.path.samefile(path, target) else version

@@ -8,13 +8,16 @@
 #         node's own blocks. So nothing has to be synced, and nobody can read a torn file.
 # Rule 4: an entry has a folder of its own. Folders are numbered and used again, because a Disk
 #         cannot remove directories.
+# Rule 5: a job's input is a sparse file, which gets the blocks that its tasks need. An input that
+#         does not fit has an entry for each stretch of it, and is whole only while it is planned.
 from __future__ import annotations
 
 import asyncio
 import hashlib
 import heapq
 import logging
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from itertools import accumulate, count, groupby
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -33,6 +36,8 @@ FETCH_S: Final = 120.0
 """Timeout for fetching one entry: 4 GiB from a peer over gigabit take 35 s."""
 ROOM_S: Final = 60.0
 """How long a request waits for others to release their pins."""
+READ_AHEAD: Final = 256 * 1024
+"""Readers buffer what follows their bytes, and may use it for the next task."""
 
 
 class Fetcher(Protocol):
@@ -62,14 +67,19 @@ class _Entry(msgspec.Struct, eq=False):
     reserved: bool = False  # its size is counted in `bytes_used`
     fetch: asyncio.Task[None] | None = None
     paths: list[str] = msgspec.field(default_factory=list)  # files on disk
+    # Only for a job's input:
+    missing: set[int] = msgspec.field(default_factory=set)  # blocks, by position
+    filling: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
+    is_transient: bool = False  # it is larger than the cache, and goes with its last pin
 
 
 class Pin:
-    """An entry in use. `folder` is its path on the node's Disk. Release it exactly once."""
+    """An entry in use. `folder` and `path`, its first file, are on the node's Disk. Release it
+    exactly once."""
 
     def __init__(self, cache: Cache, entry: _Entry) -> None:
         self._cache, self._entry = cache, entry
-        self.folder = entry.folder
+        self.folder, self.path = entry.folder, f"{entry.folder}/{entry.parts[0].path}"
 
     def release(self) -> None:
         self._cache._release(self._entry)
@@ -82,7 +92,7 @@ class Cache:
         self._disk, self._files, self._bytes_max = disk, files, bytes_max
         self._entries: dict[str, _Entry] = {}  # least recently used first
         self._free_numbers: list[int] = []
-        self._folder_count = 0
+        self._folder_count, self._input_numbers = 0, count()
         self._space_freed = asyncio.Event()  # set whenever there may be more room
         self._cleanups: set[asyncio.Task[None]] = set()
         self.bytes_used = 0
@@ -105,17 +115,57 @@ class Cache:
         Raises InvalidArgument for a part's path that leaves the folder, Exhausted when there is no
         room, and what the file store raises.
         """
-        digest = hashlib.sha256()
-        for part in parts:
-            check_file_name(part.path)
-            digest.update(f"{part.path}\0{part.size}\0{' '.join(b.block for b in part.blocks)}\0".encode())
-        key = digest.hexdigest()
+        key = _key(parts)
+        return await self._pin(key, lambda folder: _Entry(key, folder, tuple(parts), sum(part.size for part in parts)))
+
+    async def pin_input(self, part: Part, ranges: Sequence[tuple[int, int]] | None, *, is_plan: bool) -> Pin:
+        """As `pin`, for these byte ranges of a job's input; None: all. The first one is the task's
+        own. Processes keep inputs open by path, so no other file ever gets this one's."""
+        starts = list(accumulate((block.size for block in part.blocks), initial=0))
+        wanted = [
+            i
+            for i in range(len(part.blocks))
+            if ranges is None or any(start < starts[i + 1] and starts[i] < end + READ_AHEAD for start, end in ranges)
+        ]
+        key, size, stretch = _key([part]), part.size, self._bytes_max // 4
+        if size > self._bytes_max and ranges is not None:
+            key = f"{key} {ranges[0][0] // stretch}"
+            size = stretch + sum(part.blocks[i].size for i in wanted)
+        is_transient = is_plan and size > self._bytes_max
+
+        def new_entry(folder: str) -> _Entry:
+            file = msgspec.structs.replace(part, path=f"{next(self._input_numbers)}-{part.path}")
+            missing = set(range(len(part.blocks)))
+            return _Entry(key, folder, (file,), 0 if is_transient else size, missing=missing, is_transient=is_transient)
+
+        pin = await self._pin(key, new_entry)
+        try:
+            if not pin._entry.missing.isdisjoint(wanted):
+                async with pin._entry.filling:
+                    await self._fill_blocks(pin, [i for i in wanted if i in pin._entry.missing], starts)
+        except BaseException:
+            pin.release()
+            raise
+        return pin
+
+    async def _fill_blocks(self, pin: Pin, positions: Sequence[int], starts: Sequence[int]) -> None:
+        entry, part = pin._entry, pin._entry.parts[0]
+        file = await self._disk.open(pin.path)
+        try:
+            for _, pairs in groupby(enumerate(positions), lambda pair: pair[1] - pair[0]):
+                run = [position for _, position in pairs]
+                first, last = run[0], run[-1] + 1
+                piece = Part(part.path, part.name, starts[last] - starts[first], part.blocks[first:last])
+                await self._fill(file, piece, starts[first])
+                entry.missing.difference_update(run)
+        finally:
+            await file.close()
+
+    async def _pin(self, key: str, new_entry: Callable[[str], _Entry]) -> Pin:
         entry = self._entries.pop(key, None)
         if entry is None:
-            entry = _Entry(
-                key, f"{FOLDER}/{self._next_folder_number()}", tuple(parts), sum(part.size for part in parts)
-            )
-            entry.fetch = asyncio.create_task(self._fetch(entry), name=f"fetch {parts[0].name}")
+            entry = new_entry(f"{FOLDER}/{self._next_folder_number()}")
+            entry.fetch = asyncio.create_task(self._fetch(entry), name=f"fetch {entry.parts[0].name}")
         self._entries[key] = entry
         entry.pins += 1
         try:
@@ -142,6 +192,9 @@ class Cache:
         if entry.pins == 0 and entry.fetch is not None and not entry.fetch.done():
             entry.fetch.cancel()  # nobody waits for it any longer; it cleans up after itself
             self._entries.pop(entry.key, None)
+        elif entry.pins == 0 and entry.is_transient and self._entries.get(entry.key) is entry:
+            del self._entries[entry.key]
+            self._start_cleanup(self._discard(entry))
         self._space_freed.set()
 
     async def _fetch(self, entry: _Entry) -> None:
@@ -169,12 +222,12 @@ class Cache:
         file = await self._disk.open(path, create=True)
         entry.paths.append(path)
         try:
-            await self._fill(file, part)
+            await file.truncate(0)
+            await (file.truncate(part.size) if entry.missing else self._fill(file, part))
         finally:
             await file.close()
 
-    async def _fill(self, file: File, part: Part) -> None:
-        await file.truncate(0)
+    async def _fill(self, file: File, part: Part, start: int = 0) -> None:
         end = 0
 
         async def write(offset: int, data: Buffer) -> None:
@@ -182,9 +235,9 @@ class Cache:
             end = offset + len(data)
             if end > part.size:
                 raise Corrupt(f"{part.name} has more than its {part.size} bytes")
-            await file.write(offset, [data])
+            await file.write(start + offset, [data])
 
-        await self._files.fetch(part.blocks, write, what=part.name, timeout_s=FETCH_S)
+        await self._files.fetch(part.blocks, write, what=part.name, timeout_s=FETCH_S * (1 + part.size // BYTES_MAX))
         if end != part.size:
             raise Corrupt(f"{part.name} has {end} bytes, not {part.size}")
 
@@ -261,3 +314,12 @@ class Cache:
                     await self._disk.remove(path)
                 except NotFound:
                     continue
+
+
+def _key(parts: Sequence[Part]) -> str:
+    """Raises InvalidArgument."""
+    digest = hashlib.sha256()
+    for part in parts:
+        check_file_name(part.path)
+        digest.update(f"{part.path}\0{part.size}\0{' '.join(b.block for b in part.blocks)}\0".encode())
+    return digest.hexdigest()

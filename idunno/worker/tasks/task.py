@@ -11,11 +11,11 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import itertools
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager
+from functools import cached_property
 from typing import Final, Protocol, TypeVar
 
 import msgspec
@@ -58,6 +58,8 @@ PLAN: Final = -1
 """The task number that stands for counting the rows of a job's input."""
 STORE_S: Final = 300.0
 """Timeout for storing an output: long enough to wait out elections and node restarts."""
+ONE_CALL_S: Final = 3600.0
+"""The timeout of a job that is a single call of the model."""
 ERROR_CHARACTERS_MAX: Final = 1_000
 """The length of an attempt's error that the ledger keeps."""
 INLINE_BYTES_MAX: Final = 96 * 1024
@@ -194,7 +196,7 @@ class RunningTask:
         pin = await self._fetch()
         try:
             self._step("fetched")
-            path = context.disk.local_path(f"{pin.folder}/{_input_file(lease)}")
+            path = context.disk.local_path(pin.path)
             # First the model, then the slot: others may compute while the model is loaded.
             async with self._awake(), context.slots.acquire(self.model, is_plan=lease.task == PLAN):
                 self._step("slot")
@@ -221,13 +223,19 @@ class RunningTask:
         self._step("stored")
         return done
 
+    @cached_property
+    def _plan(self) -> plans.Plan:
+        """Raises InvalidArgument."""
+        return plans.decode(self.lease.plan)
+
     def _host(self) -> ModelHost | None:
         host = self._context.host(self.model)
         return host if host is not None and host.is_serving else None
 
     def _limit_s(self, host: ModelHost) -> float:
         """A task's timeout allows for at least one model call of the maximum duration."""
-        return self._context.task_limit_s + (0 if host.signature is None else host.signature.timeout_s)
+        limit_s = max(self._context.task_limit_s, ONE_CALL_S if self._plan.one_call else 0)
+        return limit_s + (0 if host.signature is None else host.signature.timeout_s)
 
     def _awake(self) -> AbstractAsyncContextManager[None]:
         host = self._host()
@@ -238,8 +246,10 @@ class RunningTask:
     async def _fetch(self) -> Pin:
         lease = self.lease
         name = f"{lease.input_name} version {lease.input_version}"
-        part = Part(_input_file(lease), name, lease.input_size, tuple(lease.input_blocks))
-        return await self._context.cache.pin([part])
+        part = Part(f"input.{lease.input_kind}", name, lease.input_size, tuple(lease.input_blocks))
+        index = self._plan.index
+        ranges = None if index is None else index.ranges(lease.first, lease.last)
+        return await self._context.cache.pin_input(part, ranges, is_plan=lease.task == PLAN)
 
     async def _compute(self, path: str) -> Ran | Counted:
         """Return the child's row count for PLAN, otherwise its result for the task."""
@@ -281,7 +291,7 @@ class RunningTask:
 
     async def _run_rows(self, host: ModelHost, processes: Processes) -> Ran:
         lease = self.lease
-        if plans.decode(lease.plan).one_call:  # no row can be blamed, and its time predicts no other task's
+        if self._plan.one_call:  # no row can be blamed, and its time predicts no other task's
             return await processes.run(lease.first, lease.last, {})
         ran = await run_task(processes, lease.first, lease.last, lease.poison)
         new, runner = ran.signature, processes.runner
@@ -416,6 +426,7 @@ class RunningTask:
             # No other worker can read such an input either.
             fatal=isinstance(error, InvalidArgument),
             poison=error.queries if isinstance(error, PoisonRows) else [],
+            ends_job=isinstance(error, InvalidArgument) and str(error) == plans.FOUND_LATE,
         )
         await self._context.call_with_retries(ATTEMPT_FAILED, failed)
 
@@ -436,13 +447,3 @@ class RunningTask:
 
     def _log_fields(self, error: IdunnoError) -> dict[str, object]:
         return {"job": self.lease.job, "task": self.lease.task, "attempt": self.lease.attempt, "error": str(error)}
-
-
-def _input_file(lease: Lease) -> str:
-    """The name of the input's file in its cache entry.
-
-    It is the same for all tasks of all jobs with this input, and different for any other content,
-    because a child keeps inputs open by path.
-    """
-    digest = hashlib.sha256(" ".join(block.block for block in lease.input_blocks).encode())
-    return f"input-{digest.hexdigest()[:32]}.{lease.input_kind}"

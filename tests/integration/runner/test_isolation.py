@@ -5,13 +5,15 @@ from __future__ import annotations
 import json
 
 import numpy as np
+import pandas
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from idunno.ipc.control import Count, Run, Settle
+from idunno.ipc.control import Count, Settle
 from idunno.ipc.inference import RowsRequest
+from idunno.models import plans
 from idunno.models.signature import rules_of
 from idunno.runner.requests import PASSES_NEEDED
 from tests.support.python_models import Process, serve  # noqa: F401
@@ -69,7 +71,7 @@ def test_only_requests_with_equal_columns_and_types_share_a_call(serve):
     found = process({"shop": 7}, {"shop": 7.5}, {"x": 1}, mixed, {"shop": 8})
     assert found[:3] == [["7"], ["7.5"], "model-failed"]
     assert (found[3][:40], found[4]) == (["7.0"] * 40, ["8"])
-    assert sorted(calls) == [1, 1, 2, 41]
+    assert sorted(calls) == [1, 2, 42]  # floats share one
 
 
 def test_a_request_that_the_model_rejects_whole_does_not_fail_a_small_one_beside_it(serve):
@@ -104,15 +106,16 @@ def test_one_callers_rows_that_pass_by_chance_decide_nothing_for_the_next(serve)
         ("x - x.mean()", [2, -2, 0]),
         ("x.sort_values()", [6, 2, 4]),
         ("x.mean() + np.arange(len(x))", [4, 5, 6]),
-        ("x[(x > 3).sort_values(kind='stable').index]", [6, 2, 4]),
+        ("x[(x > 3).sort_values(kind='stable').index].to_numpy()", [6, 2, 4]),
+        ("x.sort_values().cumsum()", [12, 2, 6]),
+        ("x.set_axis(x // 2 - 1)", [6, 2, 4]),  # as a lookup, whose index has the keys
     ],
 )
-def test_table_code_gets_a_request_whole_unless_its_outputs_come_back_in_another_order(serve, returned, response):
+def test_table_code_gets_its_rows_whole_and_each_output_belongs_to_its_row(serve, returned, response):
     served = serve(f"def predict(batch: pd.DataFrame):\n    x = batch['x']\n    return {returned}")
     process, rows = Process(served.child.model()), [{"x": 6}, {"x": 2}, {"x": 4}]
     assert process(rows, rows) == [response] * 2
-    served(rows)
-    assert not served.signature.batched
+    assert served(rows) == response
     assert process(rows) == [response]
     (tensor,) = process.outputs(rows, tensors=True)[0].tensors
     assert np.frombuffer(tensor.data, tensor.type).tolist() == response
@@ -126,14 +129,15 @@ def test_rows_that_fail_together_change_nothing_for_the_next_caller(serve):
     """
     served = serve(code)
     process, mixed = Process(served.child.model()), [{"unit": "m", "x": 1}, {"unit": "ft", "x": 2}]
-    process(mixed)
-    served(mixed)
+    assert process(mixed) == ["model-failed"]
+    with pytest.raises(ValueError, match="AssertionError"):
+        served(mixed)
     assert process([{"unit": "m", "x": 1}, {"unit": "m", "x": 2}]) == [[1, 3]]
 
 
 def test_outputs_whose_width_depends_on_the_batch_can_be_compared(serve):
     served = serve("import pandas\ndef predict(batch: pd.DataFrame): return pandas.get_dummies(batch).to_numpy(float)")
-    assert served([{"x": 1, "c": "a"}, {"x": 2, "c": "b"}, {"x": 3, "c": "c"}]) == [[1, 1], [2, 1], [3, 1]]
+    assert served([{"x": 1, "c": "a"}, {"x": 2, "c": "b"}]) == [[1, 1, 0], [2, 0, 1]]
 
 
 def test_a_request_brings_no_missing_value_that_its_caller_did_not_send(serve):
@@ -188,15 +192,14 @@ def test_requests_are_not_checked_for_ever_and_table_code_gets_each_whole(serve)
 )
 def test_the_check_reverses_rows_and_sees_past_random_fields(serve, returned, batched):
     served = serve(f"def predict(batch: pd.DataFrame):\n    x = batch['x'].to_numpy(float)\n    return {returned}")
-    served([{"x": x} for x in (10, 20, 30)])
-    assert (served.signature.batched, served.signature.merged) == (batched, False)
+    assert planned(served, [{"x": x} for x in (10, 20, 30)]).batched is batched
+    assert (served.signature.batched, served.signature.merged) == (batched or None, False)
 
 
 def planned(served, rows):
-    """The contract after the tries with which a new job begins."""
+    """The verdict on a job."""
     (path := served.work / "rows.json").write_text(json.dumps(rows))
-    rules = served.child.handle(Count(str(path), "json", "2")).rules
-    return served.child.handle(Run(str(path), "json", 0, 2, "", rules, inline=999, only_timed=True)).signature
+    return plans.decode(served.child.handle(Count(str(path), "json", "2", may_plan=True)).plan).verdict
 
 
 def test_a_new_job_is_checked_on_rows_from_across_its_input(serve):
@@ -205,19 +208,73 @@ def test_a_new_job_is_checked_on_rows_from_across_its_input(serve):
 
 
 @pytest.mark.parametrize(
-    ("returned", "outputs", "sizes"),
+    ("returned", "outputs"),
     [
-        ("batch['x'].fillna(batch['x'].mean())", [1, 2, None, 3, 4], [2, 1, 2]),
-        ("batch['x'].astype(str).fillna('nan')", ["1", "2", "nan", "3", "4"], [2, 1, 2]),
-        ("batch['x'].fillna(0)", [1, 2, 0, 3, 4], [5]),
+        ("batch['x'].fillna(batch['x'].mean())", [1, 2, 2.5, 3, 4]),
+        ("batch['x'].astype(str).fillna('nan')", ["1.0", "2.0", "nan", "3.0", "4.0"]),
     ],
 )
-def test_rows_with_missing_values_run_alone_if_they_change_outputs(serve, returned, outputs, sizes):
+def test_a_table_with_missing_values_gets_the_outputs_of_the_whole_table(serve, returned, outputs):
     served = serve(CALLS.format("pd.DataFrame", returned))
-    assert planned(served, [{"x": 1}, {"x": 2}, {"x": 3}]).missing_apart is (len(sizes) > 1)
-    calls = calls_of(served)
-    assert served([{"x": x} for x in (1, 2, None, 3, 4)]) == outputs
-    assert calls == sizes
+    assert served([{"x": 1}, {"x": 2}, {"x": 3}])
+    assert served([{"x": x} for x in (1, 2, None, 3, 4)], task_rows=2) == outputs
+
+
+@pytest.mark.parametrize(
+    "returned",
+    [
+        "batch.x.rolling(3, min_periods=1).mean()",
+        "batch.groupby('customer').x.transform('mean')",
+        "batch.customer.duplicated()",
+        "batch.sort_values('x').x.cumsum().sort_index()",
+        "pandas.to_datetime(batch.day).dt.month",
+    ],
+)
+@pytest.mark.filterwarnings("ignore:Parsing dates")
+def test_a_job_whose_rows_belong_together_is_one_call(serve, returned):
+    frame = pandas.DataFrame({"customer": np.arange(300) % 251, "x": np.arange(300) * 7 % 300, "day": "03/11/2025"})
+    frame.loc[0, "day"] = "25/11/2025"
+    served = serve(f"import pandas\ndef predict(batch: pd.DataFrame): return {returned}")
+    served([{"customer": n, "x": 0, "day": f"2025-0{n}-01"} for n in (1, 2)])  # another caller's rows may pass
+    expected = eval(returned, {"batch": frame, "pandas": pandas}).tolist()  # noqa: S307
+    assert served(frame.to_csv(index=False), "csv", task_rows=50) == expected
+
+
+def test_a_job_of_one_call_fails_as_a_whole(serve):
+    served = serve("def predict(batch: pd.DataFrame): return batch.x.cumsum()", 'batch = "request"')
+    assert served("x,y\n1,1\n2,2\n", "csv") == [1, 3]
+    with pytest.raises(ValueError, match="row 1"):
+        served("x,y\n1,1\n2\n3,3\n", "csv")
+
+
+def test_interaction_that_shows_only_in_a_later_task_fails_the_job(serve):
+    code = "def predict(batch: pd.DataFrame):\n    assert not {'ft', 'm'} <= set(batch.unit)\n    return batch.x"
+    served = serve(code)
+    rows = [{"unit": {4500: "ft", 4501: "m"}.get(n, "yd"), "x": n} for n in range(5000)]
+    with pytest.raises(ValueError, match='batch = "request"'):
+        served(rows)
+
+
+def test_a_forecast_may_have_more_outputs_than_rows(serve):
+    served = serve("def predict(batch: pd.DataFrame): return list(range(batch.start[0], batch.end[0]))")
+    process = Process(served.child.model())
+    assert process({"start": 5, "end": 8}, {"start": 1, "end": 2}) == [[5, 6, 7], [1]]
+    assert process.outputs({"start": 5, "end": 8})[0].note
+    assert served([{"start": 5, "end": 8}]) == [5, 6, 7]
+
+
+def test_a_model_that_drops_rows_gets_row_errors_and_shifts_no_output(serve):
+    served, rows = serve("def predict(batch: pd.DataFrame): return batch.dropna().x"), [{"x": 1}, {"x": None}, {"x": 3}]
+    assert Process(served.child.model())(rows) == ["model-failed"]
+    first, error, last = served(rows)
+    assert (first, error[:5], last) == (1, "error", 3)
+
+
+def test_code_that_takes_only_one_row_is_run_row_by_row_with_a_note(serve):
+    served = serve("def predict(batch: pd.DataFrame): return [batch.x.item() * 2]")
+    (response,) = Process(served.child.model()).outputs([{"x": 1}, {"x": 2}])
+    assert (response.values, bool(response.note)) == ((b"2", b"4"), True)
+    assert served([{"x": 1}, {"x": 2}]) == [2, 4]
 
 
 def test_an_array_model_that_imputes_is_found_at_deploy_and_its_callers_are_told(serve):
@@ -231,7 +288,7 @@ def test_rows_with_equal_outputs_cost_one_call_each_until_one_differs(serve):
     served = serve(CALLS.format("list[dict]", "[row['x'] == 7 for row in batch]"))
     calls = calls_of(served)
     assert served([{"x": x % 5} for x in range(200)]) == [False] * 200
-    assert (calls, served.signature.batched) == ([1] * 200, None)
+    assert (calls[-200:], served.signature.batched) == ([1] * 200, None)
     assert served([{"x": 1}] * 50 + [{"x": 7}]) == [False] * 50 + [True]
     assert served.signature.batched is True
 
@@ -240,7 +297,7 @@ def test_a_batch_without_memory_is_no_verdict_and_is_tried_only_a_few_times(serv
     served = serve(CALLS.format("list[dict]", "batch if len(batch) == 1 else bytearray(2**60)"))
     calls, rows = calls_of(served), [{"x": x} for x in range(100)]
     assert served(rows) == rows
-    assert (served.signature.batched, sum(size > 1 for size in calls)) == (None, 3)
+    assert (served.signature.batched, sum(size > 1 for size in calls)) == (None, 4)
 
 
 @pytest.mark.parametrize(("toml", "merged"), [("", False), ("batch = true", True)])

@@ -396,6 +396,7 @@ class FailAttempt(Record, frozen=True, tag="fail-attempt"):
     attempt: int
     error: str
     fatal: bool = False
+    ends_job: bool = False  # no result of the job is valid; only from state machine version 6 on
 
 
 class CancelJob(Record, frozen=True, tag="cancel-job"):

@@ -267,7 +267,8 @@ class JobRecord(Record, frozen=True):
     # These two are written from state machine version 5 on.
     call_us: int = 0  # what a call of the model costs without any row, as measured at planning
     cuts: tuple[Cut, ...] = ()  # repartitionings after the initial plan
-    # These three are written from state machine version 6 on.
+    # These four are written from state machine version 6 on.
     options: bytes = b""  # models/options.py
     plan: bytes = b""  # models/plans.py; only until the job has finished
     whole: bool = False  # the rows of a task belong together, so the job is never repartitioned
+    discarded: bool = False  # it failed in a way that makes all its results wrong

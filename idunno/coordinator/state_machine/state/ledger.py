@@ -258,7 +258,7 @@ class Ledger:
         byte for each task twice, in C. Do not hold the iterator across awaits. Raises NotFound."""
         entry = self._job(job)
         numbers = merge(_positions(entry.states, SUCCESS, first), _positions(entry.states, FAILED, first))
-        return map(entry.task, numbers)
+        return map(entry.task, () if entry.record.discarded else numbers)
 
     def _job(self, job: str) -> JobEntry:
         entry = self._jobs.get(job)
@@ -281,8 +281,8 @@ class Ledger:
         old = self.find(command.job)
         if old is None:
             return None
-        same = (old.client, old.model, old.input_name, old.input_version)
-        if same != (client, command.model, command.input_name, command.input_version):
+        same = (old.client, old.model, old.input_name, old.input_version, old.options)
+        if same != (client, command.model, command.input_name, command.input_version, command.options):
             raise Conflict(f"there is another job {command.job} already; a new job needs a new id")
         return JobResult(old.job, old.state, changed=False)
 
@@ -465,6 +465,8 @@ class Ledger:
             return TaskResult(job, task, "", counted=False, why="the job was forgotten")
         if entry.record.state == "cancelled":
             return TaskResult(job, task, "", counted=False, why=f"the job was {entry.record.reason}")
+        if entry.record.discarded:
+            return TaskResult(job, task, "", counted=False, why="the job has failed")
         if entry.record.state == "planning":
             return TaskResult(job, task, "", counted=False, why="the job is not planned yet")
         current = self.task(job, task)
@@ -520,6 +522,10 @@ class Ledger:
         if command.attempt != len(task.attempts):
             why = f"{len(task.attempts)} attempts have ended, but this was number {command.attempt}"
             return TaskResult(command.job, command.task, task.state, counted=False, why=why)
+        if command.ends_job:
+            entry.record = msgspec.structs.replace(entry.record, discarded=True)
+            self._finish(entry, "failed", command.error[:ERROR_MAX], now_ms)
+            return TaskResult(command.job, command.task, "failed", counted=True)
         attempts = (*task.attempts, _attempt(command.node, command.error))
         is_final = command.fatal or len(attempts) >= ATTEMPTS_ALLOWED
         self._put(

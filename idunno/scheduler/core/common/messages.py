@@ -149,6 +149,7 @@ class AttemptFailed(msgspec.Struct, frozen=True):
     error: str
     fatal: bool = False
     poison: list[int] = msgspec.field(default=[], name="deadly")  # rows that failed alone
+    ends_job: bool = False  # as in FailAttempt
 
 
 class WorkerReport(msgspec.Struct, frozen=True):

@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -47,3 +48,14 @@ def test_a_job_in_the_form_of_the_first_release_is_not_cut_anew() -> None:
     world.planned(100, 4)
     world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
     assert not world.do(c.CutJob("job1", 0, 0, 30), SYSTEM).changed
+
+
+def test_a_task_that_shows_that_the_job_was_split_wrongly_discards_all_results() -> None:
+    world = World.newest()
+    world.planned(12, 4)
+    world.do(done("job1", 0, 4), SYSTEM)
+    world.do(replace(fail("job1", 1, 0), ends_job=True), SYSTEM)
+    assert not world.do(done("job1", 2, 4), SYSTEM).counted
+    for machine in (world.machine, ClusterStateMachine.restore(world.machine.snapshot())):
+        assert (machine.ledger.job("job1").state, list(machine.ledger.ended("job1"))) == ("failed", [])
+        assert machine.ledger.unfinished_tasks().ready == 0

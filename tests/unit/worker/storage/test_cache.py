@@ -140,3 +140,35 @@ async def test_what_is_fetched_ahead_takes_only_free_room_and_goes_first(tmp_pat
         pin = await cache.pin([part(files, b"d" * 900)])
         assert cache.bytes_used == 900
         pin.release()
+
+
+async def test_an_input_gets_only_the_blocks_that_tasks_need(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cache_module, "READ_AHEAD", 0)
+    files, content = MemoryFiles(), b"".join(bytes([65 + n]) * 100 for n in range(6))
+    async with opened(tmp_path, files) as cache:
+        first = await cache.pin_input(part(files, content), [(250, 310), (0, 10)], is_plan=False)
+        assert (tmp_path / first.path).read_bytes() == content[:100] + bytes(100) + content[200:400] + bytes(200)
+        whole = await cache.pin_input(part(files, content), None, is_plan=False)
+        assert (whole.path, (tmp_path / whole.path).read_bytes()) == (first.path, content)
+        first.release()
+        whole.release()
+        (await cache.pin([part(files, b"z" * 1000)])).release()
+        again = await cache.pin_input(part(files, content), [(0, 10)], is_plan=False)
+        assert Path(again.path).name != Path(first.path).name  # a process may have the old file open
+
+
+async def test_an_input_need_not_fit_into_the_cache(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cache_module, "READ_AHEAD", 0)
+    files, content = MemoryFiles(), b"".join(bytes([65 + n]) * 100 for n in range(30))
+    async with opened(tmp_path, files) as cache:
+        plan = await cache.pin_input(part(files, content), None, is_plan=True)
+        assert (tmp_path / plan.path).read_bytes() == content
+        plan.release()
+        await until(lambda: not on_disk(tmp_path))
+        for start in range(0, 3000, 150):
+            pin = await cache.pin_input(part(files, content), [(start, start + 150), (0, 10)], is_plan=False)
+            assert (tmp_path / pin.path).read_bytes()[start : start + 150] == content[start : start + 150]
+            assert cache.bytes_used <= 1000
+            pin.release()
+        with pytest.raises(Exhausted):
+            await cache.pin_input(part(files, content), None, is_plan=False)
