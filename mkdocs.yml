@@ -45,6 +45,7 @@ nav:
           - guides/batch-jobs.md
           - guides/tables.md
           - guides/streaming.md
+          - guides/parameters.md
           - guides/durable-requests.md
           - guides/files.md
           - guides/fsspec.md

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import Exhausted, IdunnoError, from_code
+from idunno.base.errors import Exhausted, IdunnoError, TooLarge, from_code
 from idunno.base.malloc import give_back_large_blocks
 from idunno.base.tasks import Tasks
 from idunno.gateway.inference.core.request import DEADLINE_S, Body, ModelRoute, PackedRows, parts_of
@@ -133,12 +133,13 @@ def _read(packet: Packet) -> tuple[_ReadResult, tuple[Bytes, ...]]:
     request = msgspec.msgpack.decode(packet.head, type=_ReadRequest)
     try:
         parsed, content = oip.Reader(request.route).read(bytes(packet.data), request.json_size)
+        given = {} if oip.takes_requests(request.route.signature) else _bounded(oip.model_parameters(parsed))
     except IdunnoError as error:
         return _ReadResult(error=(error.code, str(error)[:1000])), ()
     outputs = [
         oip.WantedOutput(one.name, _supported_only(one.parameters)) for one in (parsed.outputs or [])[: oip.OUTPUTS_MAX]
     ]
-    result = _ReadResult(parsed.id, _supported_only(parsed.parameters), outputs)
+    result = _ReadResult(parsed.id, _supported_only(parsed.parameters) | given, outputs)
     if isinstance(content, Body):
         result.kind = content.kind
     else:
@@ -148,6 +149,13 @@ def _read(packet: Packet) -> tuple[_ReadResult, tuple[Bytes, ...]]:
 
 def _supported_only(parameters: dict[str, Any] | None) -> dict[str, Any]:
     return {name: value for name in oip.PARAMETERS if isinstance(value := (parameters or {}).get(name), int)}
+
+
+def _bounded(parameters: dict[str, Any]) -> dict[str, Any]:
+    """Raises TooLarge."""
+    if (size := len(msgspec.json.encode(parameters))) > oip.QUICK_BYTES:
+        raise TooLarge(f"the request's parameters take {size} bytes: send data as inputs")
+    return parameters
 
 
 def _serve(packets: Packets) -> None:

@@ -55,6 +55,15 @@ class BodyRequest(msgspec.Struct, frozen=True, gc=False, tag="bodies"):
     options: bytes = b""
 
 
+class RowsWithOptions(RowsRequest, frozen=True, gc=False, tag="rows-with-options"):
+    """Earlier releases would ignore `options`. They cannot decode this tag, so the batch goes to
+    another node."""
+
+
+class BodiesWithOptions(BodyRequest, frozen=True, gc=False, tag="bodies-with-options"):
+    """As RowsWithOptions."""
+
+
 Step: TypeAlias = Literal["open", "try", "next", "close"]
 """"try" is "open", but what cannot be streamed gets an ordinary response instead of an error."""
 
@@ -114,12 +123,20 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The number of streams open in the process after this response."""
 
 
-BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest
+BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | RowsWithOptions | BodiesWithOptions
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[BatchRequest]] = msgspec.msgpack.Decoder(BatchRequest)
 _RESPONSES: Final = msgspec.msgpack.Decoder(BatchResponse)
 encode = _ENCODER.encode
+
+
+def with_options(batch: BatchRequest) -> BatchRequest:
+    """The batch in a form that no release runs without its options. Streams need none: earlier
+    releases cannot decode them."""
+    if type(batch) is RowsRequest:
+        return RowsWithOptions(*msgspec.structs.astuple(batch))
+    return BodiesWithOptions(*msgspec.structs.astuple(batch)) if type(batch) is BodyRequest else batch
 
 
 def decode_request(head: bytes) -> BatchRequest:

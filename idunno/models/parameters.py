@@ -1,17 +1,109 @@
-# Checks a caller's parameters against those that a model declares.
+# Checks a caller's parameters against those that a model declares (docs/guides/parameters.md).
+#
+# Rule 1: a query string and a command line have only text. So a string is converted to the declared
+#         type, and stays a string if that is `str` or unknown. No other value changes its kind.
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.columns import listed
+from idunno.models.options import Options
 from idunno.models.signature import Parameter
+
+TYPES: Final[dict[str, tuple[type, ...]]] = {
+    "str": (str,),
+    "bool": (bool,),
+    "int": (int,),
+    "float": (float,),
+    "number": (int, float),
+    "list": (list,),
+    "dict": (dict,),
+}
+"""The values of each type. A list may name the type of its items, as in "list[int]"."""
+DEFAULT_BYTES_MAX: Final = 1_000
+"""A longer default is not shown: each node keeps each signature."""
+_BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 
 
 def bind(declared: Sequence[Parameter], given: Mapping[str, Any]) -> dict[str, Any]:
     """The keyword arguments for the model. Raises InvalidArgument."""
-    names = [one.name for one in declared]
+    by_name = {one.name: one for one in declared}
+    check_declared(by_name, given)
+    if missing := [one.name for one in declared if one.required and one.name not in given]:
+        raise InvalidArgument(f"the model needs the parameter {listed(missing)}: see `idunno docs parameters`")
+    return {name: _value(by_name[name], value) for name, value in given.items()}
+
+
+def of_request(declared: Sequence[Parameter], chosen: Options) -> dict[str, Any]:
+    """As `bind`, with those of the offered parameters that the model declares."""
+    if not declared and not chosen.params:
+        return {}
+    offered = {one.name: chosen.offered[one.name] for one in declared if one.name in chosen.offered}
+    return bind(declared, offered | chosen.params)
+
+
+def check_declared(declared: Iterable[str], given: Iterable[str]) -> None:
+    """Raises InvalidArgument."""
+    names = list(declared)
     if unknown := [name for name in given if name not in names]:
-        raise InvalidArgument(f"the model has no parameter {listed(unknown)}: it takes {listed(names) or 'none'}")
-    return dict(given)
+        raise InvalidArgument(f"the model has no parameter {listed(unknown)}: it takes {listed(names, 20) or 'none'}")
+
+
+def ignored_note(declared: Iterable[str], offered: Iterable[str]) -> str:
+    """The note for a caller who has offered parameters that the model does not declare, or ""."""
+    names = list(declared)
+    unknown = [name for name in offered if name not in names]
+    return f"ignored the parameter {listed(unknown)}: the model takes {listed(names, 20) or 'none'}" if unknown else ""
+
+
+def shown_default(default: object) -> Any:
+    """A default as a signature has it; None if it is too long, or not a JSON value."""
+    try:
+        content = msgspec.json.encode(default)
+    except (TypeError, ValueError, RecursionError):
+        return None
+    return msgspec.json.decode(content) if len(content) <= DEFAULT_BYTES_MAX else None
+
+
+def _value(parameter: Parameter, value: Any) -> Any:
+    if parameter.nullable and (value is None or (value == "null" and parameter.type not in ("", "str"))):
+        return None
+    try:
+        return _converted(parameter.type, value)
+    except (ValueError, OverflowError, RecursionError):
+        shown = msgspec.json.encode(value).decode()[:80]
+        raise InvalidArgument(f"the parameter {parameter.name} must be of type {parameter.type}, not {shown}") from None
+
+
+def _converted(type_: str, value: Any) -> Any:
+    """Raises ValueError, OverflowError."""
+    kind, _, item = type_.removesuffix("]").partition("[")
+    if kind not in TYPES:
+        return value
+    if isinstance(value, str):
+        value = _parsed(kind, value)
+    if kind == "float" and type(value) is int:
+        value = float(value)
+    elif kind == "int" and type(value) is float and value.is_integer():
+        value = int(value)
+    if type(value) not in TYPES[kind]:
+        raise ValueError(kind)
+    return [_converted(item, one) for one in value] if item else value
+
+
+def _parsed(kind: str, text: str) -> Any:
+    if kind == "str":
+        return text
+    if kind == "bool":
+        return _BOOLEANS.get(text.lower())
+    if kind == "dict" or text.lstrip().startswith("["):
+        return msgspec.json.decode(text)
+    if kind == "list":  # as in ?stop=a&stop=b, with one item
+        return [text]
+    number = int(text) if text.strip().lstrip("+-").isdecimal() else float(text)
+    return number if math.isfinite(number) else None

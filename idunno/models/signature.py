@@ -113,8 +113,14 @@ class Parameter(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     """A value that a caller may pass to the model beside its rows."""
 
     name: str
-    type: str = ""  # "": any JSON value
+    type: str = ""  # str | bool | int | float | number | dict | list, also as in list[int]; "": any JSON value
     default: Any = None
+    required: bool = False
+    nullable: bool = False  # it may be None
+
+    def __str__(self) -> str:
+        default = ", required" if self.required else f" = {msgspec.json.encode(self.default).decode()}"
+        return f"{self.name} {self.type or 'any'}{default}"
 
 
 class Column(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
@@ -150,6 +156,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     load_timeout_s: float = 0.0  # for loading, from model.toml; 0: the default
     streams: bool = False  # the model can return the output for one input in chunks
     parameters: tuple[Parameter, ...] = ()
+    has_all_parameters: bool = False  # False: stored by a release that did not look for parameters
     schema: tuple[Column, ...] = ()  # declared columns of a DataFrame; an input may lack some, and have others
     typed: bool = False  # clients send tables as Arrow; False: stored by a release that sent dates as text
     accelerate: bool = True  # False: model.toml forbids a compiled form of the model

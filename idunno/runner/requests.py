@@ -54,7 +54,7 @@ from idunno.ipc.inference import (
     encode,
 )
 from idunno.ipc.packets import Bytes, Packets, close_all
-from idunno.models import options, parameters
+from idunno.models import envelopes, options, parameters
 from idunno.models.options import Options
 from idunno.models.signature import TEXT, Signature, batching_note, rules_of
 from idunno.runner import tensors
@@ -174,6 +174,9 @@ class RequestHandler:
             if model.signature is not before:
                 self._record_verdict(stored, model.signature, time.monotonic() - began_s)
             model.signature, model.before_call = stored, None
+        if message.options and len(batch.errors) < len(batch.rows):
+            offered = options.decode(message.options).offered
+            _note_ignored(batch, parameters.ignored_note((one.name for one in stored.parameters), offered))
         errors, rows, refusals = batch.errors, batch.rows, []
         if errors:
             refusals = [Refusal(i, one.code, one_line(str(one), characters_max=1000)) for i, one in errors.items()]
@@ -268,7 +271,7 @@ class RequestHandler:
         """The batch's rows. It gives the model the batch's parameters."""
         try:
             chosen = options.decode(message.options)
-            model.params = parameters.bind(model.signature.parameters, chosen.params)
+            model.params = parameters.of_request(model.signature.parameters, chosen)
         except InvalidArgument as error:
             count = len(message.rows if isinstance(message, RowsRequest) else message.sizes)
             return Batch([0] * count, [], dict.fromkeys(range(count), InvalidArgument(str(error))))
@@ -442,6 +445,11 @@ def _warn_unbatched(model: Model, batch: Batch) -> None:
                 batch.notes[request] = "; ".join(filter(None, (batch.notes.get(request), note)))
 
 
+def _note_ignored(batch: Batch, note: str) -> None:
+    for request in range(len(batch.rows)) if note else ():
+        batch.notes[request] = "; ".join(filter(None, (batch.notes.get(request), note)))
+
+
 def _parse_bodies(message: BodyRequest, data: memoryview, model: Model, chosen: Options = options.NO_OPTIONS) -> Batch:
     rows: list[int] = []
     parsed: list[Groups] = []
@@ -480,6 +488,8 @@ def _client_error(error: Exception) -> IdunnoError:
 
 def _parse_body(content: memoryview, kind: str, model: Model, chosen: Options) -> tuple[int, list[Group], str]:
     """The row count, the rows and a warning for the client. Raises IdunnoError, OSError."""
+    if model.signature.parameters:
+        envelopes.check_none_left(bytes(content), model.signature, model.params)
     file = memory_file("request")
     try:
         write(file, 0, [content])

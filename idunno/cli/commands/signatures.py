@@ -75,6 +75,9 @@ def _page(found: ModelSignature, days: Drift | None) -> Iterator[str]:
         yield f"labels{_source(found, 'labels')}"
         best = f"the top {found.top_k} of " if found.top_k else ""
         yield f"  {best}{len(found.labels):,}: {_names(found.labels)}"
+    if found.parameters:
+        yield f"parameters{_source(found, 'parameters')}"
+        yield from (f"  {one}" for one in found.parameters)
     yield "batching"
     together = {
         True: "rows run together",

@@ -16,6 +16,7 @@ class DurableRequest(msgspec.Struct, frozen=True):
     input_version: int  # of the file that was put under the job's own name
     input_kind: str
     digest: str  # of the input
+    options: bytes = b""  # models/options.py
 
 
 class StoredResponse(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -33,3 +34,7 @@ class StoredResponse(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 SUBMIT_REQUEST: Final = Method("job.submit-request", DurableRequest, JobInfo, Role.USER, known_by="job")
+SUBMIT_REQUEST_WITH_OPTIONS: Final = Method(
+    "job.submit-request-with-options", DurableRequest, JobInfo, Role.USER, known_by="job"
+)
+"""The same call. A node that would ignore `options` does not know this name, and refuses it."""

@@ -14,13 +14,16 @@ from idunno.base.errors import Cancelled, Conflict, IdunnoError, InvalidArgument
 from idunno.client.connection.base import REQUEST_S
 from idunno.client.serving.jobs import Jobs
 from idunno.coordinator.state_machine.schema.names import input_name
-from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest, StoredResponse
+from idunno.features.durable.api import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest, StoredResponse
 from idunno.scheduler.api.calls import JobInfo
 from idunno.sdfs.client.file_client import source_of
 
 
-async def submit_request(cluster: Jobs, job: str, name: str, content: bytes, kind: str) -> JobInfo:
-    """Create the job, or find the existing one. Raises Conflict if it has another input."""
+async def submit_request(
+    cluster: Jobs, job: str, name: str, content: bytes, kind: str, options: bytes = b""
+) -> JobInfo:
+    """Create the job, or find the existing one. Raises Conflict if it has another input or
+    other options."""
     digest = await asyncio.to_thread(lambda: blake3(content).hexdigest(16))
     files, version = cluster.file_client, 0
     try:
@@ -29,8 +32,9 @@ async def submit_request(cluster: Jobs, job: str, name: str, content: bytes, kin
     except Conflict:
         await cluster.job(job)  # it is submitted already, so its input is closed
     try:
-        request = DurableRequest(job, name, version, kind, digest)
-        return await cluster.session.call(SUBMIT_REQUEST, request, timeout_s=REQUEST_S)
+        request = DurableRequest(job, name, version, kind, digest, options)
+        method = SUBMIT_REQUEST_WITH_OPTIONS if options else SUBMIT_REQUEST
+        return await cluster.session.call(method, request, timeout_s=REQUEST_S)
     except IdunnoError as error:
         if version:
             await cluster._discard(input_name(job), error)

@@ -57,7 +57,8 @@ class DurableRoutes:
         body, user = inference.content, await self._clients.access.authenticate(request)
         assert isinstance(body, Body)
         async with self._clients.cluster_of(user.name) as cluster:
-            info = await submit_request(cluster, job_id(user.name, request), inference.model, body.content, body.kind)
+            job = job_id(user.name, request)
+            info = await submit_request(cluster, job, inference.model, body.content, body.kind, body.options)
             if prefers_async(request):
                 headers = location(info.job) + b"preference-applied: respond-async\r\n"
                 return request.respond(msgspec.json.encode(_state(info)), 202, headers=headers)

@@ -108,7 +108,8 @@ class DurableRequests:
             raise
 
     async def _predict(self, job: JobRecord, needs_s: float = 0.0) -> StoredResponse:
-        lines, request = bytearray(), PredictFile(job.model, 0, job.input_kind, may_wait=not needs_s)
+        lines = bytearray()
+        request = PredictFile(job.model, 0, job.input_kind, may_wait=not needs_s, options=job.options)
         async with self._local.open(PREDICT, request, timeout_s=needs_s or DEADLINE_S) as stream:
 
             async def send(offset: int, piece: Buffer) -> None:

@@ -55,6 +55,7 @@ from idunno.ipc.inference import (
     StreamRequest,
     decode_response,
     encode,
+    with_options,
 )
 from idunno.ipc.packets import Bytes, Ended, Packets, close_all
 
@@ -137,7 +138,7 @@ class Channel:
         message, data = _batch_request(self._batch_id, batch, now)
         self.rows = sum(message.rows) if isinstance(message, RowsRequest) else len(message.sizes)
         self.latency.on_send(trip.sent)
-        self._send(message, data)
+        self._send(with_options(message) if message.options else message, data)
 
     def is_overdue(self, peak: PeakLatency, now: float) -> bool:
         return bool(self.in_flight) and not self.is_stuck and now - self._trip.sent > self.latency.stuck_after_s(peak)

@@ -39,7 +39,7 @@ INVITATIONS_MAX: Final = 8
 BACKOFF_S: Final = 0.5
 """How long a replica that has refused a batch gets no other."""
 REPLICA_ERRORS: Final = frozenset(cls.code for cls in (NotReady, NotFound, Unavailable, Exhausted, DecodeError))
-"""Errors that say nothing about other replicas. An earlier release cannot decode a stream."""
+"""Errors that say nothing about other replicas. Earlier releases refuse streams and options."""
 
 Key = tuple[str, int]
 

@@ -15,10 +15,9 @@ from idunno.inputs.common.rows import Bad
 from idunno.inputs.common.shapes import is_one_row, shape_of
 from idunno.inputs.tables.kept import kept_columns, of_values
 from idunno.models.columns import listed
+from idunno.models.envelopes import WRAPPERS
 from idunno.models.signature import IMAGE, Signature, TensorSpec, row_size, takes_raw
 
-WRAPPERS: Final = ("instances", "inputs", "data", "rows", "records", "dataframe_records", "dataframe_split")
-"""The keys that wrap rows in TensorFlow Serving, MLflow, pandas and others."""
 SIBLING_KEYS: Final = frozenset(
     ("signature_name", "parameters", "schema", "index", "columns", "names", "name", "count", "total")
 )

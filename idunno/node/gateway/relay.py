@@ -245,8 +245,8 @@ def _add_wait_note(predicted: Predicted, took_s: float) -> Predicted:
 def _check_response(found: tuple[Predicted, bytes]) -> tuple[Predicted, bytes]:
     """Raises the response's error if another node might succeed."""
     predicted, _ = found
-    if predicted.code == DecodeError.code:  # only the steps of streams are new to an earlier release
-        raise NotReady("the node with the model runs an earlier release, which cannot stream")
+    if predicted.code == DecodeError.code:  # only streams and options are new to an earlier release
+        raise NotReady("the node with the model runs an earlier release, which has no streams and no parameters")
     if predicted.code in (NotReady.code, Unavailable.code, Exhausted.code):
         raise from_code(predicted.code, predicted.text)
     return found

@@ -115,15 +115,21 @@ class PredictorModel(BatchedModel):
         if signature is None:
             signature = self._with_merging(signature_for(kind, predictor, metadata_files(str(setup.folder))))
             signature = replace(signature, streams=predictor.stream is not None)
-            if setup.prove and not predictor.stream_only and not takes_raw(signature):
+            may_try = setup.prove and not predictor.stream_only and not any(p.required for p in predictor.parameters)
+            if may_try and not takes_raw(signature):
                 signature = self._check_synthetic(signature)
             elif signature.batched is None:
                 signature = invariance.without_check(signature) if setup.prove else invariance.after_crash(signature)
-            if setup.prove and not predictor.stream_only and takes_raw(signature) and predictor.try_empty:
+            if may_try and takes_raw(signature) and predictor.try_empty:
                 self._try_empty_row(signature)
             signature = validate_labels(signature)
         self.settle(signature)
         self._rows_max = FILES_MAX if predictor.form in (*IMAGE_FORMS, "bytes") else rows_max(signature)
+
+    def settle(self, signature: Signature) -> None:
+        """An earlier release may have stored the signature, without what the model declares."""
+        parameters, version = tuple(self._predictor.parameters), self._predictor.stated_version
+        super().settle(replace(signature, parameters=parameters, has_all_parameters=True, stated_version=version))
 
     @property
     def rows_max(self) -> int:

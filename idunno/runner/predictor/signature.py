@@ -75,8 +75,10 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
         sources[IMAGE] = "the model gets them whole, upright and in RGB"
     outputs = tuple(replace(ANY_OUTPUT, name=part.name) for part in settings.outputs) or (ANY_OUTPUT,)
     made = replace(made, inputs=tuple(specs if whole else inputs), outputs=outputs, sources=sources)
-    made = replace(made, stated_version=predictor.stated_version, execution=predictor.execution)
-    made = replace(made, parameters=tuple(predictor.parameters), schema=_schema(predictor, made, settings))
+    made = replace(made, execution=predictor.execution)
+    made = replace(made, schema=_schema(predictor, made, settings))
+    if unknown := [name for name in settings.parameters if all(one.name != name for one in predictor.parameters)]:
+        raise InvalidArgument(f"{model_toml.NAME}: parameters names {listed(unknown)}, which the model does not take")
     if predictor.one_at_a_time:
         return replace(made, batched=False, why=predictor.one_at_a_time)
     return made

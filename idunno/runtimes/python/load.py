@@ -9,17 +9,21 @@ import inspect
 import os
 import re
 import sys
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
+import msgspec
+
 from idunno.base.errors import ModelFailed
+from idunno.models import model_toml
 from idunno.models.kinds.interface import Form, Predictor, Setup
 from idunno.models.signature import TensorSpec
 from idunno.runtimes.python.asynchronous import iterated, waited
+from idunno.runtimes.python.keywords import annotation_of, input_arguments, parameters_of
 
 _ARRAY: Final = r"(?:ndarray|ndarray\[.*\]|array|arraylike)"
 FORMS: Final[dict[str, Form]] = {
@@ -39,92 +43,105 @@ _WANTS_STRING: Final = re.compile(r"\bstr(ing)?\b.*\b(numpy\.\w+|bytes-like)|ufu
 
 
 def load(setup: Setup) -> Predictor:
-    return replace(_find_predictor(setup), try_empty=True)
+    return replace(_find_predictor(setup, model_toml.of_folder(setup.folder).parameters), try_empty=True)
 
 
-def _find_predictor(setup: Setup) -> Predictor:
+def _find_predictor(setup: Setup, listed: Sequence[str]) -> Predictor:
+    """`listed`: the parameters that model.toml names."""
     module = imported(setup.entry, setup.folder)
     loader = getattr(module, "load", None)
     model = None if loader is None else waited(loader)(*[setup.folder][: len(inspect.signature(loader).parameters)])
-    stream = _stream_of(module, model)
+    stream = _stream_of(module, model, listed)
     if stream is None:
-        return _predictor_of(module, model, setup)
+        return _predictor_of(module, model, setup, listed)
     call, function, parameter = stream
-    is_function = callable(model) and len(_required_params(function)) == 1  # `load` has returned `predict`
+    is_function = callable(model) and len(input_arguments(function, listed)) == 1  # `load` returned `predict`
     if setup.api or hasattr(module, "predict") or hasattr(model, "predict") or is_function:
-        return replace(_predictor_of(module, model, setup), stream=call)
-    found = predictor(call, function, parameter, of_one=True)
+        found = _predictor_of(module, model, setup, listed)
+        names = [one.name for one in found.parameters]
+        more = [one for one in parameters_of(function, listed) if one.name not in names]
+        optional = [msgspec.structs.replace(one, required=False) for one in more]  # `predict` runs without them
+        return replace(found, stream=call, parameters=[*found.parameters, *optional])
+    found = predictor(call, function, parameter, listed, of_one=True)
     return replace(found, stream=call, stream_only=True, one_at_a_time="it has only a stream generator")
 
 
-def _stream_of(module: ModuleType, model: Any) -> tuple[Callable[[Any], Iterator[Any]], Callable[..., Any], str] | None:
+def _stream_of(
+    module: ModuleType, model: Any, listed: Sequence[str]
+) -> tuple[Callable[..., Iterator[Any]], Callable[..., Any], str] | None:
     """The call for one input, the user's generator, and its parameter for the input. None: there is
     no `stream` of the right shape. It may be a helper that happens to have this name."""
     function = getattr(module, "stream", None)
     if not (inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)):
         return None
-    names = [one.name for one in _required_params(function)]
+    names = [one.name for one in input_arguments(function, listed)]
     if len(names) not in (1, 2):
         return None
     name = names[0] if names[-1] == "model" else names[-1]
 
-    def call(item: Any) -> Iterator[Any]:
-        chunks: Any = function(**(dict.fromkeys(names, model) | {name: item}))
+    def call(item: Any, /, **params: Any) -> Iterator[Any]:
+        chunks: Any = function(**(dict.fromkeys(names, model) | {name: item}), **params)
         return iterated(chunks) if isinstance(chunks, AsyncGenerator) else iter(chunks)
 
     return call, function, name
 
 
-def _predictor_of(module: ModuleType, model: Any, setup: Setup) -> Predictor:
+def _predictor_of(module: ModuleType, model: Any, setup: Setup, listed: Sequence[str]) -> Predictor:
     predict = getattr(module, setup.api or "predict", None)
     if predict is None:
         predict = getattr(model, setup.api or "predict", model)
-    elif callable(predict) and len(_required_params(predict)) == 2:
-        first, second = _required_params(predict)
+    elif callable(predict) and len(input_arguments(predict, listed)) == 2:
+        first, second = input_arguments(predict, listed)
         name = first.name if second.name == "model" else second.name
-        return predictor(lambda batch: predict(**{first.name: model, second.name: model, name: batch}), predict, name)
+        others = {first.name: model, second.name: model}
+        return predictor(lambda batch, /, **params: predict(**others | {name: batch}, **params), predict, name, listed)
     if not callable(predict) and hasattr(module, "stream"):
         raise ModelFailed(f"stream of {setup.entry.name} must take (query) or (model, query), and use `yield`")
     if not callable(predict):
         raise ModelFailed(
             f"{setup.entry.name} has no function predict(batch), and its load returns nothing that has one"
         )
-    if len(_required_params(predict)) != 1:
-        raise ModelFailed(f"predict of {setup.entry.name} must take (batch), or (model, batch)")
-    return predictor(predict, predict, _required_params(predict)[0].name)
+    if len(input_arguments(predict, listed)) != 1:
+        raise ModelFailed(
+            f"predict of {setup.entry.name} must take (batch), or (model, batch); put `*` before any parameters"
+        )
+    return predictor(predict, predict, input_arguments(predict, listed)[0].name, listed)
 
 
 def predictor(
-    call: Callable[[Any], Any], function: Callable[..., Any], parameter: str, *, of_one: bool = False
+    call: Callable[..., Any],
+    function: Callable[..., Any],
+    parameter: str,
+    listed: Sequence[str] = (),
+    *,
+    of_one: bool = False,
 ) -> Predictor:
     """Pass `call` the form of batch that `function` annotates for `parameter`. Raises
     ModelFailed."""
-    annotation = inspect.signature(function).parameters[parameter].annotation
-    if isinstance(annotation, str):  # perhaps the name of an alias
-        annotation = getattr(function, "__globals__", {}).get(annotation, annotation)
-    written = "" if annotation is inspect.Parameter.empty else inspect.formatannotation(annotation).replace("'", "")
+    written = annotation_of(inspect.signature(function).parameters[parameter], function).replace("'", "")
     plain = re.sub(r"\w+\.(?=\w)|\s|\"", "", written).lower()
     plain = f"list[{plain}]" if of_one else plain  # the annotation is that of one item
     plain = re.sub(r"^(sequence|iterable)\b", "list", plain)
     form = next((form for pattern, form in FORMS.items() if re.fullmatch(pattern, plain)), None)
     if form is None or written.startswith(("pl.", "polars.")):
         raise ModelFailed(f"predict takes {parameter}: {written}, but a batch must be {POSSIBLE}")
-    call = waited(call)
+    call, parameters = waited(call), parameters_of(function, listed)
     if not written:
         call = partial(_with_hint, call, parameter)
     if form != "array":
-        return Predictor(call, form)
+        return Predictor(call, form, parameters=parameters)
     dtype = re.search(r"u?int\d+|float\d+|bool|\[int\]", plain)
     type_ = "float64" if dtype is None else dtype[0].replace("[int]", "int64")
     if plain.startswith("list"):
         call = partial(_with_list, call, plain.startswith("list[list"))
-    return Predictor(call, form, [TensorSpec("input", type_, (None, None), 0, loose=True)] if dtype else ())
+    inputs = [TensorSpec("input", type_, (None, None), 0, loose=True)] if dtype else []
+    return Predictor(call, form, inputs, parameters=parameters)
 
 
-def _with_hint(call: Callable[[Any], Any], parameter: str, batch: Any) -> Any:
+def _with_hint(call: Callable[..., Any], parameter: str, batch: Any, /, **params: Any) -> Any:
     """Suggest an annotation to code that treats the default array's rows as strings."""
     try:
-        return call(batch)
+        return call(batch, **params)
     except (AttributeError, TypeError) as error:
         missing = _NO_ATTRIBUTE.match(str(error))
         if hasattr(str, missing[1]) if missing else _WANTS_STRING.search(str(error)):
@@ -134,14 +151,8 @@ def _with_hint(call: Callable[[Any], Any], parameter: str, batch: Any) -> Any:
         raise
 
 
-def _with_list(call: Callable[[Any], Any], nested: bool, batch: Any) -> Any:
-    return call(batch.tolist() if nested else list(batch))
-
-
-def _required_params(function: Callable[..., Any]) -> list[inspect.Parameter]:
-    """The parameters without a default."""
-    parameters = inspect.signature(function).parameters.values()
-    return [one for one in parameters if one.default is one.empty and one.kind is not one.VAR_KEYWORD]
+def _with_list(call: Callable[..., Any], nested: bool, batch: Any, /, **params: Any) -> Any:
+    return call(batch.tolist() if nested else list(batch), **params)
 
 
 def enter(folder: Path) -> None:

@@ -21,7 +21,7 @@ from idunno.coordinator.state_machine.schema.commands import CancelJob, ForgetJo
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import FINISHED
-from idunno.features.durable.api import SUBMIT_REQUEST, DurableRequest
+from idunno.features.durable.api import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest
 from idunno.models import options
 from idunno.scheduler.api.calls import (
     CANCEL,
@@ -97,6 +97,7 @@ class JobCalls:
         registrar.register(SUBMIT, self.submit)
         registrar.register(SUBMIT_WITH_OPTIONS, self.submit)
         registrar.register(SUBMIT_REQUEST, self.submit_request)
+        registrar.register(SUBMIT_REQUEST_WITH_OPTIONS, self.submit_request)
         registrar.register(GET_JOB, self.get)
         registrar.register(JOBS, self.jobs)
         registrar.register(CANCEL, self.cancel)
@@ -128,7 +129,10 @@ class JobCalls:
 
     async def submit_request(self, call: Call[DurableRequest]) -> JobInfo:
         request = call.request
-        command = SubmitRequest(request.job, request.name, request.input_version, request.input_kind, request.digest)
+        chosen = supported_options(self._cluster.machine, request.options)
+        command = SubmitRequest(
+            request.job, request.name, request.input_version, request.input_kind, request.digest, options=chosen
+        )
         await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
         return await self._read(call, request.job)
 

@@ -36,7 +36,8 @@ class VariantState:
             self._route, self._packer = route, packer(route) if route is not None else None
         if self._packer is None or isinstance(content, PackedRows) or len(content.content) > READ_BYTES_MAX:
             return content
-        return self._packer.pack(content.content) or content
+        packed = self._packer.pack(content.content)
+        return content if packed is None else msgspec.structs.replace(packed, options=content.options)
 
 
 class StageState:

@@ -23,12 +23,14 @@ from idunno.base.errors import (
     ModelFailed,
     NotFound,
     NotReady,
+    TooLarge,
     Unavailable,
     from_code,
 )
 from idunno.gateway.applications.core import stage_rows
 from idunno.gateway.applications.core.plans import Plan, StageState, VariantState, next_variant
 from idunno.gateway.inference.core.cache import Cache
+from idunno.gateway.inference.core.parameters import attach, declared_by, select
 from idunno.gateway.inference.core.request import (
     Backend,
     Body,
@@ -40,6 +42,7 @@ from idunno.gateway.inference.core.request import (
     deadline_s,
 )
 from idunno.gateway.inference.core.stream import Timer
+from idunno.models import envelopes
 from idunno.scheduler.api.applications import Application, VariantStats, trial_of
 
 SHADOWS_MAX: Final = 256
@@ -106,6 +109,12 @@ class Applications:
         route = self.backend.routes.get(model)
         return route.of(version) if route is not None else None
 
+    def versions(self, model: str, version: int) -> list[ModelRoute]:
+        """The routes that a request to this variant may take."""
+        route = self.route(model, version)
+        trial = route.of(route.rollout[0]) if route is not None and route.rollout and not version else None
+        return [one for one in (route, trial) if one is not None]
+
     def next_streaming_version(self, rollout: Plan) -> int:
         """The canary if it is its turn and it can stream; else 0, for the version that serves."""
         variant = next_variant(rollout.stages[0].serving).variant
@@ -165,6 +174,20 @@ class Run:
             if not request.finished:
                 request.cancel()
 
+    def input_for(self, state: VariantState, source: Body | PackedRows) -> Body | PackedRows:
+        """Each model of an application gets the parameters that it declares. In a rollout, each
+        version gets all, as if it were called directly."""
+        routes = self.applications.versions(state.variant.model, state.variant.version)
+        if not self.plan.application.trial and source.options:
+            source = select(source, declared_by(routes))
+        signature = routes[0].signature if routes else None
+        if signature is None or not signature.parameters or not isinstance(source, Body):
+            return source
+        try:  # an earlier stage may have written some, or only this variant reads them from the body
+            return attach(source, {}, None, envelopes.split(source.content, signature, declared_by(routes)))[0]
+        except (InvalidArgument, TooLarge):
+            return source  # the model's process reports it
+
     # -- called by the stage requests --------------------------------------------------------------
 
     def on_done(self, request: _StageRequest, response: Outputs) -> None:
@@ -212,7 +235,7 @@ class Run:
                 return
         else:
             if self._stage > 1:
-                self._input = stage_rows.as_input(values)
+                self._input = stage_rows.as_input(values, self._input.options)
             state = stage.serving
             if stage.mode == "split" and len(state) > 1:
                 state = [self._next_ready(state)]
@@ -251,7 +274,7 @@ class Run:
                 "the rows go to different models: send them as a JSON list or JSON lines, or each alone"
             )
         return [
-            _StageRequest(self, one, stage_rows.as_input([rows[index] for index in at]), self._parent, at)
+            _StageRequest(self, one, stage_rows.as_input([rows[i] for i in at], self._input.options), self._parent, at)
             for one, at in indices.items()
         ]
 
@@ -278,7 +301,8 @@ class Run:
             pairs.append((stage.serving[0], serving.stats))  # the version that the canary replaces
         for state, stats in pairs:
             if self._is_ready(state):
-                self._shadows.append(_Shadow(self.applications, state, self._input, response, stage.output, stats))
+                source = self.input_for(state, self._input)
+                self._shadows.append(_Shadow(self.applications, state, source, response, stage.output, stats))
             else:
                 stats.skipped += 1
 
@@ -348,7 +372,7 @@ class _StageRequest(InferenceRequest):
         parent: InferenceRequest,
         indices: Sequence[int] = (),
     ) -> None:
-        variant = state.variant
+        variant, source = state.variant, run.input_for(state, source)
         super().__init__(
             variant.model,
             state.packed(source, run.applications.route(variant.model, variant.version)),

@@ -47,14 +47,14 @@ def check_type(body: Body, input_type: str) -> Body:
     if input_type in _ALLOWED_CHARS and content.translate(None, _ALLOWED_CHARS[input_type]):
         raise InvalidArgument(f"it takes {input_type}: send a list of them as JSON, or a list of such lists")
     if input_type == "strings" and body.kind != "jsonl" and b"\n" not in content.strip():
-        return Body(body.content, "json")  # as a plain text it would keep its quotes
+        return Body(body.content, "json", body.options)  # as a plain text it would keep its quotes
     return body
 
 
-def as_input(outputs: Sequence[bytes]) -> Body:
+def as_input(outputs: Sequence[bytes], options: bytes = b"") -> Body:
     if len(outputs) > 1 and outputs[0][:1] in b"-0123456789":  # a list of numbers would be one row
-        return Body(b"\n".join(outputs), "jsonl")
-    return Body(b"[%b]" % b",".join(outputs), "json")
+        return Body(b"\n".join(outputs), "jsonl", options)
+    return Body(b"[%b]" % b",".join(outputs), "json", options)
 
 
 def rows_of(body: Body) -> list[bytes] | None:

@@ -15,9 +15,12 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.gateway.http.forms import PLAIN_BYTES_MAX, Field, fields, plain_fields
 from idunno.gateway.http.request import Request
-from idunno.gateway.inference.core.request import Body
+from idunno.gateway.inference.core.request import Body, PackedRows
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
+from idunno.gateway.protocols.common.parameters import attach, of_query
 from idunno.inputs.common.cells import number
 from idunno.inputs.common.detection import HEAD_BYTES, SUFFIXES, is_text
+from idunno.models.envelopes import check_once
 from idunno.models.signature import TEXT, Signature, row_size
 
 FORM: Final = b"application/x-www-form-urlencoded"
@@ -29,16 +32,39 @@ _file_name: Final = re.compile(
 ).fullmatch
 
 
+def content_of(
+    service: InferenceService, request: Request, endpoint: ModelEndpoint, packed: PackedRows | None = None
+) -> tuple[PackedRows | Body, str]:
+    """The content with the request's parameters, and a note on ignored ones. `packed`: its rows, if
+    they are packed. Raises InvalidArgument, DecodeError, TooLarge."""
+    offered = of_query(request.target) if b"?" in request.target else {}
+    if packed is not None:
+        return attach(service, endpoint, packed, offered)
+    form = _form(request)
+    if any(field.is_file for field in form):  # then the other fields are not rows
+        beside = {field.name: field.content.decode(errors="replace") for field in form if not field.is_file}
+        check_once(offered, beside)
+        offered |= beside
+    return attach(service, endpoint, _body(request, form, endpoint.route.signature), offered)
+
+
 def body_of(request: Request, signature: Signature | None) -> Body:
     """Raises InvalidArgument if there is none, and DecodeError for a damaged form."""
+    return _body(request, _form(request), signature)
+
+
+def _form(request: Request) -> list[Field]:
+    """Empty if the body is not a form."""
+    kind = request.headers.get(b"content-type", b"")
+    if not kind.lower().startswith(b"multipart/form-data"):
+        return plain_fields(request.body) if kind.lower().startswith(FORM) else []
+    if not (found := fields(request.body, kind)):
+        raise InvalidArgument(f"the form has no fields: {WHAT_TO_SEND}")
+    return found
+
+
+def _body(request: Request, found: list[Field], signature: Signature | None) -> Body:
     content, kind = request.body, request.headers.get(b"content-type", b"")
-    found = []
-    if kind.lower().startswith(b"multipart/form-data"):
-        found = fields(content, kind)
-        if not found:
-            raise InvalidArgument(f"the form has no fields: {WHAT_TO_SEND}")
-    elif kind.lower().startswith(FORM):
-        found = plain_fields(content)
     if found:
         files = [field for field in found if field.is_file]
         if len(files) > 1:

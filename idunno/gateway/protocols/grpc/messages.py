@@ -30,11 +30,12 @@ FIELDS: Final = {
     "Server": "1 name string, 2 version string, 3 extensions string*",
     "TensorSpec": "1 name string, 2 datatype string, 3 shape int64*",
     "Metadata": "1 name string, 2 versions string*, 3 platform string, 4 inputs TensorSpec*, 5 outputs TensorSpec*",
-    "Value": "2 int64_param int64, 3 string_param string, 5 uint64_param uint64",
+    "Value": "1 bool_param bool?, 2 int64_param int64?, 3 string_param string?, 4 double_param double?, "
+    "5 uint64_param uint64?",
     "Parameter": "1 key string, 2 value Value",  # on the wire a map is a list of these
     "Contents": "1 bool_contents bool*, 2 int_contents int32*, 3 int64_contents int64*, 4 uint_contents uint32*, "
     "5 uint64_contents uint64*, 6 fp32_contents float*, 7 fp64_contents double*, 8 bytes_contents bytes*",
-    "Tensor": "1 name string, 2 datatype string, 3 shape int64*, 5 contents Contents",
+    "Tensor": "1 name string, 2 datatype string, 3 shape int64*, 4 parameters Parameter*, 5 contents Contents",
     "Wanted": "1 name string, 2 parameters Parameter*",
     "Infer": "1 model_name string, 2 model_version string, 3 id string, 4 parameters Parameter*, 5 inputs Tensor*, "
     "6 outputs Wanted*, 7 raw_input_contents bytes*",
@@ -47,7 +48,7 @@ FIELDS: Final = {
     "Load": "1 first string, 2 model_name string, 3 parameters Parameter*",
     "Loaded": "2 is_done bool",
 }
-"""Number, name and type of each field. A star makes a list."""
+"""Number, name and type of each field. A star makes a list. One field with a "?" is set."""
 
 
 def _classes() -> dict[str, Any]:
@@ -56,8 +57,12 @@ def _classes() -> dict[str, Any]:
     for name, fields in FIELDS.items():
         message = file.message_type.add(name=name)
         for number, called, kind in (one.split() for one in fields.split(",") if one):
-            label, item = field.LABEL_REPEATED if kind.endswith("*") else field.LABEL_OPTIONAL, kind.rstrip("*")
+            label, item = field.LABEL_REPEATED if kind.endswith("*") else field.LABEL_OPTIONAL, kind.rstrip("*?")
             added = message.field.add(name=called, number=int(number), label=label)
+            if kind.endswith("?"):  # so that 0 and false differ from no value
+                added.oneof_index = 0
+                if not message.oneof_decl:
+                    message.oneof_decl.add(name="choice")
             if item in FIELDS:
                 added.type, added.type_name = field.TYPE_MESSAGE, f".{item}"
             else:

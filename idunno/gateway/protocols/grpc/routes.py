@@ -25,6 +25,8 @@ from idunno.wire.calls import Role
 
 VALUES_MAX: Final = 1_000_000
 """Non-raw values per request. All other requests wait while they are packed."""
+INPUT_PARAMETERS_MAX: Final = 16
+"""More are not read. Only `content_type` is used."""
 CONTENTS: Final = {
     "BOOL": "bool",
     "INT64": "int64",
@@ -67,11 +69,12 @@ class _Prediction(TensorPrediction):
     __slots__ = ()
 
     def send(self, writer: Writer, outputs: Outputs) -> None:
-        message = MESSAGES["Inferred"](model_name=self.model, model_version=str(outputs.version), id=self._parsed.id)
+        version = self.stated_version or str(outputs.version)
+        message = MESSAGES["Inferred"](model_name=self.model, model_version=version, id=self._parsed.id)
         for tensor, _ in writer.tensors(self._parsed, outputs):
             message.outputs.add(name=tensor.name, datatype=datatype(tensor.type), shape=tensor.shape)
             message.raw_output_contents.append(raw_bytes(tensor))
-        if warning := writer.warning(self._parsed):
+        if warning := writer.warning(self._parsed, self.note(outputs)):
             message.parameters.add(key="warning", value={"string_param": warning})
         self.request.respond(message.SerializeToString())
 
@@ -110,17 +113,16 @@ def _as_binary_request(message: Any) -> tuple[bytes, int]:
     if sum(len(values) for tensor in inputs for _, values in tensor.contents.ListFields()) > VALUES_MAX:
         raise TooLarge(f"more than {VALUES_MAX} values must be sent raw: use raw_input_contents")
     parts = list(message.raw_input_contents) or list(map(_raw, inputs))
-    numbers = {one.key: one.value.int64_param or one.value.uint64_param for one in message.parameters}
     head = msgspec.json.encode(
         {
             "id": message.id or None,
-            "parameters": {"binary_data_output": True, "timeout": numbers.get("timeout", 0)},
+            "parameters": _values(message.parameters) | {"binary_data_output": True},
             "inputs": [
                 {
                     "name": tensor.name,
                     "datatype": tensor.datatype,
                     "shape": list(tensor.shape),
-                    "parameters": {"binary_data_size": len(part)},
+                    "parameters": _values(tensor.parameters[:INPUT_PARAMETERS_MAX]) | {"binary_data_size": len(part)},
                 }
                 for tensor, part in zip(inputs, parts, strict=True)
             ],
@@ -131,6 +133,10 @@ def _as_binary_request(message: Any) -> tuple[bytes, int]:
         }
     )
     return b"".join([head, *parts]), len(head)
+
+
+def _values(parameters: Any) -> dict[str, Any]:
+    return {one.key: next((value for _, value in one.value.ListFields()), None) for one in parameters}
 
 
 def _raw(tensor: Any) -> bytes:

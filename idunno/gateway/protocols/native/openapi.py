@@ -58,7 +58,7 @@ OUTPUTS: Final[dict[str, Any]] = {
         "model": {"type": "string"},
         "version": {"type": "integer"},
         "outputs": {"type": "array", "description": "One for each row", "items": {}},
-        "note": {"type": "string", "description": "Assumptions made when reading the input, if any"},
+        "note": {"type": "string", "description": "Assumptions made when reading the input, and ignored parameters"},
     },
 }
 EVENTS: Final[dict[str, Any]] = {
@@ -78,10 +78,16 @@ TENSORS: Final[dict[str, Any]] = {
         },
     },
 }
+PARAMETERS: Final[dict[str, Any]] = {
+    "type": "object",
+    "additionalProperties": True,
+    "description": "Parameters for the model, by name. GET /models/{model} lists them with their types and defaults",
+}
+QUERY: Final = {"name": "parameters", "in": "query", "style": "form", "explode": True, "schema": PARAMETERS}
 INFER: Final[dict[str, Any]] = {
     "type": "object",
     "required": ["inputs"],
-    "properties": {"id": {"type": "string"}, "inputs": TENSORS},
+    "properties": {"id": {"type": "string"}, "inputs": TENSORS, "parameters": PARAMETERS},
 }
 INFERRED: Final[dict[str, Any]] = {
     "type": "object",
@@ -127,7 +133,7 @@ def _operation(method: str, path: str) -> dict[str, Any]:
     return {
         "summary": SUMMARIES[key],
         "operationId": re.sub(r"\W+", "-", f"{method.lower()} {path}").strip("-"),
-        **({"parameters": [_parameter(name) for name in _names(path)]} if "{" in path else {}),
+        **({"parameters": [*map(_parameter, _names(path)), *([QUERY] if body else [])]} if "{" in path else {}),
         **({"requestBody": {"required": True, "content": body}} if body else {}),
         "responses": {
             "200": {"description": "Success", "content": content},

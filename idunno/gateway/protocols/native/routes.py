@@ -16,7 +16,8 @@ from idunno.gateway.inference.core.request import Body, Chunk, ModelRoute, Outpu
 from idunno.gateway.inference.labels import labels_of
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
-from idunno.gateway.protocols.common.bodies import body_of, likely_mistake
+from idunno.gateway.protocols.common.bodies import content_of, likely_mistake
+from idunno.gateway.protocols.common.parameters import joined
 from idunno.gateway.protocols.common.predictions import KEY, PREFER, HttpPrediction, check_ready, wait_for_signature
 from idunno.gateway.protocols.common.tables import CSV, prefers_csv, respond_csv
 from idunno.models.signature import batching_reason, call_timeout_s
@@ -71,6 +72,7 @@ class NativeRoutes:
                 "kind": signature.kind,
                 "inputs": [msgspec.structs.asdict(spec) for spec in signature.inputs],
                 "outputs": [msgspec.structs.asdict(spec) for spec in signature.outputs],
+                "parameters": [msgspec.structs.asdict(one) for one in signature.parameters],
                 "batched": signature.batched,
                 "why": batching_reason(signature),
                 "merged": signature.merged,
@@ -82,14 +84,26 @@ class NativeRoutes:
     def predict(self, request: Request, model: str) -> None:
         body, headers = request.body, request.headers
         endpoint = self._service.resolve(model)
-        if _VERSION.search(request.target):
+        if (has_query := b"?" in request.target) and _VERSION.search(request.target):
             raise InvalidArgument(f"this route takes no version: use /v2/models/{model}/versions/N/infer")
-        if EVENT_STREAM in (accept := headers.get(b"accept", b"")) and not _refuses(accept) and endpoint.may_stream:
-            if endpoint.route.signature_pending:
-                return wait_for_signature(request, lambda request: self.predict(request, model))
-            return _Events(self._service, request, endpoint, body_of(request, endpoint.route.signature)).begin()
+        streams = (
+            EVENT_STREAM in (accept := headers.get(b"accept", b"")) and not _refuses(accept) and endpoint.may_stream
+        )
+        if endpoint.route.signature_pending and (streams or b"{" in body[:100]):  # an object may have parameters
+            return wait_for_signature(request, lambda request: self.predict(request, model))
+        if streams:
+            content, note = content_of(self._service, request, endpoint)
+            events = _Events(self._service, request, endpoint, content)
+            events.note = note
+            return events.begin()
         packed = endpoint.pack(body) if KEY not in headers and PREFER not in headers else None
-        return _Values(self._service, request, endpoint, packed or body_of(request, endpoint.route.signature)).submit()
+        if packed is not None and not has_query:
+            content, note = packed, ""
+        else:
+            content, note = content_of(self._service, request, endpoint, packed)
+        values = _Values(self._service, request, endpoint, content)
+        values.note = note
+        return values.submit()
 
     def metrics(self, request: Request) -> None:
         backend = self._service.backend
@@ -110,9 +124,12 @@ class NativeRoutes:
 
 
 class _Values(HttpPrediction):
-    __slots__ = ()
+    __slots__ = ("note",)
+    note: str
 
     def write(self, outputs: Outputs) -> None:
+        if self.note:
+            outputs = msgspec.structs.replace(outputs, note=joined(outputs.note, self.note))
         if CSV in (accept := self.request.headers.get(b"accept", b"")) and prefers_csv(accept):
             respond_csv(self.request, outputs, labels_of(self.service, self.model, outputs))
             return
@@ -127,7 +144,8 @@ class _Values(HttpPrediction):
         )
 
     def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
-        return body_of(self.request, endpoint.route.signature)
+        content, self.note = content_of(self.service, self.request, endpoint)
+        return content
 
     def failed(self, error: IdunnoError) -> None:
         content = self.content.content if isinstance(self.content, Body) else b""
@@ -168,7 +186,8 @@ class _Events(_Values):
             super().write(outputs)
         elif self._chunks or self._send_headers():
             summary = {"model": self.model, "version": outputs.version, "chunks": self._chunks}
-            self._end(b"done", summary | ({"note": outputs.note} if outputs.note else {}))
+            note = joined(outputs.note, self.note)
+            self._end(b"done", summary | ({"note": note} if note else {}))
 
     def refuse(self, error: IdunnoError) -> None:
         if self._chunks:

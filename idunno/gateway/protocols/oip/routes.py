@@ -19,11 +19,14 @@ from idunno.gateway.http import encodings
 from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import HttpRoute, liveness
+from idunno.gateway.inference.core.parameters import attach
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, Body, ModelRoute, Outputs, PackedRows, parts_of
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
+from idunno.gateway.protocols.common.parameters import joined, of_query, signature_and_names
 from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, check_serves, wait_for_signature
 from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.gateway.protocols.oip.core.responses import Writer
+from idunno.models.envelopes import check_once
 from idunno.wire.calls import Role
 
 EXTENSIONS: Final = ["binary_tensor_data", "model_repository", "parameters", "statistics"]
@@ -105,12 +108,15 @@ class OipRoutes:
         self, kind: type[TensorPrediction], request: Request, model: str, version: str, json_size: int | None
     ) -> None:
         """`json_size`: where the binary tensors begin in the body."""
-        number = _parse_version(model, version) if version else 0
-        endpoint = self._service.endpoint(model, number)
+        endpoint, number = self._service.endpoint(model), 0
+        if version and not endpoint.route.signature_pending:
+            number = _version_number(endpoint.route, version)
+            endpoint = self._service.endpoint(model, number)
         if endpoint.route.signature_pending:
             return wait_for_signature(request, lambda _: self.submit(kind, request, model, version, json_size))
         tensors = kind(self._service, request, endpoint, _UNREAD, number, False)  # keywords would cost a dict
         tensors.json_size = json_size
+        tensors.stated_version = version if version and version != str(number) else ""
         try:
             content = tensors.repack(endpoint)
         except IdunnoError as error:
@@ -125,7 +131,9 @@ class OipRoutes:
 
     def _serving_route(self, model: str, version: str) -> ModelRoute:
         """Raises NotFound for a version that does not serve."""
-        return self._service.endpoint(model, _parse_version(model, version) if version else 0).route
+        return self._service.endpoint(
+            model, _version_number(self._service.route(model), version) if version else 0
+        ).route
 
     # -- statistics and repository -----------------------------------------------------------------
 
@@ -173,8 +181,9 @@ class _IndexRequest(msgspec.Struct):
 
 
 class TensorPrediction(HttpPrediction):
-    __slots__ = ("_parsed", "json_size")
+    __slots__ = ("_note", "_parsed", "json_size", "stated_version")
     json_size: int | None
+    stated_version: str
 
     def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body | None:
         """None: the request is too large to be read while others wait."""
@@ -188,24 +197,40 @@ class TensorPrediction(HttpPrediction):
             if not reader.is_quick(body, json_size):
                 return None if self.content is _UNREAD else super().repack(endpoint)
         self._parsed, content = reader.read(body, json_size)
-        if self._parsed.parameters is not None:
-            self._apply_timeout(self._parsed.parameters)
-        return content
+        self._note = ""
+        if self._parsed.parameters is None and b"?" not in self.request.target:
+            return content
+        return self._apply_parameters(endpoint, content)
 
     async def submit_when_read(self, read_large: ReadLarge) -> None:
         request = self.request
         try:
-            self._parsed, self.content = await read_large(self.endpoint.route, request.body, self.json_size)
+            self._parsed, content = await read_large(self.endpoint.route, request.body, self.json_size)
+            self.content = self._apply_parameters(self.endpoint, content)
         except IdunnoError as error:
             return self.failed(error)
         request.connection.hold(request, sum(map(len, parts_of(self.content))))
-        self._apply_timeout(self._parsed.parameters or {})
         return request.handle(lambda _: self.submit())
 
-    def _apply_timeout(self, parameters: dict[str, Any]) -> None:
-        timeout_us = parameters.get("timeout")
+    def _apply_parameters(self, endpoint: ModelEndpoint, content: PackedRows | Body) -> PackedRows | Body:
+        """Follow the protocol's parameters, and attach the others to the content. Raises
+        InvalidArgument, TooLarge."""
+        timeout_us, target = (self._parsed.parameters or {}).get("timeout"), self.request.target
         if isinstance(timeout_us, int) and timeout_us > 0:
             self.deadline = self.started + min(timeout_us, DEADLINE_MAX_S * 1e6) / 1e6
+        offered = {} if oip.takes_requests(endpoint.route.signature) else oip.model_parameters(self._parsed)
+        if b"?" in target:
+            check_once(offered, query := of_query(target))
+            offered |= query
+        self._note = ""
+        if offered:
+            _, declared = signature_and_names(self.service, endpoint)
+            content, self._note = attach(content, offered, declared)
+        return content
+
+    def note(self, outputs: Outputs) -> str:
+        """On ignored parameters. The model's process may have found more of them."""
+        return joined(self._note, outputs.note) if outputs.note and self.content.options else self._note
 
     def write(self, outputs: Outputs) -> None:
         try:
@@ -219,7 +244,7 @@ class TensorPrediction(HttpPrediction):
 
     def send(self, writer: Writer, outputs: Outputs) -> None:
         """Raises IdunnoError."""
-        body, json_size = writer.write(self._parsed, outputs)
+        body, json_size = writer.write(self._parsed, outputs, self.note(outputs), self.stated_version)
         if json_size is None:
             if len(body) < encodings.COMPRESSED_BYTES_MIN:
                 return self.request.respond(body)
@@ -228,11 +253,16 @@ class TensorPrediction(HttpPrediction):
         return encodings.respond(self.request, body, b"application/octet-stream", header)
 
 
-def _parse_version(model: str, version: str) -> int:
-    """Raises NotFound."""
-    if not (version.isascii() and version.isdecimal() and len(version) < 10 and int(version)):
-        raise NotFound(f"model {model} has no version {version[:20]!r}: versions are numbers")
-    return int(version)
+def _version_number(route: ModelRoute, version: str) -> int:
+    """The version with this number, or else with this name in MLServer. Raises NotFound."""
+    number = int(version) if version.isascii() and version.isdecimal() and len(version) < 10 else 0
+    if number and route.of(number) is not None:
+        return number
+    number = next((one.version for one in (route, *route.others) if oip.stated_version(one) == version), number)
+    if not number:
+        known = f"it serves version {stated}" if (stated := oip.stated_version(route)) else "versions are numbers"
+        raise NotFound(f"model {route.model} has no version {version[:20]!r}: {known}")
+    return number
 
 
 def _parse_size(header: bytes) -> int:

@@ -18,9 +18,9 @@ from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.errors import NoRoute
 from idunno.gateway.http.request import JSON, TEXT, Request
 from idunno.gateway.http.router import HttpRoute
-from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
+from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.bodies import body_of
+from idunno.gateway.protocols.common.bodies import content_of
 from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, wait_for_signature
 from idunno.wire.calls import Role
 
@@ -83,20 +83,21 @@ def _predict(request: Request, service: InferenceService, model: str, version: s
         if not number:
             raise NoVersion(f"model {model} serves version {_names(endpoint.route)[0]}, not {version[:40]}")
         endpoint = service.endpoint(model, number)
-    return _Prediction(service, request, endpoint, body_of(request, endpoint.route.signature), version=number).submit()
+    return _Prediction(service, request, endpoint, content_of(service, request, endpoint)[0], number).submit()
 
 
 def _names(route: ModelRoute) -> tuple[str, ...]:
     """What a path may call this version."""
-    stated = "" if route.signature is None else route.signature.stated_version
+    signature = route.signature
+    stated = "" if signature is None or signature.kind == "mlserver" else signature.stated_version
     return (stated,) if stated else (f"{route.version}.0", str(route.version))
 
 
 class _Prediction(HttpPrediction):
     __slots__ = ()
 
-    def repack(self, endpoint: ModelEndpoint) -> Body:
-        return body_of(self.request, endpoint.route.signature)
+    def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
+        return content_of(self.service, self.request, endpoint)[0]
 
     def write(self, outputs: Outputs) -> None:
         output = outputs.values[0] if len(outputs.values) == 1 else b"[%b]" % b",".join(outputs.values)

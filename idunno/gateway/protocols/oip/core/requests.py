@@ -23,7 +23,17 @@ import msgspec
 from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
 from idunno.gateway.inference.core.packing import STRUCT_CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, ModelRoute, PackedRows
-from idunno.models.signature import BYTES, JSON, TEXT, Signature, TensorSpec, declares_tensors, row_size, takes_raw
+from idunno.models.signature import (
+    BYTES,
+    IMAGE,
+    JSON,
+    TEXT,
+    Signature,
+    TensorSpec,
+    declares_tensors,
+    row_size,
+    takes_raw,
+)
 
 DATATYPES: Final = {
     "bool": "BOOL",
@@ -43,7 +53,13 @@ AXES_MAX: Final = 32
 QUICK_BYTES: Final = 100 * 1024
 """The limit on data parsed value by value in the loop: a megabyte takes 5 to 100 ms."""
 PARAMETERS: Final = ("timeout", "binary_data_output", "binary_data", "classification")
-"""The parameters that are honoured or rejected. A large request loses all others."""
+"""The protocol's parameters that are honoured or rejected."""
+RESERVED: Final = frozenset(
+    (*PARAMETERS, "priority", "sequence_id", "sequence_start", "sequence_end", "content_type", "headers")
+)
+"""With those of MLServer and Triton, which also reserves "triton_...". No model gets them."""
+MLSERVER_OUTPUT: Final = "output-1"
+"""MLServer's name for the array that an MLflow model returns."""
 LENGTH: Final = struct.Struct("<I")
 _NON_FINITE: Final = Literal["NaN", "Infinity", "-Infinity"]
 # Possessive, and without a need for the last quote: else an unterminated string is tried from
@@ -112,6 +128,8 @@ class Reader:
         self._route = route
         signature = route.signature
         self._outputs = frozenset(spec.name for spec in signature.outputs) if signature is not None else frozenset()
+        if has_mlserver_output(signature):
+            self._outputs |= {MLSERVER_OUTPUT}
         self._flat_decoder: msgspec.json.Decoder[FlatRequest[Any]] | None = None
         specs = signature.inputs if signature is not None else ()
         self._passthrough = set[tuple[str, str, tuple[int | None, ...]]]()  # inputs whose bytes go on as they are
@@ -181,6 +199,12 @@ class Reader:
         return request, PackedRows((packed,), rows, self._route.digest)
 
 
+def model_parameters(request: ParsedRequest) -> dict[str, Any]:
+    """The request's parameters without those of the protocol."""
+    given = request.parameters or {}
+    return {name: value for name, value in given.items() if name not in RESERVED and not name.startswith("triton_")}
+
+
 def no_output(name: str, available: Iterable[str]) -> InvalidArgument:
     return InvalidArgument(f"there is no output {name[:80]!r}: the model has {', '.join(available)}")
 
@@ -225,6 +249,10 @@ def content(request: InferRequest, tensors: memoryview, route: ModelRoute) -> Pa
     """What the model gets. Raises InvalidArgument."""
     files = route.signature is not None and route.signature.inputs[0].type == BYTES
     found = [_read_values(tensor, part, files) for tensor, part in _with_data(request.inputs, tensors)]
+    for tensor, values in zip(request.inputs, found, strict=True):
+        codec = (tensor.parameters or {}).get("content_type") or (request.parameters or {}).get("content_type")
+        if codec == "base64" and values.type == TEXT:
+            values.items = _from_base64(values, route.signature)
     if route.signature is not None and not declares_tensors(route.signature.kind):
         try:
             _match_inputs(found, route.signature.inputs)
@@ -241,6 +269,22 @@ def content(request: InferRequest, tensors: memoryview, route: ModelRoute) -> Pa
         if all(row_size(spec) for spec in specs):
             return PackedRows(tuple(packed), rows, route.digest)
     return Body("\n".join(map(json.dumps, _row_objects(found, specs, rows))).encode(), "jsonl")
+
+
+def _from_base64(values: Values, signature: Signature | None) -> list[Any]:
+    """The strings of an input with MLServer's content type "base64". Raises InvalidArgument."""
+    columns = () if signature is None else signature.schema
+    if any(column.name == values.name and column.type == BYTES for column in columns):
+        return values.items  # the input readers decode them
+    try:
+        # A model of files has got binary tensors as objects.
+        texts = [base64.b64decode(item["b64"]) if isinstance(item, dict) else item for item in values.items]
+        decoded = [base64.b64decode(text, validate=True) for text in texts]
+        if signature is not None and (signature.inputs[0].type == BYTES or signature.inputs[0].meaning == IMAGE):
+            return [{"b64": base64.b64encode(item).decode()} for item in decoded]
+        return [item.decode() for item in decoded]
+    except ValueError as error:
+        raise InvalidArgument(f"{values.name} is not base64 of what the model takes: {error}") from error
 
 
 def _undeclared_rows(found: Sequence[Values], signature: Signature) -> list[Any]:
@@ -454,6 +498,17 @@ def takes_requests(signature: Signature | None) -> bool:
     return signature is not None and signature.inputs[0].meaning == "request"
 
 
+def has_mlserver_output(signature: Signature | None) -> bool:
+    """Whether the only output has no name of its own, so that MLServer calls it MLSERVER_OUTPUT."""
+    is_mlflow = signature is not None and signature.kind in ("mlflow", "mlserver") and not takes_requests(signature)
+    return is_mlflow and signature is not None and [spec.name for spec in signature.outputs] == ["output"]
+
+
+def stated_version(route: ModelRoute) -> str:
+    """The version in an MLServer model's settings, by which its clients may address it."""
+    return route.signature.stated_version if route.signature is not None and route.signature.kind == "mlserver" else ""
+
+
 def is_single_row(signature: Signature) -> bool:
     """Whether a call handles a single row, so that no tensor has a batch axis."""
     return all(spec.batch_axis is None for spec in signature.inputs)
@@ -475,7 +530,7 @@ def metadata(route: ModelRoute) -> dict[str, Any]:
     one = is_single_row(signature)
     return {
         "name": route.model,
-        "versions": [str(route.version)],
+        "versions": list(dict.fromkeys(filter(None, (str(route.version), stated_version(route))))),
         "platform": "onnx_onnxv1" if signature.kind == "onnx" else signature.kind,
         **{
             side: [

@@ -19,9 +19,11 @@ from idunno.gateway.protocols.oip.core.requests import (
     ITEM_BYTES,
     ITEM_CODES,
     LENGTH,
+    MLSERVER_OUTPUT,
     ParsedRequest,
     WantedOutput,
     datatype,
+    has_mlserver_output,
     is_single_row,
     no_output,
     swapped,
@@ -46,7 +48,9 @@ class Writer:
         self._axes = {spec.name: spec.batch_axis for spec in outputs if spec.batch_axis}
         self._one = route.signature is not None and is_single_row(route.signature)
         self._whole_of = route.model if takes_requests(route.signature) else ""
-        self._start = b'{"model_name":%b,"model_version":"' % _encode(route.model)
+        self._start = b'{"model_name":%b,"model_version":' % _encode(route.model)
+        self._is_mlserver = route.signature is not None and route.signature.kind == "mlserver"
+        self._has_mlserver_output = has_mlserver_output(route.signature)
         call_s = call_timeout_s(route.signature)
         self._call_us = math.inf if route.signature is None else call_s * 1e6
         self._warning = (
@@ -55,10 +59,13 @@ class Writer:
         )
         self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}
 
-    def write(self, request: ParsedRequest, outputs: Outputs) -> tuple[bytes, int | None]:
-        """The body, and how much of it is JSON if tensors follow. Raises InvalidArgument."""
+    def write(
+        self, request: ParsedRequest, outputs: Outputs, note: str = "", version: str = ""
+    ) -> tuple[bytes, int | None]:
+        """The body, and how much of it is JSON if tensors follow. `note`: on ignored parameters.
+        `version`: as the request has named it, if not by its number. Raises InvalidArgument."""
         if self._whole_of:
-            return _response(self._whole_of, outputs), None
+            return _response(self._whole_of, outputs, version or str(outputs.version)), None
         listed, parts = [], []
         for tensor, is_binary in self.tensors(request, outputs):
             head, items = self._heads.get((tensor.name, tensor.type, tensor.shape)) or self._head(tensor)
@@ -66,20 +73,27 @@ class Writer:
                 parts.append(raw_bytes(tensor))
                 listed.append(b'%b"parameters":{"binary_data_size":%d}}' % (head, len(parts[-1])))
             else:
+                if self._is_mlserver:  # its client chooses a codec by this
+                    head += b'"parameters":{"content_type":"%b"},' % (b"np" if tensor.type in ITEM_CODES else b"str")
                 listed.append(b'%b"data":%b}' % (head, _encode(items(tensor.data))))
         id_ = b"" if request.id is None else b'"id":%b,' % _encode(request.id)
-        if request.parameters and (warning := self.warning(request)):
+        if (request.parameters or note) and (warning := self.warning(request, note)):
             id_ += b'"parameters":%b,' % _encode({"warning": warning})
-        json = b'%b%d",%b"outputs":[%b]}' % (self._start, outputs.version, id_, b",".join(listed))
+        named = _encode(version) if version else b'"%d"' % outputs.version
+        json = b'%b%b,%b"outputs":[%b]}' % (self._start, named, id_, b",".join(listed))
         return (b"".join([json, *parts]), len(json)) if parts else (json, None)
 
     def tensors(self, request: ParsedRequest, outputs: Outputs) -> list[tuple[Tensor, bool]]:
         """The outputs that the request wants, in the model's own shapes, each with whether it is
         wanted as binary data. Raises InvalidArgument."""
         every = request.parameters is not None and request.parameters.get("binary_data_output") is True
-        found = []
-        for wanted in request.outputs or outputs.tensors:
-            for tensor in outputs.tensors:
+        found, tensors = [], outputs.tensors
+        default = tensors
+        if self._has_mlserver_output:  # a request may use either name
+            renamed = (_as_in_mlserver(tensors[0]),)
+            default, tensors = renamed if self._is_mlserver else tensors, tensors + renamed
+        for wanted in request.outputs or default:
+            for tensor in tensors:
                 if tensor.name == wanted.name:
                     break
             else:
@@ -96,10 +110,11 @@ class Writer:
             found.append((tensor, is_binary))
         return found
 
-    def warning(self, request: ParsedRequest) -> str:
-        """For a request whose timeout is longer than the model's; else ""."""
+    def warning(self, request: ParsedRequest, note: str = "") -> str:
+        """The note, and one for a request whose timeout is longer than the model's."""
         timeout_us = request.parameters.get("timeout") if request.parameters else None
-        return self._warning if isinstance(timeout_us, int) and timeout_us > self._call_us else ""
+        is_longer = isinstance(timeout_us, int) and timeout_us > self._call_us
+        return "; ".join(filter(None, (note, self._warning if is_longer else "")))
 
     def _head(self, tensor: Tensor) -> tuple[bytes, Callable[[bytes], object]]:
         """The tensor's JSON prefix, and the decoder of its values. Most responses share a few."""
@@ -110,13 +125,18 @@ class Writer:
         return made
 
 
-def _response(model: str, outputs: Outputs) -> bytes:
+def _response(model: str, outputs: Outputs, version: str) -> bytes:
     """The response that a model has written itself. Raises ModelFailed."""
     try:
         (response,) = msgspec.json.decode(outputs.tensors[0].data, type=list[dict[str, Any]])
     except (msgspec.MsgspecError, ValueError) as error:
         raise ModelFailed(f"{model} did not return an inference response: {error}") from error
-    return _encode(response | {"model_name": model, "model_version": str(outputs.version)})
+    return _encode(response | {"model_name": model, "model_version": version})
+
+
+def _as_in_mlserver(tensor: Tensor) -> Tensor:
+    """MLServer's codecs give a single value for each row an axis of its own."""
+    return Tensor(MLSERVER_OUTPUT, tensor.type, (*tensor.shape, 1)[: max(2, len(tensor.shape))], tensor.data)
 
 
 def _as_in_model(tensor: Tensor, axis: int) -> Tensor:

@@ -1,0 +1,70 @@
+# Attaches a caller's parameters to the content of a request (docs/guides/parameters.md).
+#
+# Rule 1: the model's process checks and converts them. Only parameters that the model is known not
+#         to declare stop here, so that they neither split batches nor need an upgraded node.
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, TypeAlias, TypeVar
+
+from msgspec.structs import replace
+
+from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
+from idunno.models import envelopes, options
+from idunno.models.parameters import check_declared, ignored_note
+
+KINDS_WITH_PARAMETERS: Final = ("python", "mlflow", "mlserver")
+"""A model of these kinds may have parameters that an earlier release did not store."""
+
+Content = TypeVar("Content", bound=Body | PackedRows)
+Declared: TypeAlias = tuple[str, ...] | None
+"""The names of parameters. None: only the model's process knows them."""
+
+
+def declared_by(routes: Iterable[ModelRoute | None]) -> Declared:
+    """The parameters that any of these versions takes."""
+    names: dict[str, None] = {}
+    for route in filter(None, routes):
+        signature = route.signature
+        if signature is None or not (signature.has_all_parameters or signature.kind not in KINDS_WITH_PARAMETERS):
+            return None
+        names.update(dict.fromkeys(one.name for one in signature.parameters))
+    return tuple(names)
+
+
+def attach(
+    content: Content, offered: Mapping[str, Any], declared: Declared, found: envelopes.Split | None = None
+) -> tuple[Content, str]:
+    """Put `offered`, and what was `found` in the body, into the content's options. Also returns a
+    note on those that are ignored. Raises InvalidArgument, TooLarge."""
+    if found is None and not offered and not content.options:
+        return content, ""
+    chosen = options.decode(content.options)
+    parts = [(chosen.params, chosen.offered), ({}, offered)]
+    if found is not None:
+        content = replace(content, content=found.content)
+        parts.append((found.params, found.offered))
+    params, offered, note = dict[str, Any](), dict[str, Any](), ""
+    for more_params, more_offered in parts:
+        given = params | offered
+        changed = [name for name, value in {**more_params, **more_offered}.items() if given.get(name, value) != value]
+        envelopes.check_once(given, [name for name in changed if declared is None or name in declared])
+        params, offered = params | more_params, {**offered, **more_offered}
+    if declared is not None:
+        check_declared(declared, params)
+        note, offered = ignored_note(declared, offered), _only(declared, offered)
+    return replace(content, options=options.encode(replace(chosen, params=params, offered=offered))), note
+
+
+def select(content: Content, declared: Declared) -> Content:
+    """The content for one model of an application: with only the parameters that it declares."""
+    if not content.options:
+        return content
+    chosen = options.decode(content.options)
+    given = chosen.offered | chosen.params
+    offered = given if declared is None else _only(declared, given)
+    return replace(content, options=options.encode(replace(chosen, params={}, offered=offered)))
+
+
+def _only(names: tuple[str, ...], given: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in given.items() if name in names}

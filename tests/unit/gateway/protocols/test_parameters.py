@@ -1,0 +1,139 @@
+# Parameters on their way from each protocol to the model's process.
+from __future__ import annotations
+
+import json
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from idunno.gateway.control.messages import Address
+from idunno.gateway.inference.core.request import Outputs, Tensor
+from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.server import HttpServer
+from idunno.ipc import inference as ipc
+from idunno.models import options
+from idunno.models.signature import Parameter, Signature, TensorSpec
+from idunno.scheduler.api.applications import Application, Stage, Variant
+from tests.support.fake_models import FakePredictions
+from tests.unit.gateway.transport import Client
+
+ECHO = Signature(
+    "python",
+    (TensorSpec("text", "text", (None,), 0, "text"),),
+    (TensorSpec("output", "text", (None,), 0),),
+    parameters=(Parameter("k", "int"), Parameter("timeout", "int")),
+    has_all_parameters=True,
+)
+TENSORS = {"inputs": [{"name": "text", "datatype": "BYTES", "shape": [1], "data": ["aGk="]}]}
+
+
+class Models(FakePredictions):
+    """Each responds "ok". `got` has the model, options and body of each request."""
+
+    def __init__(self, **signatures):
+        super().__init__()
+        for name, signature in ({"echo": ECHO} | signatures).items():
+            self.routes[name] = replace(self.routes["words"], model=name, signature=signature)
+        self.service, self.got, self.value = InferenceService(self, lambda: 0.0), [], b'"ok"'
+
+    def _answer(self, prediction):
+        if self.error is not None:
+            raise self.error
+        content = prediction.content
+        self.got.append((prediction.model, options.decode(content.options), getattr(content, "content", None)))
+        return Outputs(3, (self.value,), (Tensor("output", "text", (1,), b'["ok"]'),))
+
+    def ask(self, path, body=None, headers="", protocol=""):
+        client = Client(HttpServer(self, address=Address(protocol), service=self.service)._site)
+        method, text = ("GET", "") if body is None else ("POST", body if isinstance(body, str) else json.dumps(body))
+        head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {len(text)}\r\n\r\n"
+        client.send((head + text).encode())
+        ((status, self.headers, content),) = client.answers()
+        return status, json.loads(content) if content.startswith(b"{") else content
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "value"),
+    [
+        ("/models/echo?k=5", "hi", "5"),
+        ("/models/echo?k=5&k=6", "hi", ["5", "6"]),
+        ("/models/echo", {"text": "hi", "k": 5}, 5),
+        ("/models/echo", {"inputs": "hi", "parameters": {"k": 5}}, 5),
+        ("/models/echo", {"inputs": ["hi"], "params": {"k": 5}}, 5),
+        ("/v2/models/echo/infer", TENSORS | {"parameters": {"k": 5, "timeout": 9_000_000, "priority": 1}}, 5),
+        ("/v2/models/echo/infer?k=5", TENSORS, "5"),
+    ],
+)
+async def test_a_declared_parameter_reaches_the_model(path, body, value):
+    models = Models()
+    status, said = models.ask(path, body)
+    assert (status, "note" in said, "parameters" in said) == (200, False, False)
+    ((_, chosen, content),) = models.got
+    assert (chosen.params | chosen.offered, b'"k"' in content) == ({"k": value}, False)
+
+
+async def test_a_field_beside_a_file_is_a_parameter():
+    models, field = Models(), '--b\r\nContent-Disposition: form-data; name="{}"{}\r\n\r\n{}\r\n'
+    form = field.format("file", '; filename="a.txt"', "hi") + field.format("k", "", "5") + "--b--"
+    assert models.ask("/models/echo", form, "Content-Type: multipart/form-data; boundary=b\r\n")[0] == 200
+    assert models.got[0][1:] == (options.Options(offered={"k": "5"}), b"hi")
+
+
+async def test_an_unknown_parameter_gets_a_note_or_is_refused():
+    models, note = Models(), "ignored the parameter z: the model takes k, timeout"
+    assert models.ask("/models/echo?z=1", "hi")[1]["note"] == note
+    assert models.ask("/models/echo", {"inputs": ["hi"], "parameters": {"z": 1}})[1]["note"] == note
+    assert models.ask("/v2/models/echo/infer", TENSORS | {"parameters": {"z": 1}})[1]["parameters"] == {"warning": note}
+    assert models.ask("/models/digits?z=1", [1, 2, 3, 4])[1]["note"].endswith("the model takes none")
+    assert all(chosen == options.NO_OPTIONS for _, chosen, _ in models.got)
+    status, said = models.ask("/models/echo", {"inputs": ["hi"], "params": {"z": 1}})
+    assert (status, said["error"]) == (400, "the model has no parameter z: it takes k, timeout")
+    assert "twice" in models.ask("/models/echo?k=1", {"text": "hi", "k": 2})[1]["error"]
+
+
+async def test_the_process_decides_if_an_earlier_release_stored_the_signature():
+    models = Models(echo=replace(ECHO, parameters=(), has_all_parameters=False))
+    assert "note" not in models.ask("/models/echo?k=1", {"inputs": "hi", "parameters": {"z": 2}})[1]
+    assert models.got[0][1].offered == {"k": "1", "z": 2}
+
+
+async def test_each_stage_gets_the_parameters_that_its_model_declares():
+    models = Models(last=replace(ECHO, parameters=(Parameter("n"), Parameter("m"))))
+    stages = [Stage(variants=[Variant("echo")]), Stage(variants=[Variant("last")])]
+    models.service.applications.change([Application(name="both", stages=stages)], [])
+    models.value = b'{"text":"ok","m":3}'
+    assert models.ask("/models/both?k=1&n=2&z=3", "hi")[1]["note"].startswith("ignored the parameter z:")
+    assert [(name, one.offered) for name, one, _ in models.got] == [("echo", {"k": "1"}), ("last", {"n": "2", "m": 3})]
+
+
+async def test_a_canary_and_the_version_beside_it_get_the_same_parameters():
+    models = Models(echo=replace(ECHO, parameters=()))
+    route = models.routes["echo"]
+    models.routes["echo"] = replace(route, others=(replace(route, version=4, signature=ECHO),), rollout=(4, 100))
+    assert models.ask("/models/echo", {"text": "hi", "k": 5})[0] == 200
+    assert [(one.version, chosen.offered) for one, (_, chosen, _) in zip(models.asked, models.got, strict=True)] == [
+        (4, {"k": 5}),
+        (0, {"k": 5}),
+    ]
+
+
+def test_an_earlier_release_cannot_decode_a_batch_with_options():
+    earlier = msgspec.msgpack.Decoder(ipc.RowsRequest | ipc.BodyRequest)
+    for batch in (ipc.RowsRequest(1, "", [1], [4], False, 1.0), ipc.BodyRequest(1, "", [4], False, 1.0)):
+        sent = ipc.encode(ipc.with_options(replace(batch, options=b"{}")))
+        assert ipc.decode_request(sent).options == b"{}"
+        with pytest.raises(msgspec.ValidationError):
+            earlier.decode(sent)
+
+
+async def test_mlserver_clients_use_its_versions_names_and_codecs():
+    models = Models(echo=replace(ECHO, kind="mlserver", stated_version="v0.1.0"))
+    encoded = {"inputs": [TENSORS["inputs"][0] | {"parameters": {"content_type": "base64"}}]}
+    said = models.ask("/v2/models/echo/versions/v0.1.0/infer", encoded)[1]
+    assert (said["model_version"], json.loads(models.got[0][2])) == ("v0.1.0", {"text": "hi"})
+    assert [(one["name"], one["shape"]) for one in said["outputs"]] == [("output-1", [1, 1])]
+    said = models.ask("/v2/models/echo/versions/3/infer", TENSORS | {"outputs": [{"name": "output"}]})[1]
+    assert (said["model_version"], said["outputs"][0]["name"]) == ("3", "output")
+    assert models.ask("/v2/models/echo/versions/v0.1.0")[1]["versions"] == ["3", "v0.1.0"]
+    assert models.ask("/v2/models/echo/versions/v0.2.0/infer", TENSORS)[0] == 404
