@@ -16,12 +16,13 @@ BYTES_MAX: Final = 16 * 1024
 
 class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     params: dict[str, Any] = {}  # for the model: see Signature.parameters
-    offered: dict[str, Any] = {}  # the same, but those that the model does not declare are ignored
     column: str = ""  # the input column that a text model gets
     # The rest applies only to jobs.
     keep: tuple[str, ...] = ()  # the input columns that the results repeat
     keep_all: bool = False
     columnar: bool = False  # results are stored as columns (results.py), not as JSON Lines
+    # For requests: as `params`, but those that the model does not declare are ignored.
+    offered: dict[str, Any] = {}
 
     @property
     def keeps_columns(self) -> bool:
