@@ -1,0 +1,128 @@
+"""Requests of one JSON row to models of tables, beside the same models behind FastAPI.
+
+    python bench/tables_online.py [MODEL ...]
+
+xgb, rf, lr  the models of tables_data.py, at 1 and 16 connections
+library      lr with `accelerate = false`, at 1 connection, as the next two
+function     lr with a FunctionTransformer as its first step
+python       a model.py that takes a DataFrame, and calls lr
+
+It needs wrk, and scikit-learn, xgboost, pandas, fastapi and uvicorn[standard] in this environment.
+Before it is timed, each server's responses are compared with the library's.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import os
+import shutil
+import statistics
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import joblib
+import numpy as np
+import tables_data
+from online_load import ROOT, HttpCluster, Target, in_turn, median
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import FunctionTransformer
+
+GOALS = {name: {1: 8, 16: 25} for name in tables_data.MODELS} | {
+    name: {1: 0.9} for name in ("library", "function", "python")
+}
+"""By model and number of connections: how many times FastAPI's rate."""
+CHECKED_ROWS = 20
+MODEL_PY = """
+import joblib
+import pandas as pd
+
+
+def load(folder):
+    return joblib.load(folder / "weights.joblib")
+
+
+def predict(model, batch: pd.DataFrame):
+    probabilities = model.predict_proba(batch[list(model.feature_names_in_)])
+    return {"label": probabilities.argmax(1), "probabilities": probabilities}
+"""
+
+
+def save_model(name: str, made: Path, folder: Path) -> Path:
+    """Fill the model's folder from the files in `made`. Returns the file for its library."""
+    source = made / tables_data.MODELS.get(name, tables_data.MODELS["lr"])
+    folder.mkdir(parents=True)
+    weights = Path(shutil.copy(source, folder / f"weights{source.suffix}"))
+    if name == "library":
+        (folder / "model.toml").write_text("accelerate = false\n")
+    elif name == "python":
+        (folder / "model.py").write_text(MODEL_PY)
+    elif name == "function":
+        steps = [step for _, step in tables_data.load(source).steps]
+        pipeline = make_pipeline(FunctionTransformer(), *steps)
+        joblib.dump(pipeline.fit(*tables_data.training_set()), weights)
+    return weights
+
+
+@contextlib.contextmanager
+def fastapi(models: Path, port: int) -> Iterator[int]:
+    """Yields the id of its process."""
+    command = [sys.executable, "-m", "uvicorn", "online_fastapi:app", "--port", str(port), "--log-level", "error"]
+    with subprocess.Popen(command, cwd=ROOT / "bench", env=os.environ | {"MODELS": str(models)}) as process:
+        try:
+            yield process.pid
+        finally:
+            process.terminate()
+
+
+def check(url: str, model: Any, rows: Any) -> None:
+    expected = model.predict_proba(rows[list(model.feature_names_in_)])
+    for row, probabilities in zip(rows.to_dict("records"), expected, strict=True):
+        request = urllib.request.Request(url, json.dumps(row).encode(), {"Content-Type": "application/json"})
+        with urllib.request.urlopen(request, timeout=30) as response:
+            found = json.load(response)
+        (output,) = found.get("outputs", [found])
+        assert output["label"] == probabilities.argmax(), (url, output)
+        np.testing.assert_allclose(output["probabilities"], probabilities, rtol=1e-5, err_msg=url)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("models", nargs="*", metavar="MODEL", help="default: all")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--port", type=int, default=18200, help="the first of three")
+    options = parser.parse_args()
+    if unknown := set(options.models) - set(GOALS):
+        parser.error(f"no such model: {', '.join(unknown)}")
+    rows = tables_data.table(CHECKED_ROWS)
+    body = json.dumps(rows.to_dict("records")[0]).encode()
+    with HttpCluster(1, options.port) as cluster:
+        made, folders = cluster.directory / "made", cluster.directory / "models"
+        tables_data.make(made, 0)
+        files = {name: save_model(name, made, folders / name) for name in options.models or GOALS}
+        with fastapi(folders, options.port + 2) as process:
+            servers = {cluster.address("n1"): cluster.pid("n1"), f"127.0.0.1:{options.port + 2}": process}
+            print("| model | connections | requests/s of idunno, FastAPI | CPU a request, us | ratio (goal) |")
+            for name, file in files.items():
+                cluster.command("deploy", name, str(file.parent))
+                targets = [Target(f"http://{address}/models/{name}", pid, body) for address, pid in servers.items()]
+                for target in targets:
+                    check(target.url, tables_data.load(file), rows)
+                for connections, goal in GOALS[name].items():
+                    found = in_turn(targets, connections, options.rounds)
+                    ratio = statistics.median(a.per_s / b.per_s for a, b in zip(*found, strict=True))
+                    ours, theirs = map(median, found)
+                    print(
+                        f"| {name} | {connections} | {ours.per_s:,.0f}; {theirs.per_s:,.0f} | "
+                        f"{ours.cpu_us:,.0f}; {theirs.cpu_us:,.0f} | {ratio:.2f} ({goal}) |",
+                        flush=True,
+                    )
+
+
+if __name__ == "__main__":
+    main()
