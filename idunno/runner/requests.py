@@ -4,48 +4,37 @@
 #         response depends on its request alone: an error in one request fails no other.
 # Rule 2: files are read by the readers of jobs, and outputs are written as jobs write them. So the
 #         output for a file is the same here as in `idunno infer`.
-# Rule 3: a file is never kept open beyond its response: the next one gets the same path.
-# Rule 4: a batch-invariance verdict from requests applies to later requests in this process. Jobs
+# Rule 3: a batch-invariance verdict from requests applies to later requests in this process. Jobs
 #         check their own rows, and only their verdict is stored.
 from __future__ import annotations
 
 import math
-import os
 import time
-import traceback
 from collections.abc import Callable, Iterator, Sequence
-from itertools import accumulate, pairwise
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 
-from idunno.base.descriptors import write
 from idunno.base.errors import (
     Conflict,
     DeadlineExceeded,
     DecodeError,
-    DiskFailed,
     IdunnoError,
-    InternalError,
     InvalidArgument,
     ModelFailed,
     TooLarge,
-    Unavailable,
     from_code,
 )
-from idunno.base.memory_files import memory_file
-from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import Array, Bad, Budget
-from idunno.inputs.formats import open_source
-from idunno.inputs.tensors.feeds import Group, feeds
+from idunno.base.text import one_line
+from idunno.inputs.common.rows import Array, Bad
+from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.activity import Activity
 from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.inference import (
     ROWS_MAX,
     BatchRequest,
     BatchResponse,
-    BodyRequest,
     Output,
     Refusal,
     RowsRequest,
@@ -54,62 +43,24 @@ from idunno.ipc.inference import (
     encode,
 )
 from idunno.ipc.packets import Bytes, Packets, close_all
-from idunno.models import envelopes, options, parameters
-from idunno.models.options import Options
+from idunno.models import options, parameters
 from idunno.models.signature import TEXT, Signature, batching_note, rules_of
 from idunno.runner import tensors
 from idunno.runner.batching import merging
 from idunno.runner.batching.merging import Groups
+from idunno.runner.bodies import BodyReader
 from idunno.runner.interface.model import Model, Resized, RowOutput
 from idunno.runner.interface.outputs import json_rows
 from idunno.runner.jobs.time_slicer import CHUNK_S
+from idunno.runner.request_batch import SIZE_HINT, Batch
 from idunno.runner.streams import Streams
 
-BYTES_MAX: Final = 64 * 1024 * 1024
-"""The size limit of one request after decompression."""
-RESPONSE_BYTES_MAX: Final = 4 * BYTES_MAX
+RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
 ENCODE_ERRORS: Final = TypeError, ValueError, UnicodeEncodeError, RecursionError
 """What encoding raises for an output that JSON cannot represent."""
-SIZE_HINT: Final = "send fewer rows, or run a batch job with `idunno infer`"
 PASSES_NEEDED: Final = 8
 """After this many requests pass the batch-invariance check, later requests skip it. A slow request
 counts once for each second."""
-
-
-class Batch(msgspec.Struct, frozen=True):
-    """The rows of a batch, numbered through all its requests."""
-
-    rows: list[int]  # the row count of each request
-    groups: Groups
-    errors: dict[int, IdunnoError]  # by request
-    notes: dict[int, str] = {}  # by request
-
-    def request_of(self, index: int) -> int:
-        for request, rows in enumerate(self.rows):
-            if index < rows:
-                return request
-            index -= rows
-        raise AssertionError("a row of no request")
-
-    def fail_request(self, index: int, cls: type[IdunnoError], error: str) -> None:
-        """Fail the request that has this row, unless it already has an error."""
-        request = self.request_of(index)
-        row = index - sum(self.rows[:request])
-        self.errors.setdefault(request, cls(_row_error(error, row, self.rows[request])))
-
-    def spans(self) -> Iterator[tuple[int, int]]:
-        """Where each request without an error begins and ends among `good_rows`."""
-        return pairwise(accumulate((rows for i, rows in enumerate(self.rows) if i not in self.errors), initial=0))
-
-    def good_rows(self) -> list[int]:
-        """The rows of the requests without an error."""
-        found: list[int] = []
-        first = 0
-        for i, rows in enumerate(self.rows):
-            if i not in self.errors:
-                found += range(first, first + rows)
-            first += rows
-        return found
 
 
 class RequestHandler:
@@ -122,7 +73,7 @@ class RequestHandler:
         self._verdict: tuple[Signature, Signature] | None = None  # as stored, and with the last verdict
         self._pass_count = 0.0
         self._deadline_s = math.inf  # of the current batch
-        self._chunk_size, self._streams = ChunkSize(), Streams()
+        self._bodies, self._chunk_size, self._streams = BodyReader(), ChunkSize(), Streams()
         self._json = msgspec.json.Encoder()
 
     def fileno(self) -> int:
@@ -277,7 +228,7 @@ class RequestHandler:
             return Batch([0] * count, [], dict.fromkeys(range(count), InvalidArgument(str(error))))
         if isinstance(message, RowsRequest):
             return self._unpack_rows(message, data, model)
-        return _parse_bodies(message, data, model, chosen)
+        return self._bodies.read(message, data, model, chosen)
 
     def _unpack_rows(self, message: RowsRequest, data: memoryview, model: Model) -> Batch:
         signature = model.signature
@@ -450,72 +401,6 @@ def _note_ignored(batch: Batch, note: str) -> None:
         batch.notes[request] = "; ".join(filter(None, (batch.notes.get(request), note)))
 
 
-def _parse_bodies(message: BodyRequest, data: memoryview, model: Model, chosen: Options = options.NO_OPTIONS) -> Batch:
-    rows: list[int] = []
-    parsed: list[Groups] = []
-    errors: dict[int, IdunnoError] = {}
-    notes: dict[int, str] = {}
-    offset = 0
-    for request, size in enumerate(message.sizes):
-        first = sum(rows)
-        try:
-            count, groups, note = _parse_body(data[offset : offset + size], message.kind, model, chosen)
-            if note:
-                notes[request] = one_line(note, characters_max=NOTE_CHARACTERS_MAX)
-            parsed.append([(group, [first + index for index in group.indices]) for group in groups])
-            rows.append(count)
-        except Exception as error:  # noqa: BLE001 - a bug in a reader must not end the others' requests
-            rows.append(0)
-            errors[request] = _client_error(error)
-        offset += size
-    return Batch(rows, merging.merge(parsed, model.signature), errors, notes)
-
-
-def _client_error(error: Exception) -> IdunnoError:
-    """A new error, because the trace of the old one would keep the request's bytes in memory."""
-    if isinstance(error, Unavailable):  # a reader is not installed: a client would retry in vain
-        return InvalidArgument(str(error))
-    if isinstance(error, IdunnoError):
-        return from_code(error.code, str(error))
-    if isinstance(error, OSError):
-        return DiskFailed(f"the request cannot be read: {error.strerror}")
-    if isinstance(error, MemoryError):
-        return TooLarge(f"there is no memory for these rows: {SIZE_HINT}")
-    last = traceback.extract_tb(error.__traceback__)[-1]
-    where = f"{os.path.basename(last.filename)} line {last.lineno}"
-    return InternalError(f"idunno failed to read the request ({type(error).__name__} in {where}): please report that")
-
-
-def _parse_body(content: memoryview, kind: str, model: Model, chosen: Options) -> tuple[int, list[Group], str]:
-    """The row count, the rows and a warning for the client. Raises IdunnoError, OSError."""
-    if model.signature.parameters:
-        envelopes.check_none_left(bytes(content), model.signature, model.params)
-    file = memory_file("request")
-    try:
-        write(file, 0, [content])
-        path, rules = f"/proc/self/fd/{file}", rules_of(model.signature)
-        source = open_source(path, kind, rules=rules, signature=model.signature, options=chosen)
-        try:
-            count = source.count()
-            if count > ROWS_MAX:
-                raise TooLarge(f"the request has {count} rows; the limit is {ROWS_MAX}: {SIZE_HINT}")
-            groups: list[Group] = []
-            budget, rows, warning = Budget(BYTES_MAX), 0, ""
-            while rows < count:
-                chunk = source.read(rows, count, budget)
-                found, bad = feeds(chunk, model.signature)
-                for index, error in sorted(bad.items()):
-                    raise InvalidArgument(_row_error(error.error, rows + index, count))
-                groups += [Group([rows + i for i in group.indices], group.rows, group.shared) for group in found]
-                warning = warning or model.note(lambda: chunk)  # noqa: B023 - called at once
-                rows += len(chunk.ids)
-            return count, groups, "; ".join(filter(None, (source.note, warning)))
-        finally:
-            source.close()
-    finally:
-        os.close(file)
-
-
 def _select_rows(batch: Batch, good: Sequence[int]) -> Batch:
     """The batch with only these rows, renumbered."""
     renumbered = {index: i for i, index in enumerate(good)}
@@ -526,10 +411,3 @@ def _select_rows(batch: Batch, good: Sequence[int]) -> Batch:
         if kept:
             groups.append((Group(range(len(kept)), rows, group.shared), [renumbered[indices[i]] for i in kept]))
     return Batch([len(good)], groups, {})
-
-
-def _row_error(error: str, row: int, rows: int) -> str:
-    """Prefix a row error with the row number. The only row of a request gets no number."""
-    if rows > 1:
-        return f"row {row}: {error}"
-    return f"the row {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error

@@ -12,9 +12,12 @@ import pytest
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.inference import BodyRequest
 from idunno.models.signature import Signature, TensorSpec
+from idunno.runner import bodies
 from idunno.runner import requests as online
+from idunno.runner.bodies import BodyReader
 from idunno.runner.interface.model import RowOutput
-from idunno.runner.requests import Batch, RequestHandler
+from idunno.runner.request_batch import Batch
+from idunno.runner.requests import RequestHandler
 from tests.support.tables import FOUR
 
 
@@ -39,7 +42,7 @@ def test_the_error_for_a_file_that_cannot_be_read_does_not_keep_its_bytes() -> N
     model = SimpleNamespace(signature=Signature("onnx", (TensorSpec("x", "float32", (None, 4), 0),), ()))
     content = memoryview(bytes(range(256)))
     kept = weakref.ref(content)
-    batch = online._parse_bodies(BodyRequest(1, "", [256], False, 1.0), content, cast(Any, model))
+    batch = BodyReader().read(BodyRequest(1, "", [256], False, 1.0), content, cast(Any, model))
     del content
     assert batch.errors[0].code == "invalid-argument"
     assert kept() is None
@@ -49,16 +52,16 @@ def test_a_file_whose_reader_is_not_installed_is_refused_for_good(monkeypatch: p
     monkeypatch.setitem(sys.modules, "pyarrow", None)
     content = b"PAR1" + bytes(40)
     question = SimpleNamespace(sizes=[len(content)], kind="parquet")
-    error = online._parse_bodies(question, memoryview(content), SimpleNamespace(signature=FOUR)).errors[0]
+    error = BodyReader().read(question, memoryview(content), SimpleNamespace(signature=FOUR)).errors[0]
     assert "pyarrow" in str(error)
     assert not error.retryable
 
 
 def test_a_mistake_in_a_reader_refuses_one_request_only(monkeypatch: pytest.MonkeyPatch) -> None:
-    real = online.feeds
-    monkeypatch.setattr(online, "feeds", lambda chunk, model: real(chunk, model) if chunk.rows[0][0] else 1 / 0)
+    real = bodies.feeds
+    monkeypatch.setattr(bodies, "feeds", lambda chunk, model: real(chunk, model) if chunk.rows[0][0] else 1 / 0)
     model = SimpleNamespace(signature=FOUR, note=lambda chunk: "")
-    batch = online._parse_bodies(BodyRequest(1, "", [9, 9], False, 1.0), memoryview(b"[0,2,3,4][1,2,3,4]"), model)
+    batch = BodyReader().read(BodyRequest(1, "", [9, 9], False, 1.0), memoryview(b"[0,2,3,4][1,2,3,4]"), model)
     assert batch.rows == [0, 1]
     assert "ZeroDivisionError in test_requests.py" in str(batch.errors[0])
 
@@ -66,6 +69,6 @@ def test_a_mistake_in_a_reader_refuses_one_request_only(monkeypatch: pytest.Monk
 @pytest.mark.parametrize(("content", "begins"), [(b"[1]", "the row has "), (b"[[1,2,3,4],[1]]", "row 1: has ")])
 def test_an_error_says_what_it_is_about(content: bytes, begins: str) -> None:
     question = SimpleNamespace(sizes=[len(content)], kind="json")
-    assert str(
-        online._parse_bodies(question, memoryview(content), SimpleNamespace(signature=FOUR)).errors[0]
-    ).startswith(begins)
+    assert str(BodyReader().read(question, memoryview(content), SimpleNamespace(signature=FOUR)).errors[0]).startswith(
+        begins
+    )

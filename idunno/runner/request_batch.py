@@ -1,0 +1,56 @@
+# The rows of the online requests that a process got in one message.
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import accumulate, pairwise
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import IdunnoError
+from idunno.runner.batching.merging import Groups
+
+SIZE_HINT: Final = "send fewer rows, or run a batch job with `idunno infer`"
+
+
+class Batch(msgspec.Struct, frozen=True):
+    """The rows of a batch, numbered through all its requests."""
+
+    rows: list[int]  # the row count of each request
+    groups: Groups
+    errors: dict[int, IdunnoError]  # by request
+    notes: dict[int, str] = {}  # by request
+
+    def request_of(self, index: int) -> int:
+        for request, rows in enumerate(self.rows):
+            if index < rows:
+                return request
+            index -= rows
+        raise AssertionError("a row of no request")
+
+    def fail_request(self, index: int, cls: type[IdunnoError], error: str) -> None:
+        """Fail the request that has this row, unless it already has an error."""
+        request = self.request_of(index)
+        row = index - sum(self.rows[:request])
+        self.errors.setdefault(request, cls(row_error(error, row, self.rows[request])))
+
+    def spans(self) -> Iterator[tuple[int, int]]:
+        """Where each request without an error begins and ends among `good_rows`."""
+        return pairwise(accumulate((rows for i, rows in enumerate(self.rows) if i not in self.errors), initial=0))
+
+    def good_rows(self) -> list[int]:
+        """The rows of the requests without an error."""
+        found: list[int] = []
+        first = 0
+        for i, rows in enumerate(self.rows):
+            if i not in self.errors:
+                found += range(first, first + rows)
+            first += rows
+        return found
+
+
+def row_error(error: str, row: int, rows: int) -> str:
+    """Prefix a row error with the row number. The only row of a request gets no number."""
+    if rows > 1:
+        return f"row {row}: {error}"
+    return f"the row {error}" if error.startswith(("has ", "is ", "holds ", "begins ")) else error
