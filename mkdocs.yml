@@ -71,6 +71,7 @@ nav:
       - concepts/models.md
       - concepts/requests-and-jobs.md
       - concepts/batching.md
+      - concepts/compiled-models.md
       - concepts/autoscaling.md
       - concepts/sandbox.md
       - concepts/file-store.md

@@ -239,6 +239,8 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     attention: list[Attention] = []  # the urgent ones first
     unconfined: dict[str, str] = {}  # worker -> why it has no sandbox; only the leader knows
     models_loading: int = 0  # how many of the "undeployed" in `models` are being loaded
+    # worker -> models whose compiled form differed from their library; only the leader knows
+    mismatched: dict[str, list[str]] = {}
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

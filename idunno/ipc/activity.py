@@ -1,5 +1,5 @@
 # Whether a model's process is serving an online request, in a shared memory page that the process
-# writes and its agent reads.
+# writes and its agent reads. The page also says whether the model's compiled form was turned off.
 #
 # Why: online requests bypass the agent (inference.py). If the process hangs or dies, only this
 #      shows whether a request or the agent's task was the cause.
@@ -12,6 +12,7 @@ from typing import Final
 _FIELDS: Final = struct.Struct("<ddd")
 """When the current request began (0: there is none), the total time of requests, and when the last
 one arrived (0: never)."""
+_MISMATCH_AT: Final = _FIELDS.size
 SIZE: Final = mmap.PAGESIZE
 
 
@@ -46,6 +47,14 @@ class Activity:
         """When the last request came; 0: none did."""
         last: float = _FIELDS.unpack_from(self._page)[2]
         return last
+
+    def report_mismatch(self) -> None:
+        """The model's compiled form has differed from its library, and is turned off."""
+        self._page[_MISMATCH_AT] = 1
+
+    @property
+    def has_mismatch(self) -> bool:
+        return self._page[_MISMATCH_AT] != 0
 
     def close(self) -> None:
         self._page.close()

@@ -235,6 +235,7 @@ class Parts:
             self.disk,
             platform.spawn_runner,
             rng=rng,
+            mismatched=platform.channels.mismatched,
             config=WorkerConfig(
                 slots=self._cores.slots,
                 threads=self._cores.threads,

@@ -80,13 +80,19 @@ class ModelRunner:
         self._model: Model | None = None
         self._tasks: Tasks | None = None
         self.watcher: Watcher | None = None
+        self.on_mismatch: Callable[[], None] = lambda: None
 
     def handle(self, request: Request) -> Response:
         try:
             match request:
                 case Load():
                     model = load_model(
-                        request.runtime, request.folder, request.threads, request.signature, prove=request.prove
+                        request.runtime,
+                        request.folder,
+                        request.threads,
+                        request.signature,
+                        prove=request.prove,
+                        on_mismatch=self.on_mismatch,
                     )
                     model.watcher = self.watcher
                     if self._tasks is not None:
@@ -227,6 +233,7 @@ def main() -> None:
         sys.setswitchinterval(GIL_SWITCH_S)
         work.open(RequestHandler(Packets(inherited_socket(channel)), runner.model, Activity(page)))
         runner.watcher = Sampler(SamplePage(page), time.time, random.Random()).saw
+        runner.on_mismatch = Activity(page).report_mismatch
         os.close(page)
     responses.write(control.encode(Ready()))
     responses.flush()

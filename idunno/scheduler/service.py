@@ -179,6 +179,13 @@ class SchedulerService:
         leading = self._leading
         return leading.holders.unconfined.by_name(self._cluster.machine.roster) if leading is not None else {}
 
+    def mismatched(self) -> dict[str, list[str]]:
+        """The models whose compiled form is turned off, by worker; empty where this node does not
+        lead."""
+        found = self._leading.holders.mismatched if self._leading is not None else {}
+        present = (one for one in self._cluster.machine.roster.nodes() if one.presence == "present")
+        return {one.name: found[one.node] for one in present if found.get(one.node)}
+
     def jobs_wait(self) -> dict[str, str]:
         """Why the oldest jobs are stalled, by model; empty where this node does not lead."""
         if self._leading is None:

@@ -138,10 +138,11 @@ class Agent:
         config: WorkerConfig | None = None,
         available_memory: Callable[[], int] = lambda: UNLIMITED,
         code: ModelCode | None = None,
+        mismatched: Callable[[], list[str]] = list,
     ) -> None:
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
         self._config = config or WorkerConfig()
-        self._files, self._code = files, code or ModelCode()
+        self._files, self._code, self._mismatched = files, code or ModelCode(), mismatched
         self._cache = Cache(disk, files, bytes_max=self._config.cache_bytes)
         self._warm_runners = WarmRunners(spawn, keep_one=self._config.warm_runner)
         memory = ModelMemory(self._config.memory_bytes, strict=self._config.memory_is_strict)
@@ -332,6 +333,7 @@ class Agent:
             self._loader.room(),
             unconfined=self._code.unconfined,
             kept=self._keeper.kept,
+            mismatched=self._mismatched(),
             has_spare=self._accepts_tasks and self._prefetch.has_spare(self._unfinished_us()),
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))

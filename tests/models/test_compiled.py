@@ -10,6 +10,7 @@ from importlib import import_module
 import numpy as np
 import pytest
 
+from idunno.inputs.tables.frames import Frame, values_of
 from idunno.runner.predictor.batches import batch_of
 from idunno.runtimes.compiled.trees import Scorer
 from tests.support.python_models import serve, write  # noqa: F401
@@ -100,6 +101,8 @@ def around(table, splits):
 
 def arrays_of(signature, table):
     def array(spec):
+        if spec.type == "json":
+            return Frame({name: values_of(column) for name, column in table.items()}, len(table))
         if spec.type == "text":
             return table[spec.name].astype(object).fillna("").to_numpy(object)
         return (table[list(spec.columns or NUMBERS)] if spec.row_shape else table[spec.name]).to_numpy(spec.type)
@@ -222,7 +225,7 @@ def test_trees_that_never_saw_a_missing_value_route_it_as_their_library_does(dep
         )
 
 
-@pytest.mark.parametrize("name", ["XGBClassifier", "LGBMClassifier"])
+@pytest.mark.parametrize("name", ["XGBClassifier", "LGBMClassifier", "HistGradientBoostingClassifier"])
 @pytest.mark.parametrize("target", ["two", "three"])
 def test_boosted_trees_with_categories(deploy, name, target):
     import pandas as pd
@@ -230,14 +233,14 @@ def test_boosted_trees_with_categories(deploy, name, target):
     table, values = training(target, missing=True)
     table["d"] = table["d"].fillna(0).astype(int)
     types = {column: pd.CategoricalDtype(sorted(table[column].dropna().unique())) for column in (*WORDS, "d")}
-    settings = {"enable_categorical": True} if name[0] == "X" else {"min_data_per_group": 5, "cat_smooth": 1}
+    settings = {"X": {"enable_categorical": True}, "L": {"min_data_per_group": 5, "cat_smooth": 1}, "H": {}}[name[0]]
     model = make(name, **settings).fit(table.astype(types), values)
 
     def library(rows):
         known = {column: rows[column].where(rows[column].isin(one.categories)) for column, one in types.items()}
         return methods(model)(rows.assign(**known).astype(types))
 
-    near = around(table, thresholds(model)).assign(d=1)
+    near = around(table, [] if name[0] == "H" else thresholds(model)).assign(d=1)
     unknown = table.assign(city="Oslo"), table.assign(d=77)
     hold(deploy(model), library, near, with_gaps(table, table.columns), *unknown, accepted=2 if name[0] == "X" else 4)
 
@@ -280,7 +283,7 @@ def test_a_pipeline_equals_its_library(deploy, case, last):
     numbers = [make("SimpleImputer", strategy="median", add_indicator=case % 2 == 0), make(scaler, **scaling)]
     fill = [make("SimpleImputer", strategy=("most_frequent", "constant")[case % 2])] if case % 3 == 0 else []
     settings = {
-        "remainder": ("drop", "passthrough")[case % 2 and last[0] != "X" and "GBM" not in last],
+        "remainder": ("drop", "passthrough")[case % 2],
         "sparse_threshold": (1, 0.3)[case % 4 == 3],
     }
     model = pipeline(numbers, [*fill, make(encoder, **encoding)], make(last), **settings).fit(table, values)
@@ -306,6 +309,33 @@ def test_encoded_numbers_markers_empty_columns_and_searches(deploy):
     model = GridSearchCV(inner, {"ridge__alpha": [1, 2]}, cv=2).fit(table, values)
     tables = around(table.assign(c=1.0), []), with_gaps(table, ["b", "d", "plan"]), with_gaps(table, ["a"])
     hold(deploy(model), model.predict, *tables, accepted=2)
+
+
+def test_a_frame_with_the_types_of_the_callers_data(deploy):
+    from sklearn.compose import make_column_transformer
+    from sklearn.pipeline import make_pipeline
+
+    table, values = training("two")
+    table = table.assign(id="x", paid=table.a > 0, city=table.city.str[5:], d=table.d.astype(int))
+    encoder = make("OneHotEncoder", handle_unknown="ignore")
+    steps = make_column_transformer((encoder, [*WORDS, "paid"]), ("drop", ["id"]), remainder="passthrough")
+    model = make_pipeline(steps, make("XGBClassifier")).fit(table, values)
+    served = deploy(model)
+    assert served.signature.inputs[0].type == "json"
+    hold(served, methods(model), table, with_gaps(table, ["a", "plan"]), accepted=2)
+    expected = model.predict_proba(table[:9])
+    for rows in (
+        table,
+        table.astype({"city": int}),
+        table.astype({"a": "Float64"}),
+        table.assign(plan=" " + table.plan),
+    ):
+        found = served(rows[:9].to_parquet(), "parquet")
+        np.testing.assert_allclose([one["probabilities"] for one in found], expected, rtol=1e-6)
+    row = table.iloc[0].to_dict()
+    assert [str(one)[:5] for one in served([row | {"plan": ["pro"]}, row])] == ["error", "{'lab"]
+    with pytest.raises(ValueError, match="could not convert string to float"):
+        served([row | {"a": "much"}])
 
 
 def test_many_blocks_of_rows_and_another_method(deploy):

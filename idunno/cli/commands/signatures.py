@@ -10,7 +10,7 @@ import click
 from idunno.cli.common import render
 from idunno.cli.common.running import result, work
 from idunno.features.drift import cli as drift
-from idunno.models.signature import DEFAULT, IMAGE, UNTRIED, batching_note, batching_reason, call_timeout_s
+from idunno.models.signature import COMPILED, DEFAULT, IMAGE, UNTRIED, batching_note, batching_reason, call_timeout_s
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -25,18 +25,23 @@ NAMES_SHOWN: Final = 8
 def show_signature(model: str, *, as_toml: bool) -> None:
     from idunno.cli.common.quorum import with_quorum
 
-    async def body(cluster: Cluster) -> tuple[ModelSignature, Drift | None]:
+    async def body(cluster: Cluster) -> tuple[ModelSignature, Drift | None, list[str]]:
         found = await with_quorum(cluster, cluster.signature(model))
-        return found, None if as_toml else await drift.if_allowed(cluster, model)
+        if as_toml:
+            return found, None, []
+        by_worker = (await cluster.status()).mismatched if found.execution.startswith(COMPILED) else {}
+        mismatched = sorted(node for node, models in by_worker.items() if found.model in models)
+        return found, await drift.if_allowed(cluster, model), mismatched
 
-    found, days = work(body)
+    found, days, mismatched = work(body)
     if as_toml:
         from idunno.models.model_toml import write
 
         text = write(found)
         result(text, lambda: click.echo(text, nl=False))
         return
-    result(_json(found) | {"quality": days}, lambda: click.echo("\n".join(map(render.printable, _page(found, days)))))
+    page = _page(found, days, mismatched)
+    result(_json(found) | {"quality": days}, lambda: click.echo("\n".join(map(render.printable, page))))
 
 
 def _json(found: ModelSignature) -> dict[str, Any]:
@@ -52,7 +57,8 @@ def _json(found: ModelSignature) -> dict[str, Any]:
     return document
 
 
-def _page(found: ModelSignature, days: Drift | None) -> Iterator[str]:
+def _page(found: ModelSignature, days: Drift | None, mismatched: Sequence[str] = ()) -> Iterator[str]:
+    """`mismatched`: the workers that have turned off the model's compiled form."""
     from idunno.client.serving.signatures import HOW_TO_MERGE, could_merge
 
     yield f"{found.model} version {found.version} ({found.kind}) is {render.model_state(found)}"
@@ -97,6 +103,10 @@ def _page(found: ModelSignature, days: Drift | None) -> Iterator[str]:
     yield f"  a call may take {call_timeout_s(found):g} s"
     if found.batch:
         yield f"  a call takes exactly {render.counted(found.batch, 'row')}"
+    if found.execution:
+        yield from ("execution", f"  {found.execution}")
+    if mismatched:
+        yield f"  turned off on {', '.join(mismatched)}: it differed from the library on real rows"
     yield from drift.lines(days)
     yield f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit"
 

@@ -106,6 +106,8 @@ class Predictor:
     what `predict` would, or None to leave these rows to `predict`."""
     execution: str = ""
     """Whether a compiled form of the model runs, and why; for users to read."""
+    note_takes_columns: bool = False
+    """`note` gets a dict of arrays by column, which costs far less than a DataFrame."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -147,6 +147,7 @@ class StatusService:
             response.set_aside,
             response.jobs_wait,
             response.unconfined,
+            response.mismatched,
         )
 
     def _leader_view(self, *, errors: bool) -> LeaderView:
@@ -171,6 +172,7 @@ class StatusService:
             self._scheduler.excluded(errors=errors),
             self._scheduler.jobs_wait(),
             self._scheduler.unconfined(),
+            self._scheduler.mismatched(),
         )
 
     def _seen(self, leader_view: LeaderView | None) -> StatusInputs:

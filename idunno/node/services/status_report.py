@@ -37,6 +37,7 @@ class LeaderView(msgspec.Struct, frozen=True):
     set_aside: Mapping[str, str] = msgspec.field(default_factory=dict)  # why workers get no tasks, by name
     jobs_wait: Mapping[str, str] = msgspec.field(default_factory=dict)  # why jobs are stalled, by model
     unconfined: Mapping[str, str] = msgspec.field(default_factory=dict)  # why workers have no sandbox, by name
+    mismatched: Mapping[str, list[str]] = msgspec.field(default_factory=dict)  # as in StatusResponse
 
 
 class StatusInputs(msgspec.Struct, frozen=True):
@@ -116,6 +117,7 @@ def status(seen: StatusInputs) -> StatusResponse:
     corrupt = dict(extra.blocks_rotten) if extra is not None else {}
     excluded = dict(extra.set_aside) if extra is not None else {}
     unconfined = dict(extra.unconfined) if extra is not None else {}
+    mismatched = dict(extra.mismatched) if extra is not None else {}
     tasks = dict(seen.tasks)
     if extra is not None:
         tasks["waiting"] = extra.waiting
@@ -156,12 +158,18 @@ def status(seen: StatusInputs) -> StatusResponse:
             ),
             *(f"{node} {reason}" for node, reason in sorted(excluded.items())),
             *(f"{node} has no sandbox, and runs only admins' code: {why}" for node, why in sorted(unconfined.items())),
+            *(
+                f"{node} turned off the compiled form of {', '.join(models)}, which differed from the library on real "
+                "rows; see `idunno docs compiled-models`"
+                for node, models in sorted(mismatched.items())
+            ),
         ],
         blocks_lost=list(extra.blocks_lost) if extra is not None else [],
         disk_problems=disks,
         blocks_rotten=corrupt,
         set_aside=excluded,
         unconfined=unconfined,
+        mismatched=mismatched,
         jobs_wait=dict(extra.jobs_wait) if extra is not None else {},
         paused={row.name: row.paused for row in rows if row.paused},
         loop_late=seen.loop_late,

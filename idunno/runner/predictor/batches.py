@@ -61,6 +61,17 @@ def batch_of(form: Form, specs: Sequence[TensorSpec], arrays: Mapping[str, Array
             return [decode(one, "RGB") if isinstance(one, bytes) else one.copy() for one in first]
 
 
+def by_column(specs: Sequence[TensorSpec], arrays: Mapping[str, Any]) -> Mapping[Any, Any]:
+    """The columns of a frame, not copied. A missing string may be empty."""
+    if isinstance(frame := arrays[specs[0].name], Frame):
+        return frame.columns
+    columns = dict(arrays)
+    for spec in specs:
+        if spec.columns:
+            columns |= zip(spec.columns, arrays[spec.name].reshape(-1, len(spec.columns)).T, strict=True)
+    return columns
+
+
 def column_quoted_in(message: str, specs: Sequence[TensorSpec], arrays: Mapping[str, Array]) -> str:
     """The only one of several columns with a string that the error message quotes, or ""."""
     quoted = {text for _, text in _QUOTED.findall(message)}

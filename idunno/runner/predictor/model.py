@@ -16,6 +16,7 @@ import time
 import traceback
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from copy import deepcopy
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -44,6 +45,7 @@ from idunno.runner.predictor.batches import (
     WrongCount,
     as_tensor,
     batch_of,
+    by_column,
     chunk_json,
     column_quoted_in,
     columns_of,
@@ -155,8 +157,9 @@ class PredictorModel(BatchedModel):
         note, form, inputs = self._predictor.note, self._predictor.form, self.signature.inputs
         if note is None:
             return ""
+        batch = by_column if self._predictor.note_takes_columns else partial(batch_of, form)
         groups, _ = feeds(read(), self.signature)
-        return next(filter(None, (note(batch_of(form, inputs, group.rows | group.shared)) for group in groups)), "")
+        return next(filter(None, (note(batch(inputs, group.rows | group.shared)) for group in groups)), "")
 
     def free_memory(self) -> None:
         """A function manages its own memory."""
@@ -343,7 +346,13 @@ def _by_row(columns: Columns) -> Column:
 
 
 def load_model(
-    runtime: str, folder: str, threads: int, signature: Signature | None = None, *, prove: bool = True
+    runtime: str,
+    folder: str,
+    threads: int,
+    signature: Signature | None = None,
+    *,
+    prove: bool = True,
+    on_mismatch: Callable[[], None] = lambda: None,
 ) -> Model:
     """`signature`: the stored one; None builds it. `prove`: check it with synthetic rows.
 
@@ -351,4 +360,5 @@ def load_model(
     model cannot be loaded.
     """
     model_kind = kind(runtime)
-    return load(model_kind, Setup(Path(folder), *entry_of(Path(folder), model_kind), threads, signature, prove))
+    entry, api = entry_of(Path(folder), model_kind)
+    return load(model_kind, Setup(Path(folder), entry, api, threads, signature, prove, on_mismatch=on_mismatch))

@@ -33,12 +33,12 @@ class Categories:
 
         for name, column in self._columns.items():
             if column.holds_objects or frame[name].dtype.kind not in "biuf":
-                cells = _map_distinct(column.as_trained, frame[name].tolist())
+                cells = map_distinct(column.as_trained, frame[name].tolist())
                 frame[name] = pandas.Series(cells, frame.index, object if column.holds_objects else None)
         return frame
 
-    def note(self, frame: Any) -> str:
-        notes = (self._columns[name].note(name, frame[name].tolist()) for name in self.known)
+    def note(self, columns: Mapping[str, Any]) -> str:
+        notes = (self._columns[name].note(name, columns[name].tolist()) for name in self.known)
         return "; ".join(filter(None, notes))
 
 
@@ -71,9 +71,9 @@ class _Column:
         return self._by_number.get(cell, str(cell).removesuffix(".0"))
 
     def note(self, name: str, cells: list[Any]) -> str:
-        if not any(_map_distinct(self._is_new, cells)):
+        if not any(map_distinct(self._is_new, cells)):
             return ""
-        given = list(filter(self._is_category, _map_distinct(self.as_trained, cells)))
+        given = list(filter(self._is_category, map_distinct(self.as_trained, cells)))
         return new_categories(name, given, self._known)
 
     def _is_category(self, cell: Any) -> bool:
@@ -86,7 +86,7 @@ class _Column:
         return self._is_category(cell) and cell not in self._known
 
 
-def _map_distinct(function: Callable[[Any], Any], cells: list[Any]) -> list[Any]:
+def map_distinct(function: Callable[[Any], Any], cells: list[Any]) -> list[Any]:
     """`function` of each cell. It is called once for equal cells, of which a column has many."""
     types = set(map(type, cells))
     if types & {list, dict} or len(types & {bool, int, float}) > 1:  # no keys, or equal ones: True and 1

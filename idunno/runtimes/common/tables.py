@@ -24,6 +24,7 @@ _MOST_PROBABLE: Final = frozenset(
 class TablePredictor(Predictor):
     """With what `predict` adds to the library's call, which a compiled form must do too."""
 
+    note_takes_columns: bool = True
     categories: Categories | None = None
     rounds: int = 0
     """The boosting rounds that an XGBoost Booster uses; 0: all."""

@@ -4,12 +4,10 @@
 #         `execution` says why.
 from __future__ import annotations
 
-import sys
 import traceback
 import warnings
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import partial
 from typing import Any
 
 import numpy as np
@@ -68,12 +66,7 @@ def _checked(compiled: CompiledModel, library: Callable[[Arrays], Arrays], setup
     for rows in (slice(None), *(slice(at, at + 1) for at in range(4))):
         if why := difference(compiled(take(probes, rows)) or {}, take(expected, rows)):
             raise Unsupported(f"its compiled form failed the check: {why}")
-    return Guard(compiled, library, partial(_report, setup)), count
-
-
-def _report(setup: Setup, why: str) -> None:
-    sys.stderr.write(f"the compiled form of the model is turned off: {why}\n")
-    setup.on_mismatch()
+    return Guard(compiled, library, setup.on_mismatch), count
 
 
 def _by_library(predictor: Predictor, why: str) -> Predictor:

@@ -129,7 +129,8 @@ def _xgboost_methods(model: Any, objective: str) -> dict[str, Step]:
 def _exp(margins: Array) -> Array:
     """numpy's float32 version is less exact than the C library's."""
     with np.errstate(over="ignore"):
-        return np.exp(margins.astype(float)).astype(np.float32)
+        powers: Array = np.exp(margins.astype(float)).astype(np.float32)
+    return powers
 
 
 def _softmax(margins: Array) -> Array:

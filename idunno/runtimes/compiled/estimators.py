@@ -132,14 +132,14 @@ def _gradient_boosting(model: Any, given: Transform) -> Estimator:
 
 
 def _histogram_boosting(model: Any, given: Transform) -> Estimator:
-    if model.is_categorical_ is not None:
-        raise Unsupported(f"{type(model).__name__} has no compiled form with categorical features")
+    if model.is_categorical_ is not None and not hasattr(model, "_preprocessor"):
+        raise Unsupported(f"{type(model).__name__} has a compiled form with categories from scikit-learn 1.4 on")
     require_numbers(given.features, model.n_features_in_)
     from sklearn.utils._openmp_helpers import _openmp_effective_n_threads
 
     start, threads = model._baseline_prediction.reshape(-1), _openmp_effective_n_threads()
     groups = [
-        [constant(first), *(_of_nodes(predictor.nodes) for predictor in predictors)]
+        [constant(first), *map(_of_predictor, predictors)]
         for first, *predictors in zip(start, *model._predictors, strict=True)
     ]
     probe_trees(given.features, groups[0])
@@ -153,10 +153,23 @@ def _histogram_boosting(model: Any, given: Transform) -> Estimator:
     return Estimator(Scorer(library, groups, len(given.features)), methods)
 
 
-def _of_nodes(nodes: Array) -> Tree:
-    left = np.where(nodes["is_leaf"], -1, nodes["left"].astype(np.intp))
-    missing_left, value = nodes["missing_go_to_left"], nodes["value"][:, None]
-    return Tree(left, nodes["right"], nodes["feature_idx"], nodes["num_threshold"], missing_left, value)
+def _of_predictor(predictor: Any) -> Tree:
+    nodes = predictor.nodes
+    swapped = (nodes["is_categorical"] != 0) & (nodes["is_leaf"] == 0)  # it lists the categories that go left
+    left, right = np.where(swapped, (nodes["right"], nodes["left"]), (nodes["left"], nodes["right"])).astype(np.intp)
+    sets = predictor.raw_left_cat_bitsets.astype("<u4").view(np.uint8)
+    return Tree(
+        np.where(nodes["is_leaf"], -1, left),
+        right,
+        nodes["feature_idx"],
+        nodes["num_threshold"],
+        (nodes["missing_go_to_left"] != 0) ^ swapped,
+        nodes["value"][:, None],
+        {
+            node: np.flatnonzero(np.unpackbits(sets[nodes["bitset_idx"][node]], bitorder="little")).tolist()
+            for node in np.flatnonzero(swapped).tolist()
+        },
+    )
 
 
 def _of_boosting(model: Any, is_positive: Callable[[Array, int], Array], link: Step) -> dict[str, Step]:

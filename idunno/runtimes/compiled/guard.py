@@ -41,13 +41,13 @@ def difference(ours: Arrays, theirs: Arrays) -> str:
 
 
 class Guard:
-    """Calls `compiled`, and now and then `library`. `on_difference` gets the reason, once."""
+    """Calls `compiled`, and now and then `library`."""
 
     def __init__(
         self,
         compiled: Callable[[Arrays], Arrays | None],
         library: Callable[[Arrays], Arrays],
-        on_difference: Callable[[str], None],
+        on_difference: Callable[[], None],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._compiled, self._library, self._on_difference, self._clock = compiled, library, on_difference, clock
@@ -63,17 +63,17 @@ class Guard:
         if self._rows_left > 0 or (began_s := self._clock()) < self._due_s:
             return ours
         rows = slice(None, None, -(-count // ROWS_COMPARED))
-        why = self._compare(take(arrays, rows), take(ours, rows))
+        self._is_on = self._agrees(take(arrays, rows), take(ours, rows))
         self._rows_left, self._due_s = ROWS_BETWEEN, began_s + (self._clock() - began_s) / TIME_SHARE
-        if why:
-            self._is_on = False
-            self._on_difference(why)
-        return None if why else ours
+        if self._is_on:
+            return ours
+        self._on_difference()
+        return None
 
-    def _compare(self, arrays: Arrays, ours: Arrays) -> str:
+    def _agrees(self, arrays: Arrays, ours: Arrays) -> bool:
         try:
-            return difference(ours, self._library(arrays))
+            return not difference(ours, self._library(arrays))
         except MemoryError:
             raise
-        except Exception as error:  # noqa: BLE001 - any error is a difference
-            return f"the library raises {type(error).__name__} for rows that it takes"
+        except Exception:  # noqa: BLE001 - the library gets these rows again, and its error is reported then
+            return False

@@ -7,13 +7,13 @@ from typing import Any, Final
 import numpy as np
 
 from idunno.inputs.common.rows import Array
-from idunno.models.signature import TensorSpec
+from idunno.models.signature import JSON, TensorSpec
 from idunno.runtimes.common.categories import Categories
 from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled import boosters, estimators
-from idunno.runtimes.compiled.inputs import Inputs
+from idunno.runtimes.compiled.inputs import FrameInputs, Inputs
 from idunno.runtimes.compiled.parts import Declined, Unsupported, decline_extreme
-from idunno.runtimes.compiled.steps import booster_categories, compile_steps, steps_of
+from idunno.runtimes.compiled.steps import booster_categories, compile_steps, steps_of, used_columns
 from idunno.runtimes.compiled.trees import Scorer
 
 BLOCK_CELLS: Final = 1 << 18
@@ -43,7 +43,8 @@ class CompiledModel:
             raise Unsupported(f"{type(last).__name__} has no compiled form")
         if steps and any(spec.type == "float32" for spec in specs):
             raise Unsupported("its steps compute in 32 bits")
-        self._inputs, self._has_steps = Inputs(specs, categories), bool(steps)
+        self._inputs = _inputs(specs, [*steps, last][0], categories)
+        self._has_steps = bool(steps) or categories is not None
         if categories is not None and not steps and kind not in estimators.COMPILERS:
             given = booster_categories(categories.known, self._inputs.features, strict=kind in boosters.XGBOOST)
         else:
@@ -104,6 +105,14 @@ class CompiledModel:
         if estimator.zero_is_missing:
             matrix = np.where(matrix == 0, np.nan, matrix)
         return np.ascontiguousarray(matrix, estimator.precision)
+
+
+def _inputs(specs: Sequence[TensorSpec], first: Any, categories: Categories | None) -> Inputs:
+    """Raises Unsupported."""
+    if specs[0].type == JSON and categories is not None and specs[0].columns:
+        names = specs[0].columns
+        return FrameInputs(specs[0].name, [names[at] for at in used_columns(first, len(names))], categories)
+    return Inputs(specs, categories or Categories({}))
 
 
 def take(arrays: Mapping[str, Array], rows: slice | Array) -> dict[str, Array]:

@@ -39,6 +39,8 @@ class Feature:
     probes: list[Any] = field(default_factory=list)
     """Values of its input at which the model's behaviour changes. Features that are a linear
     function of one input share the list."""
+    types: set[np.dtype[Any]] = field(default_factory=lambda: set(map(np.dtype, ("float64", "int64", "int32", "bool"))))
+    """The types of a numeric input that the library treats as it does float64. Shared, too."""
     scale: float = 1.0
     offset: float = 0.0
     """The feature is `input * scale + offset`."""
@@ -88,7 +90,7 @@ def require_numbers(features: Sequence[Feature], count: int) -> None:
 def decline_if(cells: Array) -> None:
     """Raises Declined for the rows with a true cell."""
     if np.count_nonzero(cells):
-        raise Declined(cells.reshape(len(cells), -1).any(axis=1))
+        raise Declined(np.count_nonzero(cells.reshape(len(cells), -1), axis=1) > 0)
 
 
 def decline_extreme(matrix: Array, *, allow_missing: bool) -> None:

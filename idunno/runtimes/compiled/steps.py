@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
+from copy import copy
 from functools import partial
 from typing import Any, Final
 
@@ -33,8 +34,23 @@ def steps_of(model: Any) -> list[Any]:
         return steps_of(model.best_estimator_)
     if class_of(model) == "sklearn.Pipeline":
         return [inner for _, step in model.steps for inner in steps_of(step)]
+    if "sklearn.HistGradientBoosting" in class_of(model) and getattr(model, "_preprocessor", None) is not None:
+        encoding = copy(model._preprocessor)  # its other part only validates the numbers
+        encoding.transformers_ = [
+            (label, part if label == "encoder" else "passthrough", taken)
+            for label, part, taken in encoding.transformers_
+        ]
+        return [encoding, model]
     is_identity = class_of(model) == "sklearn.FunctionTransformer" and model.func is None and not model.validate
     return [] if is_identity or model in (None, "passthrough") else [model]
+
+
+def used_columns(first: Any, count: int) -> Sequence[int]:
+    """The positions of the columns that a model's first step does not drop."""
+    if class_of(first) != "sklearn.ColumnTransformer":
+        return range(count)
+    kept = (label for label, part, _ in first.transformers_ if part != "drop")
+    return sorted({at for label in kept for at in first._transformer_to_input_indices[label]})
 
 
 def compile_steps(steps: Sequence[Any], features: Sequence[Feature]) -> Transform:
@@ -105,6 +121,8 @@ def _imputer(step: Any, features: Sequence[Feature]) -> Transform:
     if step.statistics_.dtype == np.float32:
         raise Unsupported("SimpleImputer was fitted in 32 bits")
     marker = math.nan if type(step.missing_values).__name__ == "NAType" else step.missing_values
+    for feature in features:
+        feature.types.discard(np.dtype(bool))  # it rejects them
     markers = np.array([one.code(marker) for one in features])
     fills = np.array([one.code(fill) for one, fill in zip(features, step.statistics_, strict=True)])
     kept = np.flatnonzero(~np.isnan(fills))  # the library drops a column that it never saw filled
@@ -119,7 +137,7 @@ def _imputer(step: Any, features: Sequence[Feature]) -> Transform:
         filled = filled if len(kept) == len(fills) else filled[:, kept]
         return np.concatenate((filled, missing[:, flagged]), axis=1) if len(flagged) else filled
 
-    return Transform(run, [*(features[at] for at in kept), *(Feature() for _ in flagged)])
+    return Transform(run, [*(features[at] for at in kept.tolist()), *(Feature() for _ in flagged)])
 
 
 # -- encoders --------------------------------------------------------------------------------------

@@ -263,6 +263,7 @@ class SchedulerLeader:
         """Raises NotLeader when the term ends meanwhile, Conflict for a process that was replaced,
         NotFound."""
         record = self._cluster.machine.roster.node(request.node)
+        self.holders.mismatched[request.node] = request.mismatched
         if self.holders.unconfined.record(request.node, request.unconfined):
             self.holders.check_all()
         # The poll is open before the core is called, because the core's outputs may respond to this

@@ -48,6 +48,7 @@ class ModelHolders:
         self._dispatch, self._assigned, self._proposals = dispatch, assigned, proposals
         self._now_ms, self._schedule = now_ms, schedule
         self._failed_setups, self.unconfined = FailedSetups(), Unconfined()
+        self.mismatched: dict[NodeId, list[str]] = {}  # as in each worker's last poll
         # Workers that may try again to set up a version that they failed to set up.
         self._may_retry: dict[tuple[str, int], set[NodeId]] = {}
         self._moves_from: dict[tuple[str, int], NodeId] = {}  # the worker that each version last left

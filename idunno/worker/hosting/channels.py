@@ -96,6 +96,10 @@ class ProcessChannels:
     def __iter__(self) -> Iterator[ProcessChannel]:
         return iter(tuple(self._open.values()))
 
+    def mismatched(self) -> list[str]:
+        """The models of which a process has turned off the compiled form."""
+        return sorted({channel.model for channel in self if channel.activity.has_mismatch})
+
     def opened(self, channel: ProcessChannel, signature: Signature | None) -> None:
         """The process has loaded its model, or its signature has changed."""
         channel.signature = signature

@@ -103,6 +103,7 @@ class Poll(msgspec.Struct, frozen=True):
     unconfined: str = ""  # why it has no sandbox; "": it has one
     kept: list[Kept] = []  # `keep` of the last response
     has_spare: bool = False  # it takes one lease more than `free` if that is urgent
+    mismatched: list[str] = []  # models whose compiled form has differed from their library
 
 
 class PollResponse(msgspec.Struct, frozen=True):

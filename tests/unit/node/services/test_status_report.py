@@ -75,3 +75,10 @@ def test_a_worker_that_gets_no_tasks_is_a_warning_with_its_reason() -> None:
     answer = status(replace(seen(record(1), record(2), record(3)), leader_view=told))
     assert (answer.healthy, answer.set_aside) == (True, {"n2": "gets no tasks of digits: no memory"})
     assert answer.warnings == ["n2 gets no tasks of digits: no memory"]
+
+
+def test_a_compiled_model_that_differed_from_its_library_is_a_warning() -> None:
+    told = LeaderView(0, {}, recovering=False, waiting=0, mismatched={"n2": ["churn"]})
+    answer = status(replace(seen(record(1), record(2), record(3)), leader_view=told))
+    assert (answer.healthy, answer.mismatched) == (True, {"n2": ["churn"]})
+    assert answer.warnings[0].startswith("n2 turned off the compiled form of churn")
