@@ -60,6 +60,7 @@ from idunno.coordinator.api import (
 from idunno.features.dashboard.api import DashboardLink
 from idunno.features.doctor.api import Finding
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay
+from idunno.features.replay.api import Replay
 from idunno.features.tracing.api import Span, Trace
 from idunno.features.training.api import TrainingInfo
 from idunno.grep.messages import CopyUsed, Line
@@ -212,6 +213,7 @@ __all__ = [
     "Rates",
     "RepairAnswer",
     "RepairResponse",
+    "Replay",
     "RestoreAnswer",
     "RestoreResponse",
     "RetainRow",

@@ -5,7 +5,7 @@
 # Rule 2: one request at a time, each with exactly one response. The child sends Ready first, once.
 #         Only Stop may follow a request before its response, and has none of its own.
 # Rule 3: bulk data never passes here: inputs and outputs are files, named by path. Only a small
-#         output may be part of the response.
+#         output may be part of the response, and a record to replay, which must stay off the disk.
 # Rule 4: the agent does not trust the child. It kills a child whose response cannot be decoded.
 from __future__ import annotations
 
@@ -63,12 +63,18 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     plan: bytes = b""  # as Counted returned it
 
 
+class Replay(msgspec.Struct, frozen=True, tag="replay"):
+    """Run rows that another version has answered."""
+
+    record: bytes  # from replay_page.py
+
+
 class Stop(msgspec.Struct, frozen=True, tag="stop"):
     """The agent no longer wants the result of its last Run: end it between two chunks, and respond
     with Refused. If the response is already sent, this has no effect."""
 
 
-Request: TypeAlias = Load | Settle | Count | Run | Stop
+Request: TypeAlias = Load | Settle | Count | Run | Replay | Stop
 
 
 class Ready(msgspec.Struct, frozen=True, tag="ready"):
@@ -102,6 +108,12 @@ class Ran(msgspec.Struct, frozen=True, tag="ran"):
     more: list[Ran] = []
 
 
+class Replayed(msgspec.Struct, frozen=True, tag="replayed"):
+    errors: dict[str, int]  # the failed rows, by the type of their error
+    labels_differ: int = 0
+    outputs_differ: int = 0
+
+
 class Refused(msgspec.Struct, frozen=True, tag="refused"):
     """The request failed, the child lives on. `code` is one of base/errors.py."""
 
@@ -109,7 +121,7 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
     text: str
 
 
-Response: TypeAlias = Ready | Loaded | Counted | Ran | Refused
+Response: TypeAlias = Ready | Loaded | Counted | Ran | Replayed | Refused
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)

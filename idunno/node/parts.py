@@ -26,6 +26,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
+from idunno.features.replay.service import ReplayService
 from idunno.features.tracing.service.traces import TraceService
 from idunno.gateway.control.node_api import STOP_NODE
 from idunno.grep.copy_store import CopyStore
@@ -227,6 +228,9 @@ class Parts:
             files=stored,
             cores=config.cores or platform.cores,
         )
+        replays = ReplayService(
+            self.coordinator, platform.channels, stored, self.peers, self.server, self.membership.view
+        )
         self.agent = Agent(
             me,
             self.boot,
@@ -251,6 +255,7 @@ class Parts:
             ),
             available_memory=platform.available_memory,
             code=self.user_code.of_models,
+            prepare_replay=replays.prepare,
         )
         ModelSetups(config.name, self.machine, self.peers, self.server, self.agent.progress)
         self.requests: DurableRequests | None = None

@@ -28,7 +28,9 @@ from idunno.base.errors import DiskFailed, IdunnoError, ModelFailed
 from idunno.base.malloc import give_back_free_memory
 from idunno.base.text import one_line
 from idunno.features.drift.runner import Sampler
-from idunno.ipc import control
+from idunno.features.replay.runner import Outputs, Recorder, replay
+from idunno.inputs.tensors.feeds import Group
+from idunno.ipc import control, replay_page
 from idunno.ipc.activity import Activity
 from idunno.ipc.control import (
     Count,
@@ -36,6 +38,7 @@ from idunno.ipc.control import (
     Loaded,
     Ready,
     Refused,
+    Replay,
     Request,
     Response,
     Run,
@@ -45,6 +48,7 @@ from idunno.ipc.control import (
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.sample_page import SamplePage
 from idunno.models.kinds import import_object, kind
+from idunno.models.signature import Signature
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.interface.model import Model, Watcher
 from idunno.runner.jobs.tasks import Tasks
@@ -106,6 +110,8 @@ class ModelRunner:
                 case Count() | Run():
                     assert self._tasks is not None, "a request before a model was loaded"
                     return self._tasks.plan(request) if isinstance(request, Count) else self._tasks.run(request)
+                case Replay():
+                    return replay(self.model(), request.record)
                 case Stop():
                     raise AssertionError("a stop has no response")
         except IdunnoError as error:
@@ -205,6 +211,19 @@ class ServeLoop:
             self._channel = None
 
 
+def _watcher(page: int, runner: ModelRunner) -> Watcher:
+    sample = Sampler(SamplePage(page), time.time, random.Random()).saw
+    if os.fstat(page).st_size < replay_page.OFFSET + replay_page.SIZE:  # the node still runs an earlier release
+        return sample
+    record = Recorder(replay_page.ReplayPage(page), lambda: runner.model().params, time.monotonic).saw
+
+    def saw(signature: Signature, group: Group, outputs: Outputs) -> None:
+        sample(signature, group, outputs)
+        record(signature, group, outputs)
+
+    return saw
+
+
 def main() -> None:
     # The protocol uses a copy of stdout that no other code knows. What a model writes to descriptor
     # 1 goes to stderr.
@@ -232,7 +251,7 @@ def main() -> None:
         channel, page = map(int, sys.argv[1:])
         sys.setswitchinterval(GIL_SWITCH_S)
         work.open(RequestHandler(Packets(inherited_socket(channel)), runner.model, Activity(page)))
-        runner.watcher = Sampler(SamplePage(page), time.time, random.Random()).saw
+        runner.watcher = _watcher(page, runner)
         runner.on_mismatch = Activity(page).report_mismatch
         os.close(page)
     responses.write(control.encode(Ready()))

@@ -61,6 +61,7 @@ from idunno.worker.hosting.keeper import Keeper
 from idunno.worker.hosting.loads import ROOM_S, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.process import RunnerFactory
+from idunno.worker.hosting.replays import PrepareReplay
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import BYTES_MAX, Cache
 from idunno.worker.tasks.slots import Slots
@@ -139,9 +140,10 @@ class Agent:
         available_memory: Callable[[], int] = lambda: UNLIMITED,
         code: ModelCode | None = None,
         mismatched: Callable[[], list[str]] = list,
+        prepare_replay: PrepareReplay | None = None,
     ) -> None:
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
-        self._config = config or WorkerConfig()
+        self._config, self._prepare_replay = config or WorkerConfig(), prepare_replay
         self._files, self._code, self._mismatched = files, code or ModelCode(), mismatched
         self._cache = Cache(disk, files, bytes_max=self._config.cache_bytes)
         self._warm_runners = WarmRunners(spawn, keep_one=self._config.warm_runner)
@@ -450,6 +452,7 @@ class Agent:
             on_change=self._on_host_change,
             store=self._files,
             code=self._code,
+            prepare_replay=self._prepare_replay,
         )
         self._hosts[host.key] = host
         host.start()
@@ -494,10 +497,9 @@ class Agent:
 
     async def _send_report(self, host: ModelHost, error: str) -> None:
         model, version = host.key
+        report = WorkerReport(self._me, model, version, error, host.displaced_ms, host.error_is_final, host.replay)
         try:
-            await self.call_with_retries(
-                WORKER_REPORT, WorkerReport(self._me, model, version, error, host.displaced_ms, host.error_is_final)
-            )
+            await self.call_with_retries(WORKER_REPORT, report)
         except IdunnoError as refusal:
             log.info("model report rejected", extra={"model": model, "error": str(refusal)})
             return

@@ -52,6 +52,11 @@ SLOW_S: Final = 10.0
     is_flag=True,
     help="Deploy as a shadow: it gets a copy of each request, and its outputs are only compared.",
 )
+@click.option(
+    "--strict",
+    is_flag=True,
+    help="Refuse the version if it fails recent rows of the serving one, has other inputs, or cannot be checked.",
+)
 def deploy(
     name: str,
     path: str,
@@ -63,6 +68,7 @@ def deploy(
     api: str,
     canary: int | None,
     shadow: bool,
+    strict: bool,
 ) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 
@@ -70,6 +76,8 @@ def deploy(
     model saved by scikit-learn, XGBoost, LightGBM, PyTorch, TensorFlow, MLflow, BentoML, MLServer
     or TorchServe. A .toml file of the same name adds settings. example:echo, example:iris and
     example:diabetes are built in.
+
+    Before a new version serves, it answers a sample of the serving version's recent rows.
     """
     if max_workers and max(workers or 0, min_workers) > max_workers:
         raise usage(f"--max-workers {max_workers} is less than the {max(workers or 0, min_workers)} workers requested")
@@ -116,10 +124,13 @@ def deploy(
                 api=api,
                 canary=canary or 0,
                 shadow=shadow,
+                strict=strict,
                 sent=sent,
                 progress=progress,
                 told=told,
             )
+        if info.replay is not None and info.replay.rows:  # real rows say more than synthetic ones
+            return info
         with suppress(IdunnoError):  # the model is deployed all the same
             if (warm_up := (await cluster.signature(name)).why).startswith(UNTRIED):
                 note(_untried(info, warm_up.removeprefix(f"{UNTRIED}: ")))
@@ -137,7 +148,7 @@ def deploy(
             f"version {info.version} is a {'canary' if canary else 'shadow'}: `idunno app show {name}` compares it, "
             f"`idunno promote {name}` completes the rollout, `idunno rollback {name}` aborts it"
         )
-    show_deployed(info, began)
+    show_deployed(info, began, replay=info.replay)
 
 
 def _untried(info: ModelInfo, why: str) -> str:
@@ -161,7 +172,7 @@ def _dropped_options(before: ModelSettings, given: tuple[float, ...]) -> str:
     return " ".join(f"{option} {old}" for (option, default), old, new in options if old != new == default)
 
 
-def show_deployed(info: ModelInfo, began: float) -> None:
+def show_deployed(info: ModelInfo, began: float, **more: object) -> None:
     from idunno.scheduler.api.calls import outage_in_words
 
     if info.outage_s:
@@ -173,6 +184,7 @@ def show_deployed(info: ModelInfo, began: float) -> None:
         "state": info.state,
         "workers": ready,
         "seconds": seconds_since(began),
+        **more,
     }
     result(document, lambda: click.echo(f"{info.model} version {info.version} is {info.state} on {', '.join(ready)}"))
 

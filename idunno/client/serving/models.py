@@ -5,20 +5,23 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
+from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, InvalidArgument, ModelFailed
 from idunno.base.ids import check_label
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
 from idunno.client.serving.model_files import ModelFiles
 from idunno.client.serving.setup_progress import reporting_setup
 from idunno.client.serving.signatures import deploy_notices
+from idunno.features.replay.core import in_words
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
 from idunno.scheduler.api.calls import (
     ASSIGNMENTS,
     BATCH_SIZE,
     DEPLOY,
+    DEPLOY_STRICTLY,
     EXPLAIN,
     GET_MODEL,
     MODELS,
@@ -26,6 +29,7 @@ from idunno.scheduler.api.calls import (
     ROLLBACK,
     TIMES,
     UNDEPLOY,
+    VERSIONS,
     BatchSize,
     ByModel,
     DeployModel,
@@ -66,6 +70,7 @@ class Models(ModelFiles):
         api: str = "",
         canary: int = 0,
         shadow: bool = False,
+        strict: bool = False,
         sent: Callable[[int, int], None] | None = None,
         progress: Callable[[ModelInfo], None] | None = None,
         told: Callable[[str], None] | None = None,
@@ -81,6 +86,10 @@ class Models(ModelFiles):
         the rows per task; with zero the scheduler chooses. `weight` is its relative share of the
         throughput. With `canary`, the new version gets that percentage of the requests; as a
         `shadow`, its outputs are only compared. `promote` or `rollback` ends the rollout.
+
+        A new version first answers recent rows of the serving one; `replay` of the response has the
+        result. With `strict`, it is refused if it fails any, if its inputs differ, or if the rows
+        cannot be tried.
 
         `sent(done, total)` is called with the bytes uploaded, `progress` on every state change, and
         `told` with notices about the model, which are logged by default. Raises InvalidArgument,
@@ -102,7 +111,7 @@ class Models(ModelFiles):
         files = await self._put_model(model, request, found, deadline, sent)
         try:
             info = await self._call(
-                DEPLOY,
+                DEPLOY_STRICTLY if strict else DEPLOY,
                 DeployModel(
                     model=model,
                     runtime=found.runtime,
@@ -119,13 +128,29 @@ class Models(ModelFiles):
             )
         except IdunnoError as error:
             await self._discard_model(files, error)
+            if strict and isinstance(error, Incompatible):
+                raise Incompatible(f"a strict deploy needs all nodes upgraded, and `idunno upgrade`: {error}") from None
             raise
         async with reporting_setup(self.session, model, info.version, deadline, told or log.info):
             info = await self._deployed(info, deadline, progress)
         signature = await self._stored_signature(info, deadline)
         for text in deploy_notices(model, signature) if signature is not None else ():
             report(text)
+        if info.replay is not None and info.replay.passed:
+            (told or log.info)(f"version {info.version} {in_words(info.replay)}")
+        elif info.replay is not None:
+            back = f"`idunno rollback {model}` goes back to version {info.replay.against}"
+            report(f"warning: version {info.version} {in_words(info.replay)}; {back}")
+        elif await self._has_predecessor(info, deadline):
+            report(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
         return info
+
+    async def _has_predecessor(self, info: ModelInfo, deadline: Deadline) -> bool:
+        with suppress(IdunnoError):  # the model is deployed all the same
+            if info.version > 1:
+                versions = (await self._call(VERSIONS, ByModel(info.model), deadline)).versions
+                return any(version < info.version for version in versions)
+        return False
 
     async def _deployed(
         self, info: ModelInfo, deadline: Deadline, progress: Callable[[ModelInfo], None] | None

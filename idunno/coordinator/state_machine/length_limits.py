@@ -16,6 +16,7 @@ from idunno.coordinator.state_machine.schema.names import check_request
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
 JOB_BYTES_MAX: Final = 32 * 1024
+REPLAY_BYTES_MAX: Final = 4 * 1024
 KEY_BYTES_MAX: Final = 64  # a SHA-256 has 32 bytes
 
 
@@ -38,6 +39,11 @@ def _job(command: c.SubmitJob | c.SubmitRequest | c.PlanJob) -> None:
     size = len(command.plan if isinstance(command, c.PlanJob) else command.options)
     if size > JOB_BYTES_MAX:
         raise InvalidArgument(f"the options or the plan of a job have {size} bytes: at most {JOB_BYTES_MAX}")
+
+
+def _report(command: c.ReportWorker) -> None:
+    if len(command.replay) > REPLAY_BYTES_MAX:
+        raise InvalidArgument(f"the result of a replay has {len(command.replay)} bytes: at most {REPLAY_BYTES_MAX}")
 
 
 def _node(command: c.BeginPut | c.CompleteTask | c.FailAttempt) -> None:
@@ -63,6 +69,7 @@ _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     c.Deploy: _deploy,
     c.FailAttempt: _node,
     c.PlanJob: _job,
+    c.ReportWorker: _report,
     c.SubmitJob: _job,
     c.SubmitRequest: _job,
 }

@@ -50,7 +50,7 @@ class Sampler:
             drawn = self._draw()
             places = [row - first for row in drawn.values()]
             for slot, place, inputs in zip(drawn, places, _inputs(signature, group, places), strict=True):
-                self._page.put(slot, SampledRow(inputs, _output_cells(outputs(place), signature.labels)))
+                self._page.put(slot, SampledRow(inputs, output_cells(outputs(place), signature.labels)))
         self._page.count(day, self._rows)
 
     def _draw(self) -> dict[int, int]:
@@ -121,7 +121,7 @@ def _cell(value: object, missing: str | None = None) -> Cell:
     return None if value is None else f"({type(value).__name__})"
 
 
-def _output_cells(outputs: Mapping[str, Any], labels: Sequence[str]) -> dict[str, Cell]:
+def output_cells(outputs: Mapping[str, Any], labels: Sequence[str]) -> dict[str, Cell]:
     """The same cells, whether the outputs are tensors or JSON values."""
     cells: dict[str, Cell] = {}
     for name, value in islice(_parts(outputs), OUTPUTS_MAX):

@@ -87,11 +87,11 @@ class DriftService:
         server.register(PROFILES, self._profiles)
 
     def start(self) -> None:
-        self._channels.on_exit = self._has_ended
+        self._channels.on_exit.append(self._has_ended)
         self._tasks.begin(self._keep_reading(), "drift")
 
     async def stop(self) -> None:
-        self._channels.on_exit = lambda channel: None
+        self._channels.on_exit = [one for one in self._channels.on_exit if one != self._has_ended]
         async with self._saving:
             await self._tasks.end()
         await self._save()

@@ -281,7 +281,10 @@ class BatchedModel(ABC):
             except BatchRejected as alone:
                 solo = alone
         if is_meant or solo.has_more_outputs:
-            raise Resized(error.columns, len(group.indices))
+            resized = Resized(error.columns, len(group.indices))
+            if self.watcher is not None:  # no output belongs to a row
+                self.watcher(self.signature, group, lambda row: {"number of outputs": float(resized.count)})
+            raise resized
 
     def _run_in_calls(self, group: Group, call: Call[T], output: RowGetter[T]) -> list[T]:
         """The results for all rows, in as few calls as the signature allows."""

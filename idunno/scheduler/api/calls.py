@@ -7,6 +7,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from idunno.base.structs import AsDataclass
+from idunno.features.replay.api import Replay
 from idunno.wire.calls import Empty, Method, Role
 
 # -- models ----------------------------------------------------------------------------------------
@@ -56,6 +57,7 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     created: str = ""  # when the oldest version that is kept was deployed
     updated: str = ""  # when this one was
     loading: bool = False  # workers are loading it; `state` is "undeployed" until they finish
+    replay: Replay | None = None  # how it did on recent rows of the version before; None: it had no replay
 
 
 def outage_in_words(seconds: float) -> str:
@@ -154,6 +156,8 @@ class Prediction(msgspec.Struct, frozen=True):
 
 
 DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")
+DEPLOY_STRICTLY: Final = Method("model.deploy_strictly", DeployModel, ModelInfo, Role.USER, known_by="request")
+"""The version must pass its replay. An older node would drop a field that says so."""
 GET_MODEL: Final = Method("model.get", GetModel, ModelInfo, Role.READER)
 MODELS: Final = Method("model.ls", ListModels, Models, Role.READER)
 UNDEPLOY: Final = Method("model.undeploy", UndeployModel, Empty, Role.USER, known_by="request")

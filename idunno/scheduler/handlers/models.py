@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -27,6 +28,7 @@ from idunno.coordinator.state_machine.schema.records import ModelFile, ModelReco
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
     DEPLOY,
+    DEPLOY_STRICTLY,
     GET_MODEL,
     LOAD,
     MODELS,
@@ -88,6 +90,7 @@ class ModelCalls:
 
     def register(self, registrar: Registrar) -> None:
         registrar.register(DEPLOY, self.deploy)
+        registrar.register(DEPLOY_STRICTLY, partial(self.deploy, strict=True))
         registrar.register(GET_MODEL, self.get)
         registrar.register(MODELS, self.models)
         registrar.register(UNDEPLOY, self.undeploy)
@@ -96,22 +99,25 @@ class ModelCalls:
         registrar.register(VERSIONS, self.versions)
         registrar.register(BATCH_SIZE, self.batch_size)
 
-    async def deploy(self, call: Call[DeployModel]) -> ModelInfo:
+    async def deploy(self, call: Call[DeployModel], *, strict: bool = False) -> ModelInfo:
         _check_deploy(call.request)
         actor = call.actor
 
         async def here(timeout_s: float) -> ModelInfo:
-            return await self._deploy(call.request, actor, timeout_s)
+            return await self._deploy(call.request, actor, timeout_s, strict=strict)
 
-        return await at_leader(self._cluster, self._leading() is not None, DEPLOY, call, here)
+        method = DEPLOY_STRICTLY if strict else DEPLOY
+        return await at_leader(self._cluster, self._leading() is not None, method, call, here)
 
-    async def _deploy(self, request: DeployModel, actor: Actor, timeout_s: float) -> ModelInfo:
+    async def _deploy(self, request: DeployModel, actor: Actor, timeout_s: float, *, strict: bool) -> ModelInfo:
         if self._leading() is None:
             raise NotLeader("this node is not the scheduler yet")
         check_kind(request.runtime)
         machine = self._cluster.machine
         if request.trial is not None and (version := machine.roster.machine_version) < SINCE[Promote]:
             raise Conflict(f"state machine version {version} has no canaries or shadows: run `idunno upgrade`")
+        if strict and (version := machine.roster.machine_version) < 6:
+            raise Conflict(f"state machine version {version} cannot check a strict deploy: run `idunno upgrade`")
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
         command = Deploy(
@@ -124,6 +130,7 @@ class ModelCalls:
             workers_min=request.workers_min,
             workers_max=request.workers_max,
             trial=request.trial,
+            strict=strict,
             assign=self._first_workers(
                 request.model, request.workers, request.workers_min, request.workers_max, actor.name, request.runtime
             ),
@@ -207,10 +214,9 @@ class ModelCalls:
             else:
                 info = awaited_info(machine, request.model, request.seen.version)
             left = end_s - asyncio.get_running_loop().time()
-            # Clients of earlier releases do not send `loading` back.
-            changed = (
-                request.seen is None or msgspec.structs.replace(info, loading=request.seen.loading) != request.seen
-            )
+            # Clients of earlier releases do not send `loading` and `replay` back.
+            seen = request.seen
+            changed = seen is None or msgspec.structs.replace(info, loading=seen.loading, replay=seen.replay) != seen
             if changed or not await self._waiters.wait(f"model {request.model}", left):
                 return info
 

@@ -175,6 +175,8 @@ class WorkerCalls:
         is_final = request.is_final and self._cluster.machine.roster.machine_version >= 5
         outage_ms = self._outage_ms(request)
         command = ReportWorker(request.model, request.version, request.node, request.error, outage_ms, is_final)
+        if self._cluster.machine.roster.machine_version >= 6:
+            command = msgspec.structs.replace(command, replay=request.replay)
         await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         return Empty()
 

@@ -26,6 +26,7 @@ from idunno.coordinator.state_machine.schema.records import (
 from idunno.coordinator.state_machine.state.leaps import time_after
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.coordinator.views import paused
+from idunno.features.replay import api as replays
 from idunno.scheduler.api.calls import JobInfo, ModelInfo, ModelWorker, TaskCounts, outage_in_words
 from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
@@ -73,6 +74,7 @@ def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
         created=iso_time(min(one.created_ms for one in (record, *machine.registry.versions(record.model)))),
         updated=iso_time(record.created_ms),
         loading=is_loading(record),
+        replay=replays.decode(record.replay),
     )
 
 
@@ -106,6 +108,7 @@ def awaited_info(machine: ClusterStateMachine, model: str, version: int) -> Mode
         reason=why,
         failures=[],
         loading=False,
+        replay=None,
     )
 
 

@@ -14,8 +14,8 @@ from contextlib import suppress
 from typing import Final, Protocol
 
 from idunno.base.memory_files import fix_size, memory_file
-from idunno.ipc import packets, sample_page
-from idunno.ipc.activity import SIZE, Activity
+from idunno.ipc import packets, replay_page, sample_page
+from idunno.ipc.activity import Activity
 from idunno.ipc.inference import BatchResponse, encode
 from idunno.models.signature import Signature
 
@@ -31,8 +31,9 @@ class ProcessChannel:
         self.signature: Signature | None = None
         self.gateways, self._process = packets.pair()
         self._page = memory_file("idunno-activity")
-        fix_size(self._page, SIZE + sample_page.SIZE)
+        fix_size(self._page, replay_page.OFFSET + replay_page.SIZE)
         self.activity, self.sample = Activity(self._page), sample_page.SamplePage(self._page)
+        self.replay = replay_page.ReplayPage(self._page)
         self._unread_s: float | None = None
 
     @property
@@ -66,6 +67,7 @@ class ProcessChannel:
         self.gateways.close()
         self.activity.close()
         self.sample.close()
+        self.replay.close()
 
 
 class Listener(Protocol):
@@ -89,8 +91,8 @@ class ProcessChannels:
 
     def __init__(self) -> None:
         self.listener: Listener | None = None
-        self.on_exit: Callable[[ProcessChannel], None] = lambda channel: None
-        """Called when a process has ended, before its channel is closed."""
+        self.on_exit: list[Callable[[ProcessChannel], None]] = []
+        """Each is called when a process has ended, before its channel is closed."""
         self._open: dict[int, ProcessChannel] = {}
 
     def __iter__(self) -> Iterator[ProcessChannel]:
@@ -112,6 +114,7 @@ class ProcessChannels:
             await self.listener.channel_closes(channel)
 
     def ended(self, channel: ProcessChannel) -> None:
-        self.on_exit(channel)
+        for notify in self.on_exit:
+            notify(channel)
         if self._open.pop(channel.number, None) is not None and self.listener is not None:
             self.listener.channel_closed(channel)

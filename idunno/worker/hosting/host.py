@@ -11,6 +11,8 @@
 # Rule 4: A failure of the first set-up is reported at once. A failure to restart is reported after
 #         RESTARTS_MAX consecutive attempts.
 # Rule 5: The model's files are pinned in the cache only while it is loaded.
+# Rule 6: Rows of the serving version are replayed in a process that serves nothing, and that ends
+#         before the first one that does.
 from __future__ import annotations
 
 import asyncio
@@ -31,6 +33,7 @@ from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.process import ModelDied, Runner
 from idunno.worker.hosting.query_cost import QueryCost
+from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import Cache, Part, Pin
 from idunno.worker.storage.signatures import Store, StoredSignature
@@ -79,11 +82,14 @@ class ModelHost:
         on_change: Callable[[ModelHost], None],
         store: Store,
         code: ModelCode,
+        prepare_replay: PrepareReplay | None = None,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
         self.cost = QueryCost()
         self.displaced_ms = 0  # how long the set-up left no memory for another version of the model
         self.error_is_final = False  # the set-up would fail on every other worker too
+        self.replay = b""  # the result of its replay, if this worker ran it
+        self._prepare_replay, self._is_replaying = prepare_replay, False
         self._cache, self._runners, self._cores = cache, runners, cores
         self._main_runner: Runner | None = None  # the process that may use all cores
         self._cores_used = 0.0  # by the main runner
@@ -138,6 +144,8 @@ class ModelHost:
     @property
     def progress(self) -> str:
         """Progress for a client that waits for the deploy; "": nothing to report."""
+        if self._is_replaying:
+            return "trying the new version on recent rows"
         is_slow = self._loader.now_ms() >= self._load_began_ms + SLOW_LOAD_MS
         if is_slow and self.state == "loading" and self._processes:
             return f"still loading the model: that may take {LOAD_S:g} s, or the load_timeout in its model.toml"
@@ -345,7 +353,7 @@ class ModelHost:
                 else:
                     await self._restart()
         except IdunnoError as error:
-            self.error, self.error_is_final = str(error), isinstance(error, Unresolvable)
+            self.error, self.error_is_final = str(error), isinstance(error, Unresolvable | VersionRefused)
             log.warning("model not set up", extra={"model": model, "error": self.error})
             self._step("failed")
             await self._release_all()
@@ -360,19 +368,40 @@ class ModelHost:
             if self.signature is not None and not self._must_test_load:
                 self._step("signature read")
                 return
+        replay = await self._prepare_replay(*self.key) if self._prepare_replay and self._must_test_load else None
         self._pin = await self._cache.pin(self._cache_parts())
         self._step("fetched")
         await self._loader.reserve(self.key)
         displaces, began_ms = self._loader.displaces(self.key), self._loader.now_ms()
         try:
-            runner = await self._load_first()
-            if self.signature is None and (derived := self._signatures.get(runner)) is not None:
-                self.signature = await self._signature_file.write(derived)
+            if replay is not None and replay.has_rows:
+                await self._run_replay(replay)
+            await self._store_signature(await self._load_first())
+            if replay is not None and not replay.has_rows:
+                self.replay = replay.conclude(self.signature)
         finally:
             self.displaced_ms = max(1, self._loader.now_ms() - began_ms) if displaces else 0
         if self._must_test_load:  # it is about to serve, so the old version must not evict it
             self._loader.memory.on_request_served(self.key, self._loader.now_ms())
         self._on_loaded()
+
+    async def _store_signature(self, runner: Runner) -> None:
+        assert self._signature_file is not None
+        if self.signature is None and (derived := self._signatures.get(runner)) is not None:
+            self.signature = await self._signature_file.write(derived)
+
+    async def _run_replay(self, replay: PendingReplay) -> None:
+        """Raises VersionRefused."""
+        self._load_began_ms = self._loader.now_ms()
+        runner = await self._load(is_private=True)
+        try:
+            await self._store_signature(runner)  # before a row can get into it
+            self._is_replaying = True
+            await replay.run(runner, self.signature)
+        finally:
+            self._is_replaying = False
+            await asyncio.shield(self._start_reaper(self._reap(runner, crashed=False)))
+        self.replay = replay.conclude(self.signature)
 
     async def _preload(self) -> None:
         """Fetch the files before they are needed, and load the model if the worker is idle."""
@@ -505,7 +534,7 @@ class ModelHost:
     def _cache_parts(self) -> list[Part]:
         return [_part(file) for file in self._files]
 
-    async def _load(self) -> Runner:
+    async def _load(self, *, is_private: bool = False) -> Runner:
         if self._pin is None:
             raise AssertionError(f"{self.assignment.model} is loaded before it is fetched")
         self._processes += 1
@@ -513,14 +542,14 @@ class ModelHost:
         try:
             runner = await self._runners.take(self._environment)
             try:
-                await self._load_into(runner, check_batching=True)
+                await self._load_into(runner, check_batching=True, is_private=is_private)
             except ModelDied:
                 if self.signature is not None:
                     raise
                 # Synthetic rows may have killed the process; real ones might not.
                 await runner.close()
                 runner = await self._runners.take(self._environment)
-                await self._load_into(runner, check_batching=False)
+                await self._load_into(runner, check_batching=False, is_private=is_private)
             return runner
         except BaseException:
             self._processes -= 1
@@ -528,7 +557,7 @@ class ModelHost:
                 await runner.close()
             raise
 
-    async def _load_into(self, runner: Runner, *, check_batching: bool) -> None:
+    async def _load_into(self, runner: Runner, *, check_batching: bool, is_private: bool) -> None:
         assert self._pin is not None
         if self._processes == 1:
             self._main_runner = runner
@@ -542,6 +571,7 @@ class ModelHost:
             check_batching=check_batching,
             version=self.assignment.version,
             on_exit=lambda had_requests: self._on_process_exit(runner, had_requests),
+            is_private=is_private,
         )
         if loaded.signature is not None and self._signature_file is not None:
             self._signatures[runner] = self._signature_file.with_digest(loaded.signature)

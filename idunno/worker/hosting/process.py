@@ -23,7 +23,22 @@ from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFa
 from idunno.base.os_errors import reason
 from idunno.base.text import one_line
 from idunno.ipc import control
-from idunno.ipc.control import Count, Counted, Load, Loaded, Ran, Ready, Refused, Request, Response, Run, Settle, Stop
+from idunno.ipc.control import (
+    Count,
+    Counted,
+    Load,
+    Loaded,
+    Ran,
+    Ready,
+    Refused,
+    Replay,
+    Replayed,
+    Request,
+    Response,
+    Run,
+    Settle,
+    Stop,
+)
 from idunno.ipc.last_lines import LastLines
 from idunno.ipc.spawn import ending
 from idunno.models import model_toml
@@ -68,7 +83,7 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "dead": {"died": "dead"},
 }
 
-A = TypeVar("A", Loaded, Counted, Ran)
+A = TypeVar("A", Loaded, Counted, Ran, Replayed)
 
 
 class ModelDied(ModelFailed):
@@ -114,11 +129,12 @@ class Runner(Protocol):
         check_batching: bool = True,
         version: int = 0,
         on_exit: Callable[[bool], None] = lambda had_requests: None,
+        is_private: bool = False,
     ) -> Loaded:
         """Load the model from the absolute `folder`. Without a signature the process derives one;
         `check_batching` adds the batch-invariance check on synthetic rows. model.toml may override
         `timeout_s`. `on_exit` is called on any exit, with whether the process had online
-        requests."""
+        requests. `is_private`: it gets none."""
         ...
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
@@ -151,6 +167,10 @@ class Runner(Protocol):
         """Run the model on rows [first, last) and write JSON lines to `out_path`; rows in `bad` get
         the errors given there. An output of at most `inline` bytes is returned instead. For `more`
         and `only_timed`, see control.Run."""
+        ...
+
+    async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
+        """Run rows that another version has answered."""
         ...
 
     async def close(self) -> None:
@@ -270,12 +290,15 @@ class ChildRunner:
         check_batching: bool = True,
         version: int = 0,
         on_exit: Callable[[bool], None] = lambda had_requests: None,
+        is_private: bool = False,
     ) -> Loaded:
         self._model, self._on_exit = model, on_exit
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
         folder = await self._files.share_model(folder, runs_code=kind(runtime).runs_code) if self.alive else folder
         loaded = await self._call(Load(folder, runtime, threads, signature, check_batching), Loaded, LOAD, timeout_s)
         self._cpu_use, self._call_s = CpuUse(self.pid), call_timeout_s(loaded.signature)
+        if is_private:
+            return loaded
         if self._channel is not None:
             self._channel.model, self._channel.version = model, version
             self._hang_timer = asyncio.get_running_loop().call_later(min(CHECK_S, self._call_s), self._check_hung)
@@ -323,6 +346,9 @@ class ChildRunner:
         if ran.signature is not None:
             self._publish(ran.signature)
         return ran
+
+    async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
+        return await self._call(Replay(record), Replayed, "replay rows", timeout_s)
 
     async def close(self) -> None:
         if self._channel is not None:

@@ -119,6 +119,8 @@ def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path
         cluster.restart("n2", TOP)
         cluster.led_by(["n1", "n2"], old)
         work()  # a new one leads an old one
+        with pytest.raises(CommandFailed, match="a strict deploy needs all nodes upgraded"):
+            cluster.command("deploy", "iris", "example:iris", "--strict", where=str(cluster.directory / "n3"))
         with pytest.raises(CommandFailed) as caught:
             cluster.command(
                 "upgrade", "--check", where=str(cluster.directory / "n1")
@@ -137,6 +139,8 @@ def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path
             STATE_MACHINE_VERSION,
             True,
         )
+        with pytest.raises(CommandFailed, match="cannot check a strict deploy"):
+            cluster.command("deploy", "iris", "example:iris", "--strict")
         assert cluster.json("upgrade")["raised"]
         assert cluster.json("upgrade", "--check")["version"] == STATE_MACHINE_VERSION
         work()

@@ -96,6 +96,34 @@ def test_a_model_cannot_harm_its_node_and_is_kept_from_one_without_a_sandbox(clu
     assert [cluster.pid(name) for name in cluster.names()] == pids
 
 
+SPENDS = """
+    SEEN = []
+
+    def predict(batch: list[dict]):
+        SEEN.extend(filter(None, batch))
+        print(SEEN)
+        return [[row["KEY"] * 2.0, len(SEEN)] for row in batch]
+"""
+
+
+def test_a_new_version_is_tried_on_rows_that_it_never_reveals(cluster, ann, tmp_path):
+    def deploy(key, **more):
+        path = write(tmp_path, {"spends.py": SPENDS.replace("KEY", key)}) / "spends.py"
+        return ann.deploy("spends", path, workers=1, told=told.append, **more)
+
+    told = []
+    deploy("spend")
+    ann.predict("spends", [{"spend": 1, "name": "secret", "age": 30}, {"spend": 2, "name": "secret"}])
+    with pytest.raises(idunno.ModelFailed, match=r"version 1 still serves.*fails 2 of 2 .*\(KeyError\)") as refusal:
+        deploy("spnd", strict=True)
+    found = deploy("age").replay
+    assert (found.against, found.rows, found.failed, found.errors) == (1, 2, 1, ["KeyError"])
+    assert "`idunno rollback spends` goes back to version 1" in told[-1]
+    assert "secret" not in f"{told} {refusal.value}"
+    assert ann.predict("spends", {"age": 4}).outputs == [[8.0, 1]]  # its process has seen no other row
+    ann.undeploy("spends")
+
+
 def test_two_models_have_different_versions_of_a_package(cluster, ann, tmp_path):
     for name, version in (("old", "1.0"), ("new", "2.0")):
         wheel(tmp_path / name / "wheels", "tool", version)

@@ -229,6 +229,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     # From state machine version 5 on. Deploy the version as a canary with this percentage of the
     # requests, or as a shadow if 0.
     trial: int | None = None
+    strict: bool = False  # as in ModelRecord; only from state machine version 6 on
 
 
 class Promote(Record, frozen=True, tag="promote"):
@@ -295,6 +296,7 @@ class ReportWorker(Record, frozen=True, tag="report-worker"):
     error: str = ""  # "" means ready
     outage_ms: int = 0  # is added to that of the ModelRecord; only from state machine version 5 on
     is_final: bool = False  # other workers would fail alike; only from state machine version 5 on
+    replay: bytes = b""  # as in ModelRecord; only from state machine version 6 on
 
 
 class CountQueries(Record, frozen=True, tag="count-queries"):

@@ -197,6 +197,9 @@ class ModelRecord(Record, frozen=True):
     outage_ms: int = 0
     # Other workers would repeat the last of `failures`; written from state machine version 5 on.
     failure_is_final: bool = False
+    # These two are written from state machine version 6 on.
+    strict: bool = False  # a worker refuses the version unless it passes its replay
+    replay: bytes = b""  # the result (features/replay/api.py)
 
 
 class Output(Record, frozen=True):

@@ -259,6 +259,7 @@ class Registry:
                 request=request,
                 workers=_assigned(command.assign, now_ms),
                 before=NEVER_SERVED if machine_version >= 5 else 0,
+                strict=command.strict,
             ),
             name_of,
         )
@@ -428,7 +429,9 @@ class Registry:
         new = WorkerRecord(node, state, now_ms, error[:ERROR_MAX])
         workers = tuple(new if w.node == node else w for w in record.workers)
         outage_ms = min(record.outage_ms + max(0, command.outage_ms), OUTAGE_MS_MAX)
-        record = msgspec.structs.replace(record, workers=workers, outage_ms=outage_ms)
+        record = msgspec.structs.replace(
+            record, workers=workers, outage_ms=outage_ms, replay=record.replay or command.replay
+        )
         if error:
             line = f"{name_of(node)}: {error[:ERROR_MAX]}"
             record = msgspec.structs.replace(record, failures=(*record.failures, line)[-FAILURES_KEPT:])

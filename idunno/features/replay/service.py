@@ -1,0 +1,230 @@
+# Gathers the records of a serving version from all nodes, and replays them on its successor.
+#
+# Rule 1: records stay in memory, go only to nodes, and are used only for the next version of the
+#         same model.
+# Rule 2: the process that replays is not trusted. Of its responses only counts and known error
+#         types are kept, and of its errors nothing.
+# Rule 3: a strict deploy fails unless the replay has passed. Any other fails only if the sandbox
+#         lets it answer no row.
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Callable, Iterable
+from itertools import chain, zip_longest
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from idunno.base.errors import IdunnoError
+from idunno.base.ids import NodeId
+from idunno.base.text import one_line
+from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
+from idunno.features.replay import api
+from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, in_words, input_changes
+from idunno.grep.query import is_alive
+from idunno.ipc.replay_page import RING_BYTES, Record
+from idunno.membership.core.messages import MemberView
+from idunno.models.signature import Signature
+from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Empty, Lane, Method, Peers, Registrar, Role
+from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
+from idunno.worker.hosting.process import ModelDied, Runner
+from idunno.worker.hosting.replays import VersionRefused
+from idunno.worker.storage.signatures import Store, StoredSignature
+
+ROWS: Final = 200
+"""A fault in one row of fifty shows in 98 of 100 samples of this size."""
+AGE_MAX_S: Final = 86_400.0
+KEPT_BYTES_MAX: Final = 32 * 1024 * 1024
+"""For the records of all ended processes of a node."""
+KEPT_MAX: Final = 256
+CALLS_AT_ONCE: Final = 8
+ASK_S: Final = 3.0
+GATHER_S: Final = 10.0
+"""After this long, no more nodes are asked."""
+READ_S: Final = 60.0
+"""To read the version's record: long enough to wait out an election."""
+REPLAY_S: Final = 10.0
+"""After this long, no more records are started."""
+RECORD_S: Final = 60.0
+"""A record that takes longer ends the replay."""
+TEXT_CHARACTERS_MAX: Final = 400
+ERRORS_SHOWN: Final = 3
+
+
+class AskRecords(msgspec.Struct, frozen=True):
+    model: str
+    version: int
+
+
+RECORDS: Final = Method("node.records", AskRecords, Empty, Role.NODE)
+"""The bodies of the response stream, joined, are a list of Record in MessagePack, newest first."""
+
+
+class _Ended(NamedTuple):
+    version: AskRecords
+    records: list[Record]
+    size: int
+
+
+class ReplayService:
+    def __init__(
+        self,
+        cluster: Cluster,
+        channels: ProcessChannels,
+        store: Store,
+        peers: Peers,
+        server: Registrar,
+        members: Callable[[], list[MemberView]],
+    ) -> None:
+        self._cluster, self._channels, self._store, self._peers = cluster, channels, store, peers
+        self._members = members
+        self._ended: deque[_Ended] = deque(maxlen=KEPT_MAX)
+        channels.on_exit.append(self._keep)
+        server.register(RECORDS, self._records)
+
+    async def prepare(self, model: str, version: int) -> Replayer | None:
+        """The replay that this version still needs, if any. Raises IdunnoError."""
+        machine = await self._cluster.read(READ_S)
+        serving, new = machine.registry.find(model), machine.registry.version(model, version)
+        if machine.roster.machine_version < 6 or serving is None or new is None or new is serving:
+            return None
+        if new.before != NEVER_SERVED or new.replay:
+            return None
+        records, silent = await self._gather(serving)
+        signature = await StoredSignature(self._store, model, serving.version, serving.files).read()
+        return Replayer(serving.version, signature, records, silent, is_strict=new.strict)
+
+    async def _gather(self, serving: ModelRecord) -> tuple[list[Record], list[str]]:
+        """The version's records, and the nodes that may have more but did not send them."""
+        holders, members = {worker.node for worker in serving.workers}, self._members()
+        silent = [member.name for member in members if not is_alive(member) and member.node in holders]
+        waiting = sorted(filter(is_alive, members), key=lambda one: one.node not in holders)
+        records, end_s = list[Record](), _now_s() + GATHER_S
+        while waiting and sum(record.rows for record in records) < ROWS:
+            if _now_s() > end_s:
+                return records, silent + [member.name for member in waiting]
+            asked, waiting = waiting[:CALLS_AT_ONCE], waiting[CALLS_AT_ONCE:]
+            sent = await asyncio.gather(*(self._ask(member.node, serving) for member in asked))
+            silent += [member.name for member, found in zip(asked, sent, strict=True) if found is None]
+            records = _first(chain(records, filter(None, chain(*zip_longest(*filter(None, sent))))))
+        return records, silent
+
+    async def _ask(self, node: NodeId, serving: ModelRecord) -> list[Record] | None:
+        content, request = bytearray(), AskRecords(serving.model, serving.version)
+        try:
+            async with self._peers.to(node, Lane.BULK).open(RECORDS, request, timeout_s=ASK_S) as stream:
+                while (item := await stream.receive()) is not None:
+                    content += item.body
+                await stream.response()
+        except IdunnoError:  # the result names the node
+            return None
+        return msgspec.msgpack.decode(content, type=list[Record])
+
+    # -- this node's records -----------------------------------------------------------------------
+
+    async def _records(self, call: Call[AskRecords]) -> Empty:
+        found = [one.records for one in self._ended if one.version == call.request]
+        found += [one.replay.records() for one in self._channels if AskRecords(one.model, one.version) == call.request]
+        recent = (record for record in chain(*found) if record.at_s > _now_s() - AGE_MAX_S)
+        content = memoryview(msgspec.msgpack.encode(_first(sorted(recent, key=lambda record: -record.at_s))))
+        for at in range(0, len(content), BODY_BYTES_ASSUMED):
+            await call.send(content[at : at + BODY_BYTES_ASSUMED])
+        return Empty()
+
+    def _keep(self, channel: ProcessChannel) -> None:
+        """Keep the records of an ended process, because an unloaded version still serves."""
+        if channel.model and (records := _first(channel.replay.records())):
+            size = sum(len(record.content) for record in records)
+            self._ended.append(_Ended(AskRecords(channel.model, channel.version), records, size))
+        while sum(one.size for one in self._ended) > KEPT_BYTES_MAX:
+            self._ended.popleft()
+
+
+def _first(records: Iterable[Record]) -> list[Record]:
+    """As many as make a sample. One empty record stands for all."""
+    found, empty, rows, left = list[Record](), list[Record](), 0, RING_BYTES
+    for record in records:
+        if not record.rows:
+            empty = empty or [Record(record.at_s, 0, b"")]
+        elif rows < ROWS and len(record.content) <= left:
+            found.append(record)
+            rows, left = rows + record.rows, left - len(record.content)
+    return found + empty
+
+
+def _now_s() -> float:
+    return asyncio.get_running_loop().time()
+
+
+class Replayer:
+    """Implements PendingReplay. `old`: the serving version's signature. `silent`: the nodes that
+    did not send their records."""
+
+    def __init__(
+        self, against: int, old: Signature | None, records: list[Record], silent: list[str], *, is_strict: bool
+    ) -> None:
+        self._old, self._is_strict, self._errors = old, is_strict, Counter[str]()
+        self._records = [record for record in records if record.rows]
+        self.has_rows, why = bool(self._records), ""
+        if silent:
+            why = f"{', '.join(silent)} did not send the rows of version {against}"
+        elif records:
+            why = f"those of version {against} are too large or too irregular to record"
+        elif old is not None and old.streams:
+            why = "streams are not recorded"
+        self._result = api.Replay(against, incomplete="" if self.has_rows else _shortened(why))
+
+    async def run(self, runner: Runner, new: Signature | None) -> None:
+        if self._old is not None and self._old.image is not None and (new is None or new.image != self._old.image):
+            self._result = replace(self._result, incomplete="images are recorded after their preprocessing")
+            return
+        end_s = _now_s() + REPLAY_S
+        for record in self._records:
+            try:
+                done = await runner.replay(record.content, timeout_s=RECORD_S)
+                self._count(record.rows, done.errors, done.labels_differ, done.outputs_differ)
+            except IdunnoError as error:  # its text may quote a row
+                if not runner.alive and not isinstance(error, ModelDied):
+                    self._result = replace(self._result, incomplete=f"a call gave no result within {RECORD_S:g} s")
+                    return
+                self._count(record.rows, {OTHER if runner.alive else CRASH: record.rows})
+            if not runner.alive or _now_s() > end_s:
+                return
+
+    def _count(self, rows: int, errors: dict[str, int], labels: int = 0, outputs: int = 0) -> None:
+        left = rows
+
+        def take(count: int) -> int:
+            nonlocal left
+            count = max(0, min(count, left))
+            left -= count
+            return count
+
+        for kind, count in errors.items():
+            self._errors[kind if kind in ERRORS else OTHER] += take(count)
+        self._result = replace(
+            self._result,
+            rows=self._result.rows + rows,
+            labels_differ=self._result.labels_differ + take(labels),
+            outputs_differ=self._result.outputs_differ + take(outputs),
+        )
+
+    def conclude(self, new: Signature | None) -> bytes:
+        result = replace(
+            self._result,
+            failed=self._errors.total(),
+            errors=[kind for kind, _ in (+self._errors).most_common(ERRORS_SHOWN)],
+            inputs=_shortened(input_changes(self._old, new)) if self._old and new else "",
+        )
+        if self._errors[SANDBOX] and result.failed == result.rows:
+            raise VersionRefused(f"it {in_words(result)}: see `idunno docs sandbox`")
+        if self._is_strict and not result.passed:
+            raise VersionRefused(f"--strict refuses it: it {in_words(result)}")
+        return api.encode(result)
+
+
+def _shortened(text: str) -> str:
+    return one_line(text, characters_max=TEXT_CHARACTERS_MAX)

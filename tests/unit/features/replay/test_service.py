@@ -1,0 +1,94 @@
+# What a replay concludes from a process that it does not trust.
+import asyncio
+
+import pytest
+
+from idunno.base.errors import ModelFailed
+from idunno.features.replay.api import Replay, decode
+from idunno.features.replay.core import CRASH, OTHER, SANDBOX, in_words
+from idunno.features.replay.service import REPLAY_S, Replayer
+from idunno.ipc.control import Replayed
+from idunno.ipc.replay_page import Record
+from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec
+from idunno.worker.hosting.process import ModelDied
+from idunno.worker.hosting.replays import VersionRefused
+
+pytestmark = pytest.mark.virtual_time
+
+
+def signature(*columns, **more):
+    return Signature("python", (TensorSpec("x", "float32", (None, 2), 0, columns=columns),), (), **more)
+
+
+AB, FINE = signature("a", "b"), Replayed({})
+
+
+class Process:
+    """It gives these responses. An exception ends it."""
+
+    def __init__(self, responses):
+        self.responses, self.alive = list(responses), True
+
+    async def replay(self, record, *, timeout_s):
+        response = self.responses.pop(0)
+        if isinstance(response, Exception):
+            self.alive = False
+            raise response
+        return response
+
+
+async def outcome(*responses, old=AB, new=AB, silent=(), empty=False, strict=False):
+    records = [Record(1, 10, b"rows")] * len(responses) + [Record(1, 0, b"")] * empty
+    replayer = Replayer(1, old, records, list(silent), is_strict=strict)
+    if replayer.has_rows:
+        await replayer.run(Process(responses), new)
+    return decode(replayer.conclude(new))
+
+
+async def test_only_bounded_counts_and_known_error_types_are_kept():
+    died = ModelDied("died; last lines: Ann's row", "signal 11", killed=False)
+    found = await outcome(Replayed({"KeyError": -5, "Ann's row": 4}, 10**9, 7), died, FINE)
+    assert found == Replay(1, rows=20, failed=14, errors=[CRASH, OTHER], labels_differ=6)
+
+
+async def test_a_version_that_the_sandbox_lets_answer_nothing_is_always_refused():
+    with pytest.raises(VersionRefused, match=f"fails 10 of 10 .*{SANDBOX}"):
+        await outcome(Replayed({SANDBOX: 8, "KeyError": 2}))
+    assert (await outcome(Replayed({SANDBOX: 9}))).failed == 9
+
+
+@pytest.mark.parametrize(
+    ("responses", "more", "said"),
+    [
+        ([FINE, Replayed({"KeyError": 1})], {}, "fails 1 of 20 recent rows that version 1 answered (KeyError)"),
+        ([FINE], {"new": signature("b", "a")}, "its inputs differ: the columns a, b now come in the order b, a"),
+        ([FINE, ModelFailed("killed; last lines: Ann")], {}, "the other rows were not tried: a call gave no result"),
+        ([FINE], {"old": signature("a", "b", picture=ImagePreprocessing())}, "recorded after their preprocessing"),
+        ([], {"silent": ["n2"]}, "not tried on real rows: n2 did not send the rows of version 1"),
+        ([], {"empty": True}, "too large"),
+        ([], {"old": signature("a", "b", streams=True)}, "streams are not recorded"),
+    ],
+)
+async def test_what_a_deploy_warns_of_a_strict_one_refuses(responses, more, said):
+    found = await outcome(*responses, **more)
+    assert said in in_words(found)
+    assert not found.passed
+    with pytest.raises(VersionRefused, match="--strict refuses"):
+        await outcome(*responses, **more, strict=True)
+
+
+async def test_other_outputs_and_an_empty_sample_pass_a_strict_deploy():
+    found = await outcome(Replayed({}, 6), silent=["n2"], strict=True)
+    assert in_words(found) == "answers 10 of 10 recent rows; 6 labels differ"
+    assert in_words(await outcome(strict=True)) == "was not tried on real rows: version 1 has no recent ones"
+
+
+async def test_a_slow_version_gets_fewer_rows():
+    class Slow(Process):
+        async def replay(self, record, *, timeout_s):
+            await asyncio.sleep(REPLAY_S * 0.6)
+            return FINE
+
+    replayer = Replayer(1, AB, [Record(1, 10, b"rows")] * 20, [], is_strict=True)
+    await replayer.run(Slow([]), AB)
+    assert decode(replayer.conclude(AB)).rows == 20
