@@ -14,7 +14,7 @@ def row_count(data: Any) -> int | None:
     """The length of a list, an array, a table or a column; None for other values."""
     if isinstance(data, list) or hasattr(data, "to_pylist"):
         return len(data)
-    shape = getattr(data, "shape", None)
+    shape = None if isinstance(data, memoryview) else getattr(data, "shape", None)
     return shape[0] if isinstance(shape, tuple) and shape and isinstance(shape[0], int) else None
 
 

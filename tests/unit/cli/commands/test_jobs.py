@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from idunno.models import options
 from idunno.scheduler.api.calls import OutputInfo, TaskCounts
 from tests.support.fake_cluster import job_info, model
 from tests.support.fake_jobs import part
@@ -195,3 +196,22 @@ def test_a_job_whose_input_is_rejected_shows_only_the_cause(
     assert (outcome.status, outcome.out) == (1, "")
     assert outcome.error.endswith(" failed: the model takes images")
     assert "0 of 0" not in outcome.err
+
+
+def test_options_go_by_a_method_that_earlier_releases_refuse(idunno: Terminal, images: Path, tmp_path: Path) -> None:
+    finishing(idunno, "success", 3, 3)
+    idunno.ok("infer", "digits", str(images), "-o", str(tmp_path / "o.CSV"))
+    given = ["--keep", 'a,"b,c"', "--param", "k=2", "--param", "mode=a=b", "--column", "text", "--no-wait"]
+    idunno.ok("infer", "digits", str(images), *given)
+    (plain,), (chosen,) = map(idunno.fake.world.asked, ("job.submit", "job.submit-with-options"))
+    assert options.decode(plain.options) == options.Options(columnar=True)
+    assert options.decode(chosen.options) == options.Options({"k": 2, "mode": "a=b"}, "text", ("a", "b,c"), False, True)
+    assert (tmp_path / "o.CSV").read_text() == "query,output\n0,0\n1,10\n2,20\n"
+
+
+@pytest.mark.parametrize(
+    "given", [["--keep", "id", "-o", "-"], ["--keep", "id", "--keep-all"], ["--param", "k"], ["--keep", "a,,b"]]
+)
+def test_options_that_would_be_lost_are_refused(idunno: Terminal, images: Path, given: list[str]) -> None:
+    assert idunno("infer", "digits", str(images), *given).status == 2
+    assert not idunno.fake.world.submitted

@@ -22,7 +22,9 @@ import pytest
 from PIL import Image
 
 from idunno.base.errors import InvalidArgument
+from idunno.client.serving.pieces import may_split
 from idunno.client.serving.python_input import _warn_once, open_value
+from idunno.models.options import Options
 from idunno.models.signature import Signature, TensorSpec
 
 
@@ -387,3 +389,50 @@ class Lazy:
 def test_what_cannot_be_sent_is_refused_with_what_to_give(data: Any, text: str) -> None:
     with pytest.raises(InvalidArgument, match=text):
         open_value(data, FOUR)
+
+
+FRAME = Signature("python", (TensorSpec("table", "json", (None,), 0, "columns"),), (), typed=True)
+
+
+def test_a_frame_keeps_its_types_if_the_signature_is_typed() -> None:
+    columns = {
+        "at": pd.to_datetime(["2025-01-31", None], utc=True),
+        "kind": pd.Categorical(["a", "b"]),
+        "count": pd.array([2**60, None], "Int64"),
+    }
+    frame = pd.DataFrame(columns, index=[7, 3])
+    kind, content = sent(frame, FRAME)
+    assert kind == "arrow"
+    pd.testing.assert_frame_equal(pa.ipc.open_file(content).read_pandas(), frame.reset_index(drop=True))
+    assert sent(frame, msgspec.structs.replace(FRAME, typed=False))[0] == "jsonl"
+
+
+@pytest.mark.parametrize("cells", [[1, "a"], [{"a": 1}, {"b": 2}], [2**70, 1]])
+def test_a_column_that_arrow_would_change_goes_as_json(cells: list[Any]) -> None:
+    assert sent(pd.DataFrame({"c": cells}), FRAME) == ("jsonl", [{"c": cell} for cell in cells])
+
+
+def test_numbers_go_as_arrow_only_if_they_are_many_or_kept() -> None:
+    named, four = (msgspec.structs.replace(one, typed=True) for one in (NAMED, FOUR))
+    frame = pd.DataFrame(np.ones((1_000, 4)), columns=["width", "length", "a", "b"])
+    assert [sent(frame[:2], named)[0], sent(frame, named)[0], sent(frame, four)[0]] == ["jsonl", "arrow", "npy"]
+    file, kind = open_value(frame[:2], four, Options(keep_all=True))
+    file.close()
+    assert kind == "arrow"
+
+
+@pytest.mark.parametrize(
+    ("data", "to", "expected"),
+    [
+        (pd.DataFrame({"a": [1]}), FRAME, True),
+        (pd.DataFrame({"a": [1]}), msgspec.structs.replace(FRAME, whole=True), False),
+        ([{"sex": "male", "age": 1}], MIXED, True),
+        (["text"], TEXT, True),
+        ([[1, 2, 3, 4]], FOUR, True),
+        ([1, 2, 3, 4], FOUR, False),
+        (np.zeros((3, 8, 8)), IMAGE, False),
+        (np.zeros((1, 3, 8, 8)), IMAGE, True),
+    ],
+)
+def test_only_rows_that_are_independent_are_split(data: Any, to: Signature, expected: bool) -> None:
+    assert may_split(data, to) is expected

@@ -26,8 +26,9 @@ export const Downloads = part(redraw => {
   }
 })
 
+const rounded = cell => /^-?\d+\.\d{6,}$/.test(cell) ? `${Number(cell).toFixed(4)}…` : cell
 const Preview = ([names, ...rows]) => html`<div class="wrap preview"><table><thead><tr>${names.map(name => html`<th scope="col">${name}</th>`)}</tr></thead>
-  <tbody>${rows.map(row => html`<tr>${row.map(cell => html`<td>${cell}</td>`)}</tr>`)}</tbody></table></div>`
+  <tbody>${rows.map(row => html`<tr>${row.map(cell => html`<td>${rounded(cell)}</td>`)}</tr>`)}</tbody></table></div>`
 
 function Outcome({ job, preview, notes = [] }, name) {
   if (!job.finished) return html`<p class="sent">${Bar({ value: job.done / (job.queries || 1), label: job.reason || 'scoring' })}</p>`
@@ -47,6 +48,7 @@ export const Score = part((redraw, signal) => {
     running?.abort()
     const mine = running = new AbortController(), show = next => { if (!mine.signal.aborted) { state = next; redraw() } }
     table = dropped
+    document.querySelector('.score')?.scrollIntoView({ block: 'center' }) // it may be below a long form
     if (table.problem) return show({ error: `${table.problem}: use idunno infer ${model} FILE --output scored.csv --keep-all` })
     show({ sent: 0 })
     try {
