@@ -29,7 +29,7 @@ def test_the_dashboard_of_a_real_cluster(page, tmp_path):
         with idunno.connect(cluster.directory / "n1") as client:
             a_dropped_model_classifies_a_dropped_image(page, cluster, client, tmp_path)
             a_day_that_differs_is_told(page, cluster, client)
-            a_dropped_table_comes_back_with_its_ids(page, tmp_path)
+            a_dropped_table_comes_back_with_its_ids(page, client, tmp_path)
             a_page_at_another_port_reads_and_changes_nothing(page, cluster, client)
             metrics_have_all_that_the_board_for_grafana_asks_for(cluster)
             signing_out_ends_links_and_cookies(page, cluster, client)
@@ -117,26 +117,26 @@ def a_day_that_differs_is_told(page, cluster, client):
     page.shows("mean of image (input): mostly", ".drift")  # the sample decides which column is first
 
 
-def a_dropped_table_comes_back_with_its_ids(page, tmp_path):
-    (table := tmp_path / "rows.csv").write_text(f"id,{','.join(map(str, range(64)))}\n007{',0' * 64}\n")
-    page.go("models")
+def a_dropped_table_comes_back_with_its_ids(page, client, tmp_path):
+    (table := tmp_path / "rows.csv").write_text("id,a,b,c,d\n007,5.1,3.5,1.4,0.2\n")
     page.drop(table)
     page.shows("rows.csv is a table", "dialog[open]")
     page.click("dialog[open] button")
-    # An image model has no place to drop a table, so this is what that place would send.
-    scored = page.run(f"""import('/dashboard/store.js').then(async ({{ call }}) => {{
-      const options = {{ method: 'POST', body: {json.dumps(table.read_text())} }}
-      const {{ job }} = await call('/api/score/digits', {{ file: 'rows.csv', keep: 'id' }}, options)
-      return call(`/api/jobs/${{job}}`)
-    }})""")
-    assert [row[0] for row in scored["preview"]] == ["id", "007"]
-    page.go("work")
-    page.shows("1 row", ".job.success")
-    page.run(
-        "URL.createObjectURL = blob => { window.saved = blob; return '#/work' }; HTMLAnchorElement.prototype.click = () => {}"
-    )
-    page.click(".job.success .downloads button")
-    assert page.wait("window.saved?.text()").startswith("id,label,probabilit")
+    client.deploy("iris", TOP / "idunno" / "models" / "examples" / "iris.onnx")
+    page.go("models/iris")
+    page.shows("Drop a table", ".score")
+    page.drop(table)
+    page.fill(".score input[name=keep]", "id")
+    page.click(".score button.main")
+    page.shows("007", ".preview")
+    page.run("URL.createObjectURL = blob => window.saved = blob; HTMLAnchorElement.prototype.click = () => {}")
+    page.click(".score .downloads button")
+    assert page.wait("window.saved?.text()").startswith("id,label,probability_0,probability_1,probability_2\n007,0,")
+    leave(page)
+    for job in client.jobs():
+        if job.model == "iris":
+            client.forget(client.wait(job.job).job)
+    client.undeploy("iris")
 
 
 def a_page_at_another_port_reads_and_changes_nothing(page, cluster, client):

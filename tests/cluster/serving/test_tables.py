@@ -21,7 +21,7 @@ def predict(batch: np.ndarray):
     share = batch[:, 0] / batch.sum(axis=1)
     return {"label": (share > 0.5).astype(int), "probabilities": np.stack([1 - share, share], axis=1)}
 """
-SETTINGS = 'labels = ["no", "yes"]\nbatch = true\n[[inputs]]\nshape = [2]\ntype = "float64"\ncolumns = ["a", "b"]\n'
+SETTINGS = 'labels = ["no", "yes"]\nbatch = true\n[[inputs]]\nname = "x"\nshape = [2]\ntype = "float64"\ncolumns = ["a", "b"]\n'
 
 
 def test_a_table_comes_back(tmp_path):
