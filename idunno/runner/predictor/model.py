@@ -33,7 +33,7 @@ from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
 from idunno.models.kinds.requirements import excluded_by_python
 from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_frame, takes_raw
 from idunno.runner.batching import invariance
-from idunno.runner.batching.batched_model import BatchedModel, metadata_files, rows_max
+from idunno.runner.batching.batched_model import ROWS_MAX, BatchedModel, metadata_files, rows_max
 from idunno.runner.batching.watchdog import Watchdog
 from idunno.runner.interface import outputs
 from idunno.runner.interface.model import BatchRejected, Model
@@ -60,6 +60,8 @@ FILES_MAX: Final = 16
 """The limit of images or files in one batch. Their size is unknown."""
 UNCHECKED_ROWS_MAX: Final = 64
 """The limit of rows in one chunk while batching, and so their cost, is undecided."""
+FAST_ROWS_MAX: Final = 16_384
+"""For a compiled model. With a quarter of this, XGBoost takes a third longer on two cores."""
 THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
 """Libraries read these when they are imported. Without them each model would take all cores."""
 HINTS: Final[dict[type, str]] = {
@@ -127,6 +129,8 @@ class PredictorModel(BatchedModel):
             signature = validate_labels(signature)
         self.settle(signature)
         self._rows_max = FILES_MAX if predictor.form in (*IMAGE_FORMS, "bytes") else rows_max(signature)
+        if predictor.fast is not None and self._rows_max == ROWS_MAX:
+            self._rows_max = FAST_ROWS_MAX
 
     def settle(self, signature: Signature) -> None:
         """An earlier release may have stored the signature, without what the model declares."""
