@@ -107,6 +107,8 @@ def reason(error: BaseException, folder: Path) -> str:
     excluded = excluded_by_python(folder) if isinstance(error, ModuleNotFoundError) else ""
     usual = code_errors.SANDBOX_HINT if code_errors.is_sandbox_refusal(error) else HINTS.get(type(error))
     hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or usual, hint_for(error)])]
+    if ".dt accessor" in text:
+        hints.append('CSV and JSON have no dates: name such columns in model.toml, as in dates = ["signup"]')
     return f"{text}{locations[-1] if locations else ''}{''.join(f': {hint}' for hint in hints)}"
 
 
