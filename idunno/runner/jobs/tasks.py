@@ -198,7 +198,9 @@ class Tasks:
             return len(rows), whole, Results(self._model.predict_whole(parts[0][0]), {})
         except Resized as resized:
             if whole.kept is not None or rows != range(source.count()):
-                raise InvalidArgument(f"{resized}, but --keep and --batch-size need one for each row") from resized
+                raise InvalidArgument(
+                    f"{resized}, but kept columns and a batch size need one for each row"
+                ) from resized
             return len(rows), Chunk(range(resized.count), ()), Results(resized.columns, {})
         except BatchRejected as error:  # another attempt would end alike, unless memory was short
             raise error if is_oom(error.reason) else InvalidArgument(str(error)) from error.__cause__

@@ -231,7 +231,7 @@ def _with_plan(command: PlanJob, report: PlanDone, batch_size: int) -> PlanJob:
         raise InvalidArgument(
             f"the model's rows affect each other, so it must get all {size:,} in one call, but the limit for this table "
             f"is {report.whole_rows:,}: split the input where rows do not belong together, or allow consecutive "
-            "pieces with --batch-size"
+            "pieces with `idunno infer --batch-size`"
         )
     pieces = (
         f"the model's rows affect each other, and it gets them in pieces of {size:,}" if size < report.queries else ""
