@@ -79,7 +79,7 @@ class SimRunner:
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         raise AssertionError("these models have no contract")
 
-    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "") -> Counted:
+    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "", **job: object) -> Counted:
         await self._take(0.01, timeout_s)
         return Counted(len(await self._lines(path)), rules)
 
@@ -97,6 +97,7 @@ class SimRunner:
         inline: int = 0,
         only_timed: bool = False,
         more: Sequence[tuple[int, int]] = (),
+        **job: object,
     ) -> Ran:
         lines = (await self._lines(path))[first:last]
         if self._cost.refuses:
