@@ -9,9 +9,11 @@ from importlib import import_module
 
 import numpy as np
 import pytest
+from msgspec import structs
 
 from idunno.inputs.tables.frames import Frame, values_of
 from idunno.runner.predictor.batches import batch_of
+from idunno.runner.predictor.model import load_model
 from idunno.runtimes.compiled.trees import Scorer
 from tests.support.python_models import serve, write  # noqa: F401
 
@@ -402,6 +404,16 @@ def test_the_library_runs_what_is_not_listed_and_the_signature_says_why(deploy):
         assert re.fullmatch(f"by its library: .*{why}", served.signature.execution)
         found = served(table[:20].to_dict("records"))
         assert [one["label"] if isinstance(one, dict) else one for one in found] == model.predict(table[:20]).tolist()
+
+
+def test_nothing_is_compiled_after_a_crash_or_against_the_stored_signature(deploy):
+    table, values = training("two")
+    folder = str(deploy(make("LogisticRegression").fit(table[NUMBERS], values)).work / "model")
+    after_crash = load_model("sklearn", folder, 1, prove=False)
+    assert after_crash.signature.execution.startswith("by its library: its process died")
+    assert load_model("sklearn", folder, 1, after_crash.signature)._predictor.fast is None
+    of_a_release = structs.replace(after_crash.signature, execution="")
+    assert load_model("sklearn", folder, 1, of_a_release)._predictor.fast is not None
 
 
 def test_a_wrong_compiler_fails_the_check(deploy, monkeypatch):

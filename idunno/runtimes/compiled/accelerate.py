@@ -30,6 +30,10 @@ def accelerate(predictor: Predictor, model: Any, methods: Mapping[str, str], set
     signature = setup.signature or signature_for("", predictor, metadata_files(str(setup.folder)))
     if not signature.accelerate:
         return _by_library(predictor, f"{model_toml.NAME} says accelerate = false")
+    if setup.signature is None and not setup.prove:
+        return _by_library(predictor, "its process died while synthetic rows were run")
+    if setup.signature is not None and signature.execution and not signature.execution.startswith(COMPILED):
+        return predictor  # as the first worker has decided
     table = predictor if isinstance(predictor, TablePredictor) else TablePredictor(predictor.predict)
 
     def library(arrays: Arrays) -> Arrays:

@@ -111,8 +111,16 @@ def _forest(model: Any, given: Transform) -> Estimator:
     methods: dict[str, Step] = {"predict": mean}
     if is_classifier:
         methods = {"predict": lambda total: model.classes_.take(mean(total).argmax(axis=1)), "predict_proba": mean}
-    supports_missing = getattr(members[0], "_support_missing_values", lambda matrix: False)
-    return Estimator(score, methods, np.float32, supports_missing(np.zeros((1, 1))) and not given.is_sparse)
+    return Estimator(score, methods, np.float32, not given.is_sparse and _takes_missing(model))
+
+
+def _takes_missing(model: Any) -> bool:
+    """That depends on the class, its settings and the release."""
+    try:
+        model.predict(np.full((1, model.n_features_in_), np.nan))
+    except ValueError:
+        return False
+    return True
 
 
 def _gradient_boosting(model: Any, given: Transform) -> Estimator:
