@@ -61,6 +61,7 @@ nav:
           - guides/backup-and-recovery.md
           - guides/troubleshooting.md
       - Migrate:
+          - guides/migrate/mlflow.md
           - guides/migrate/other-servers.md
           - guides/migrate/clipper.md
           - guides/migrate/hydro-serving.md

@@ -14,7 +14,7 @@ from idunno.gateway.access.access import Access, OwnUser
 from idunno.gateway.access.clients import Connect, UserClients, no_node
 from idunno.gateway.access.connection_user import own_user
 from idunno.gateway.access.core.keys import Keys
-from idunno.gateway.control.messages import GRPC, Address
+from idunno.gateway.control.messages import GRPC, MLFLOW, Address
 from idunno.gateway.http import config, request
 from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.router import HttpRoute, Router
@@ -23,6 +23,7 @@ from idunno.gateway.inference.core.request import Backend
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common.interface import load_protocol
 from idunno.gateway.protocols.common.starting import until_caught_up
+from idunno.gateway.protocols.mlflow import routes as mlflow
 from idunno.gateway.protocols.native.openapi import with_document
 from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.native.scrapes import scrape
@@ -62,6 +63,9 @@ class HttpServer(Server):
             from idunno.gateway.protocols.grpc.routes import GrpcRoutes  # its libraries are an extra
 
             routes = list(GrpcRoutes(service, read_large, clients).routes())
+        elif address.protocol.startswith(MLFLOW):  # with /v2, as MLServer has both
+            routes = own_routes(service, clients, durable, read_large)
+            routes += mlflow.routes(service, address.protocol.removeprefix(MLFLOW))
         elif address.protocol:
             protocol = load_protocol(address.protocol)
             routes, refusal = [*protocol.routes(service, clients), durable.route()], protocol.refusal
@@ -107,4 +111,4 @@ def own_routes(
 ) -> list[HttpRoute]:
     oip = OipRoutes(service, read_large)
     routes = [*NativeRoutes(service).routes(), *oip.routes(), *Repository(clients, oip.reply).routes(), durable.route()]
-    return with_document(routes)
+    return with_document([*routes, *mlflow.routes(service)])

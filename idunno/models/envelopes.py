@@ -126,7 +126,7 @@ def _picks_fields(signature: Signature, fields: Fields) -> bool:
     """Whether the model takes certain fields of an object, and not all."""
     first = signature.inputs[0]
     if takes_raw(signature):
-        return bool(first.columns)
+        return bool(first.columns) or (bool(signature.schema) and "dates" not in signature.sources)
     is_named = bool(first.columns) or len(signature.inputs) > 1 or first.name in fields
     return is_named or first.type == TEXT or first.meaning == IMAGE
 
@@ -135,7 +135,7 @@ def _data_names(signature: Signature | None) -> set[str]:
     if signature is None:
         return set()
     names = [name for spec in signature.inputs for name in (spec.name, *spec.columns)]
-    return {name.casefold() for name in (*names, *(column.name for column in signature.schema))}
+    return {str(name).casefold() for name in (*names, *(column.name for column in signature.schema))}
 
 
 def check_once(some: Collection[str], others: Collection[str]) -> None:

@@ -23,6 +23,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     columnar: bool = False  # results are stored as columns (results.py), not as JSON Lines
     # For requests: as `params`, but those that the model does not declare are ignored.
     offered: dict[str, Any] = {}
+    invocation: str = ""  # the content type of a request to /invocations, which MLflow reads itself
 
     @property
     def keeps_columns(self) -> bool:

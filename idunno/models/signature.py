@@ -149,6 +149,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     files: str = ""  # a digest of the model's files: another model may get the same name and version
     description: str = ""  # from the model's file
     stated_version: str = ""  # the version according to the model's file, such as "1.0"
+    mlflow_version: str = ""  # of the MLflow that runs the model and answers /invocations
     merged: bool | None = None  # whether different requests may share a call; None: stored by a release without it
     whole: bool = False  # a request is one call, and so is a job unless `batched`
     missing_apart: bool = False  # rows are batched, but each row with a missing value runs alone

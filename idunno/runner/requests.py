@@ -35,6 +35,7 @@ from idunno.ipc.inference import (
     ROWS_MAX,
     BatchRequest,
     BatchResponse,
+    BodyRequest,
     Output,
     Refusal,
     RowsRequest,
@@ -45,7 +46,7 @@ from idunno.ipc.inference import (
 from idunno.ipc.packets import Bytes, Packets, close_all
 from idunno.models import options, parameters
 from idunno.models.signature import TEXT, Signature, batching_note, rules_of
-from idunno.runner import tensors
+from idunno.runner import invocations, tensors
 from idunno.runner.batching import merging
 from idunno.runner.batching.merging import Groups
 from idunno.runner.bodies import BodyReader
@@ -116,6 +117,8 @@ class RequestHandler:
         stored, model.before_call = model.signature, self._before_call
         before = model.signature = self._verdict[1] if self._verdict and self._verdict[0] is stored else stored
         try:
+            if message.options and isinstance(message, BodyRequest) and (chosen := invocations.options_of(message)):
+                return invocations.serve(message, data, model, chosen)
             batch = self._read_batch(message, data, model)
             is_apart = model.signature.whole and (message.apart or not message.tensors or len(batch.rows) == 1)
             outputs, parts = (self._run_apart if is_apart else self._run_together)(message, model, batch)

@@ -272,3 +272,21 @@ def test_clusters_of_32_bits(tmp_path, serve):
     model = KMeans(2, random_state=0).fit(np.float32([[0, 0], [0, 1], [9, 9]]))
     joblib.dump(model, tmp_path / "model.joblib")
     assert serve(tmp_path / "model.joblib")([[0, 0], [9, 9]]) == model.labels_[[0, 2]].tolist()
+
+
+def test_an_mlflow_version_without_a_stored_schema_still_gets_its_types(tmp_path, serve):
+    import mlflow.pyfunc
+    from msgspec.structs import replace
+
+    from idunno.ipc.control import Load
+
+    def predict(model_input):
+        return [" ".join(map(repr, row)) for row in model_input.astype(object).to_numpy()]
+
+    rows = pandas.DataFrame({"day": pandas.to_datetime(["2020-01-02"]), "zip": ["1"], "blob": [b"a"]})
+    signature = mlflow.models.infer_signature(rows)
+    mlflow.pyfunc.save_model(tmp_path / "old", python_model=predict, signature=signature, pip_requirements=[])
+    served = serve(tmp_path / "old")
+    served._handle(Load(str(served.work / "model"), "mlflow", 1, replace(served.signature, schema=(), typed=False)))
+    row = {"blob": "aGk=", "zip": 10115, "day": "2026-03-04T10:00:00+02:00"}
+    assert served([row]) == ["Timestamp('2026-03-04 08:00:00') '10115' b'hi'"]

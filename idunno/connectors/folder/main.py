@@ -30,6 +30,7 @@ from idunno.client.api import connect_async
 from idunno.connectors.folder.api import RECORD_FILE, SKIPPED, Entry, read_record
 from idunno.models.kinds import find_model
 from idunno.models.kinds.files import FILES_MAX, walk
+from idunno.runtimes.mlserver.find import stated_name
 
 SCAN_S: Final = 0.5
 QUIET_S: Final = 2.0
@@ -93,7 +94,7 @@ class ModelFolder:
                 entries[name] = Entry(SKIPPED, why=str(error).replace(f"{self._folder}/", ""))
         parts = {name: self._entries_of(files) - {name} for name, files in found.items()}
         of_others = set[str]().union(*parts.values())
-        models = {name: _model_of(self._folder / name) for name in sorted(found) if name not in of_others}
+        models = {name: self._name_of(self._folder / name) for name in sorted(found) if name not in of_others}
         counts = Counter(models.values())
         for name, model in models.items():
             if any(other in parts[name] or other.startswith(f"{model}.") for other in moving):
@@ -103,6 +104,11 @@ class ModelFolder:
             else:
                 entries[name] = self._begin(name, model, found[name])
         return {name: entry for name, entry in entries.items() if name not in of_others}
+
+    def _name_of(self, path: Path) -> str:
+        """MLServer's settings name a model, unless it is already served under its folder's name."""
+        model = _model_of(path)
+        return model if model in self.record.deployed else stated_name(path) or model
 
     def _entries_of(self, files: Iterable[Path]) -> set[str]:
         return {file.relative_to(self._folder).parts[0] for file in files if file.is_relative_to(self._folder)}

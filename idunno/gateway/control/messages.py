@@ -39,6 +39,8 @@ class Listen(msgspec.Struct, frozen=True, tag="listen"):
 
 GRPC: Final = "grpc"
 """In place of a compatibility protocol: the Open Inference Protocol over gRPC."""
+MLFLOW: Final = "mlflow:"
+"""Before a model's name: idunno's own routes, and MLflow's for that model at the root."""
 
 
 class Address(msgspec.Struct, frozen=True):

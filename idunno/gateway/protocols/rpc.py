@@ -9,6 +9,7 @@ from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.labels import labels_of
+from idunno.gateway.inference.parameters import attach, joined
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
 from idunno.ipc.packets import Bytes
 from idunno.scheduler.api.calls import Prediction
@@ -35,8 +36,10 @@ class RpcRequests:
     def _predict(self, message: RpcRequest, body: Body) -> None:
         service, name = self.service, message.name
         endpoint = service.endpoint(name, message.version) if message.version else service.resolve(name)
+        body, note = (body, "") if message.is_replay else attach(service, endpoint, body, {})
         kind = _Replay if message.is_replay else _RpcPrediction
         request = self.open[message.id] = kind(self, endpoint, message, body)
+        request.note = note
         may_stream = message.streaming != "no" and endpoint.may_stream
         if body.kind == "json" and not (message.is_replay or may_stream or body.options):
             request.content = endpoint.pack(body.content) or body
@@ -52,7 +55,8 @@ class RpcRequests:
 
 
 class _RpcPrediction(ClientRequest):
-    __slots__ = ("_body", "_id", "_rpcs", "can_read_logs", "skips_breaker")
+    __slots__ = ("_body", "_id", "_rpcs", "can_read_logs", "note", "skips_breaker")
+    note: str
 
     def __init__(self, rpcs: RpcRequests, endpoint: ModelEndpoint, message: RpcRequest, body: Body) -> None:
         service, client = rpcs.service, ("rpc", message.caller)
@@ -76,8 +80,9 @@ class _RpcPrediction(ClientRequest):
         )
         request_id = self.service.history.request_id(self.number) if self.number else ""
         rows, labels = len(outputs.values), labels_of(self.service, self.model, outputs)
+        note = joined(outputs.note, self.note)
         summary = Prediction(
-            self.model, outputs.version, rows, outputs.note, list(variants), default, request_id, labels=labels
+            self.model, outputs.version, rows, note, list(variants), default, request_id, labels=labels
         )
         self._end(RpcResponse(self._id, summary), b"\n".join((*outputs.values, b"")))
 

@@ -67,6 +67,20 @@ class Setup:
 
 
 @dataclass(frozen=True, slots=True)
+class Invoked:
+    """MLflow's response to a request to /invocations."""
+
+    status: int
+    text: str
+    """The body, or the message of an error."""
+    error_code: str = ""
+    cause: Exception | None = None
+    """What the model's code has raised."""
+    parameters: Sequence[str] = ()
+    """The names of those that the request has given."""
+
+
+@dataclass(frozen=True, slots=True)
 class Predictor:
     """The result of `load`: a function, and what its library knows about it."""
 
@@ -101,6 +115,10 @@ class Predictor:
     """What callers may pass. `predict` and `stream` get those that a caller gives as keywords."""
     schema: Sequence[Column] = ()
     """For a frame without `inputs`: the columns whose types are known."""
+    invoke: Callable[[bytes, str, Mapping[str, Any]], Invoked] | None = None
+    """Only for MLflow: takes the body, content type and further parameters of a request to
+    /invocations."""
+    mlflow_version: str = ""
     fast: Callable[[Mapping[str, Any]], Any] | None = None
     """Tried before `predict`, with the arrays by input name, which it must not modify. It returns
     what `predict` would, or None to leave these rows to `predict`."""

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.toml_writer import toml_value
-from idunno.gateway.control.messages import GRPC
+from idunno.gateway.control.messages import GRPC, MLFLOW
 from idunno.gateway.protocols.registry import check_protocol
 from idunno.node.system.disk import replace_file
 
@@ -85,7 +85,7 @@ class NodeConfig:
     http: str = "127.0.0.1:8000+"
     """The addresses (HOST:PORT) on which the node serves HTTP: up to 64, comma-separated or as a
     list, or "off". A trailing `+` allows the next free port. NAME@HOST:PORT serves another protocol
-    there: grpc, boat, clipper, hydro, mlbuffet or torchserve."""
+    there: grpc, boat, clipper, hydro, mlbuffet, torchserve, or mlflow:MODEL for one model."""
     http_names: str = ""
     """Host names other than localhost that local HTTP clients and proxies may use in the `Host`
     header, comma-separated."""
@@ -183,7 +183,11 @@ def http_addresses(text: str) -> list[HttpAddress]:
         )
     for one in listed:
         name, at, address = one.strip().rpartition("@")
-        if at and name != GRPC:
+        if name == MLFLOW.removesuffix(":"):
+            raise InvalidArgument(f"MLflow's API names no model, so its address must: write {MLFLOW}MODEL@{address}")
+        if name.startswith(MLFLOW):
+            check_label("model", name.removeprefix(MLFLOW))
+        elif at and name != GRPC:
             check_protocol(name)
         host, port = parse_address(address.removesuffix("+"))
         found.append(HttpAddress(host, port, address.endswith("+"), name))

@@ -23,11 +23,12 @@ from typing import Any, Final
 import numpy as np
 from msgspec.structs import replace
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
+from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
 from idunno.inputs.common.rows import Array, Chunk
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models import model_toml
+from idunno.models.invocations import encode_error
 from idunno.models.kinds import entry_of, import_object, kind
 from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
 from idunno.models.kinds.requirements import excluded_by_python
@@ -136,8 +137,26 @@ class PredictorModel(BatchedModel):
 
     def settle(self, signature: Signature) -> None:
         """An earlier release may have stored the signature, without what the model declares."""
-        parameters, version = tuple(self._predictor.parameters), self._predictor.stated_version
-        super().settle(replace(signature, parameters=parameters, has_all_parameters=True, stated_version=version))
+        predictor = self._predictor
+        signature = replace(signature, stated_version=predictor.stated_version, mlflow_version=predictor.mlflow_version)
+        super().settle(replace(signature, parameters=tuple(predictor.parameters), has_all_parameters=True))
+
+    def invoke(self, content: bytes, content_type: str) -> tuple[str, Sequence[str]]:
+        """MLflow's response to a request to /invocations, and the names of its parameters. Raises
+        InvalidArgument, ModelFailed, and what `before_call` raises."""
+        if self._predictor.invoke is None:
+            raise InvalidArgument("this version is not an MLflow model")
+        if self.before_call is not None:
+            self.before_call()
+        try:
+            found = self._predictor.invoke(content, content_type, deepcopy(self.params))
+        except (Exception, SystemExit) as error:
+            raise ModelFailed(encode_error(500, "INTERNAL_ERROR", reason(error, self._folder))) from error
+        if found.cause is not None:
+            raise ModelFailed(encode_error(found.status, found.error_code, reason(found.cause, self._folder)))
+        if found.status != 200:
+            raise InvalidArgument(encode_error(found.status, found.error_code, found.text))
+        return found.text, found.parameters
 
     @property
     def rows_max(self) -> int:

@@ -5,6 +5,7 @@
 # Rule 2: a new model must succeed on the example that was logged with it.
 from __future__ import annotations
 
+import base64
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -14,9 +15,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import TEXT, TensorSpec
+from idunno.models.parameters import shown_default
+from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column, Parameter, Signature, TensorSpec
 from idunno.runtimes.common.row_wise import why_independent
 from idunno.runtimes.compiled.accelerate import accelerate
+from idunno.runtimes.mlflow.scoring import Scoring
 from idunno.runtimes.sklearn.load import of_estimator
 
 TYPES: Final = {
@@ -27,7 +30,14 @@ TYPES: Final = {
     "double": "float64",
     "string": TEXT,
 }
-"""Column types. A model with others (dates, lists, objects) gets its cells unconverted."""
+"""The column types that a tensor can hold."""
+PARAMETER_TYPES: Final = {
+    "boolean": "bool",
+    **dict.fromkeys(("integer", "long"), "int"),
+    **dict.fromkeys(("float", "double"), "float"),
+    **dict.fromkeys(("string", "datetime"), "str"),
+}
+"""All others are objects."""
 MODEL_ATTRS: Final = {"mlflow.sklearn": "sklearn_model", "mlflow.xgboost": "xgb_model", "mlflow.lightgbm": "lgb_model"}
 """By flavour: the attribute of MLflow's wrapper that holds the library's model."""
 
@@ -41,12 +51,20 @@ def of_folder(folder: Path, setup: Setup) -> Predictor:
     import mlflow.pyfunc
 
     model = mlflow.pyfunc.load_model(str(folder))
-    if setup.signature is None and model.metadata.signature is not None and model.input_example is not None:
+    has_example = getattr(model, "input_example", None) is not None  # older releases do not load it
+    if setup.signature is None and model.metadata.signature is not None and has_example:
         # An MlflowException means only that the example has lost its types in its file.
         with suppress(mlflow.MlflowException):
             model.predict(model.input_example)
     inner, method = _library_model(model), model.metadata.flavors["python_function"].get("predict_fn", "predict")
-    predictor = replace(_predictor(model, folder), independent=why_independent(inner))
+    predict = partial(_with_params, model)
+    predictor = replace(
+        _predictor(model, predict, folder, setup.signature),
+        independent=why_independent(inner),
+        parameters=_parameters(model),
+        invoke=Scoring(model, predict).invoke,
+        mlflow_version=mlflow.__version__,
+    )
     return predictor if inner is None else accelerate(predictor, inner, {"": method}, setup)
 
 
@@ -57,18 +75,33 @@ def _library_model(model: Any) -> Any:
     return None if name is None else getattr(wrapper, name, wrapper)
 
 
-def _predictor(model: Any, folder: Path) -> Predictor:
+def _with_params(model: Any, batch: Any, /, **params: Any) -> Any:
+    """Older releases have no `params`."""
+    return model.predict(batch, params=params) if params else model.predict(batch)
+
+
+def _parameters(model: Any) -> list[Parameter]:
+    schema = getattr(model.metadata.signature, "params", None)
+    found = []
+    for spec in () if schema is None else schema.params:
+        type_ = PARAMETER_TYPES.get(getattr(spec.dtype, "name", ""), "dict")
+        default = spec.default.tolist() if hasattr(spec.default, "tolist") else spec.default
+        found.append(Parameter(spec.name, f"list[{type_}]" if spec.shape else type_, shown_default(default)))
+    return found
+
+
+def _predictor(model: Any, predict: Callable[..., Any], folder: Path, stored: Signature | None) -> Predictor:
     import mlflow
 
     schema = model.metadata.get_input_schema()
     if schema is None:
-        if "sklearn" in model.metadata.flavors:
+        if "sklearn" in model.metadata.flavors and not _parameters(model):
             return replace(of_estimator(mlflow.sklearn.load_model(str(folder)), model.predict), labels=())
-        return Predictor(model.predict, "frame")
+        return Predictor(predict, "frame")
     if not schema.is_tensor_spec():
-        return _of_columns(model.predict, schema.inputs)
+        return _of_columns(predict, schema.inputs, has_schema=stored is None or bool(stored.schema))
     specs = list(map(_tensor, schema.inputs))
-    return Predictor(model.predict, "arrays" if schema.has_input_names() else "array", specs)
+    return Predictor(predict, "arrays" if schema.has_input_names() else "array", specs)
 
 
 def _tensor(spec: Any) -> TensorSpec:
@@ -76,13 +109,14 @@ def _tensor(spec: Any) -> TensorSpec:
     return TensorSpec(spec.name or "input", type_, tuple(None if n < 0 else n for n in spec.shape), 0)
 
 
-def _of_columns(predict: Callable[[Any], Any], columns: Sequence[Any]) -> Predictor:
+def _of_columns(predict: Callable[..., Any], columns: Sequence[Any], *, has_schema: bool) -> Predictor:
     types = [TYPES.get(_type(column), "") for column in columns]
     names = [column.name for column in columns]
     if names == [None] and types[0] in (TEXT, ""):  # a list of strings or of objects
         return Predictor(predict, "texts" if types[0] else "values")
     if not all(types) or not all(isinstance(one.name, str) and getattr(one, "required", True) for one in columns):
-        return Predictor(partial(_in_types, predict, columns), "frame")
+        schema = [_column(one) for one in columns if isinstance(one.name, str)]
+        return Predictor(partial(_in_order, predict, columns, has_schema), "frame", schema=schema)
     if len(set(types)) == 1 and types[0] != TEXT:
         return Predictor(predict, "frame", [TensorSpec("input", types[0], (None, len(names)), 0, columns=tuple(names))])
     return Predictor(
@@ -94,26 +128,36 @@ def _type(column: Any) -> str:
     return str(getattr(column.type, "name", ""))
 
 
-def _in_types(predict: Callable[[Any], Any], columns: Sequence[Any], frame: Any) -> Any:
-    """JSON has one type of numbers, and no dates."""
+def _column(spec: Any) -> Column:
+    type_ = (TYPES | {"datetime": DATETIME, "binary": BYTES}).get(_type(spec), JSON)
+    return Column(spec.name, type_, naive=type_ == DATETIME)
+
+
+def _in_order(predict: Callable[..., Any], columns: Sequence[Any], is_typed: bool, frame: Any, /, **params: Any) -> Any:
+    """`is_typed`: the input readers know the types of named columns. They do not for a version that
+    an earlier release deployed."""
+    names = [at if column.name is None else column.name for at, column in enumerate(columns)]
+    if not all(isinstance(name, str) for name in names) or list(frame.columns) == list(range(len(names))):
+        frame.columns, is_typed = names, False
+    for name, column in () if is_typed else zip(names, columns, strict=True):
+        if name in frame:
+            frame[name] = _in_type(frame[name], _type(column))
+    return predict(frame[[name for name in names if name in frame]], **params)
+
+
+def _in_type(cells: Any, type_: str) -> Any:
     import pandas
 
-    names = [column.name for column in columns]
-    if None in names or list(frame.columns) == list(range(len(names))):
-        frame.columns = [at if name is None else name for at, name in enumerate(names)]
-    for at, column in enumerate(columns):
-        name = at if column.name is None else column.name
-        if name not in frame:
-            continue
-        if _type(column) == "datetime":
-            frame[name] = pandas.to_datetime(frame[name]).astype("datetime64[ns]")
-        elif _type(column) == "string":
-            frame[name] = pandas.Series(list(map(_text, frame[name].tolist())), frame.index, object)
-        elif _type(column) in ("float", "double"):
-            frame[name] = frame[name].astype(TYPES[_type(column)])
-        elif _type(column) == "integer" and frame[name].dtype.kind == "i" and frame[name].abs().max() < 2**31:
-            frame[name] = frame[name].astype("int32")
-    return predict(frame if None in names else frame[[name for name in names if name in frame]])
+    if type_ == "datetime":
+        if cells.dtype.kind in "iu":  # such as 20260304, which pandas would take for nanoseconds
+            cells = cells.astype(str)
+        return pandas.to_datetime(cells, utc=True).dt.tz_localize(None).astype("datetime64[ns]")
+    if type_ == "string":
+        return pandas.Series(list(map(_text, cells.tolist())), cells.index, object)
+    if type_ == "binary":
+        return cells.astype(object).map(lambda cell: base64.b64decode(cell) if isinstance(cell, str) else cell)
+    fits = type_ == "integer" and cells.dtype.kind == "i" and cells.abs().max() < 2**31
+    return cells.astype(TYPES[type_]) if fits or type_ in ("float", "double") else cells
 
 
 def _text(cell: Any) -> Any:

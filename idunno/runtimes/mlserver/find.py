@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.ids import check_label
 from idunno.models.columns import listed
 from idunno.models.kinds.files import files_in
 from idunno.models.kinds.interface import Found, Kind
@@ -26,6 +27,11 @@ USUAL_FILES: Final = {
     "mlserver_mlflow": (mlflow.DESCRIPTION,),
 }
 """What these runtimes look for in a folder."""
+OLD_RUNTIMES: Final = {
+    "mlserver.models.SKLearnModel": "mlserver_sklearn",
+    "mlserver.models.XGBoostModel": "mlserver_xgboost",
+}
+"""Their names from when they were part of the package mlserver."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +41,7 @@ class Settings:
     model: Path
     """The file or folder that `uri` names."""
     extra: dict[str, Any]
+    version: str
 
 
 def find(path: Path, api: str) -> Found | None:
@@ -58,12 +65,13 @@ def settings_of(folder: Path) -> Settings:
     try:
         config = json.loads(file.read_bytes())
         package, parameters = config["implementation"].partition(".")[0], config.get("parameters") or {}
+        package, version = OLD_RUNTIMES.get(config["implementation"], package), str(parameters.get("version") or "")
         uri = (parameters.get("uri") or ".").removeprefix("file://")
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise InvalidArgument(f"{file} is not JSON that names an implementation: {error!r}") from None
     model = folder / uri
     if package not in USUAL_FILES:  # its own code may mean anything by `uri`
-        return Settings(package, model, {})
+        return Settings(package, model, {}, version)
     if "://" in uri or Path(uri).is_absolute() or ".." in Path(uri).parts or not model.exists():
         raise InvalidArgument(f"{file} names {uri}, which is not in its folder: put the model there, and correct `uri`")
     if model.is_dir():
@@ -71,7 +79,17 @@ def settings_of(folder: Path) -> Settings:
         model = next((model / name for name in names if (model / name).is_file()), model)
         if model.is_dir():
             raise InvalidArgument(f"{model} has no {' or '.join(names)}: name the model's file as `uri` in {SETTINGS}")
-    return Settings(package, model, parameters.get("extra") or {})
+    return Settings(package, model, parameters.get("extra") or {}, version)
+
+
+def stated_name(folder: Path) -> str:
+    """The name by which MLServer serves the model in this folder; "": it has none."""
+    try:
+        name = json.loads((folder / SETTINGS).read_bytes())["name"]
+        check_label("model", name)
+    except (OSError, ValueError, KeyError, TypeError, InvalidArgument):  # `find` reports what matters
+        return ""
+    return str(name)
 
 
 def _requirements(folder: Path, settings: Settings) -> list[str]:

@@ -24,7 +24,7 @@ from idunno.runtimes.boosters import load as boosters
 from idunno.runtimes.common.tables import labels_of
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.mlflow import load as mlflow
-from idunno.runtimes.mlserver.find import SETTINGS, settings_of
+from idunno.runtimes.mlserver.find import SETTINGS, Settings, settings_of
 from idunno.runtimes.python.asynchronous import waited
 from idunno.runtimes.python.load import enter
 from idunno.runtimes.sklearn import load as sklearn
@@ -35,6 +35,10 @@ DATATYPES: Final = {"b": "BOOL", "i": "INT64", "f": "FP64"}
 
 def load(setup: Setup) -> Predictor:
     settings = settings_of(setup.entry)
+    return replace(_predictor(settings, setup), stated_version=settings.version)
+
+
+def _predictor(settings: Settings, setup: Setup) -> Predictor:
     enter(setup.entry)
     match settings.package:
         case "mlserver_sklearn":

@@ -42,7 +42,7 @@ from idunno.gateway.inference.core.request import (
     deadline_s,
 )
 from idunno.gateway.inference.core.stream import Timer
-from idunno.models import envelopes
+from idunno.models import envelopes, options
 from idunno.scheduler.api.applications import Application, VariantStats, trial_of
 
 SHADOWS_MAX: Final = 256
@@ -182,6 +182,8 @@ class Run:
             source = select(source, declared_by(routes))
         signature = routes[0].signature if routes else None
         if signature is None or not signature.parameters or not isinstance(source, Body):
+            return source
+        if options.decode(source.options).invocation:  # MLflow reads the body
             return source
         try:  # an earlier stage may have written some, or only this variant reads them from the body
             return attach(source, {}, None, envelopes.split(source.content, signature, declared_by(routes)))[0]

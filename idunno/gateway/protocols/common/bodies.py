@@ -16,8 +16,8 @@ from idunno.base.errors import InvalidArgument
 from idunno.gateway.http.forms import PLAIN_BYTES_MAX, Field, fields, plain_fields
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.request import Body, PackedRows
+from idunno.gateway.inference.parameters import attach, of_query
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.parameters import attach, of_query
 from idunno.inputs.common.cells import number
 from idunno.inputs.common.detection import HEAD_BYTES, SUFFIXES, is_text
 from idunno.models.envelopes import check_once

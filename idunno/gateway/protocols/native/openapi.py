@@ -23,6 +23,10 @@ SUMMARIES: Final = {
     "GET /models": "List models and their states",
     "GET /models/{model}": "A model's state and signature",
     "POST /models/{model}": "Predict on a row, a list of rows, a CSV or an image",
+    "POST /models/{model}/invocations": "Predict as MLflow's scoring server does",
+    "GET /models/{model}/ping": "Model readiness, for MLflow's clients",
+    "GET /models/{model}/health": "The same as ping",
+    "GET /models/{model}/version": "The MLflow version that runs the model",
     "GET /jobs/{job}": "State and result of a durable request",
     "GET /v2": "Name, version and extensions of the server",
     "GET /v2/health/live": "Server liveness",
@@ -89,6 +93,15 @@ INFER: Final[dict[str, Any]] = {
     "required": ["inputs"],
     "properties": {"id": {"type": "string"}, "inputs": TENSORS, "parameters": PARAMETERS},
 }
+INVOCATION: Final[dict[str, Any]] = {
+    "application/json": {"schema": {"type": "object"}, "example": {"dataframe_records": [{"x": 1.0}], "params": {}}},
+    "text/csv": ROWS["text/csv"],
+    "application/vnd.apache.parquet": {"schema": {"type": "string", "format": "binary"}},
+}
+MLFLOW_ERROR: Final = {
+    "type": "object",
+    "properties": {"error_code": {"type": "string"}, "message": {"type": "string"}},
+}
 INFERRED: Final[dict[str, Any]] = {
     "type": "object",
     "properties": {"model_name": {"type": "string"}, "model_version": {"type": "string"}, "outputs": TENSORS},
@@ -125,9 +138,12 @@ def _operation(method: str, path: str) -> dict[str, Any]:
     body, schema = None, {}
     if key == "POST /models/{model}":
         body, schema = ROWS, OUTPUTS
+    elif key.endswith("/invocations"):
+        body = INVOCATION
     elif key.endswith("/infer"):
         body, schema = {"application/json": {"schema": INFER}}, INFERRED
     content = {"application/json": {"schema": schema}}
+    error = MLFLOW_ERROR if path.startswith("/models/{model}/") else ERROR
     if key == "POST /models/{model}":
         content["text/event-stream"] = {"schema": EVENTS}
     return {
@@ -137,7 +153,7 @@ def _operation(method: str, path: str) -> dict[str, Any]:
         **({"requestBody": {"required": True, "content": body}} if body else {}),
         "responses": {
             "200": {"description": "Success", "content": content},
-            "default": {"description": "An error", "content": {"application/json": {"schema": ERROR}}},
+            "default": {"description": "An error", "content": {"application/json": {"schema": error}}},
         },
     }
 

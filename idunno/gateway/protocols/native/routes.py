@@ -14,10 +14,10 @@ from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Chunk, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.labels import labels_of
+from idunno.gateway.inference.parameters import joined, takes_none
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
 from idunno.gateway.protocols.common.bodies import content_of, likely_mistake
-from idunno.gateway.protocols.common.parameters import joined
 from idunno.gateway.protocols.common.predictions import KEY, PREFER, HttpPrediction, check_ready, wait_for_signature
 from idunno.gateway.protocols.common.tables import CSV, prefers_csv, respond_csv
 from idunno.models.signature import batching_reason, call_timeout_s
@@ -96,7 +96,8 @@ class NativeRoutes:
             events = _Events(self._service, request, endpoint, content)
             events.note = note
             return events.begin()
-        packed = endpoint.pack(body) if KEY not in headers and PREFER not in headers else None
+        may_pack = KEY not in headers and PREFER not in headers and (endpoint.codecs[takes_none] or b"{" not in body)
+        packed = endpoint.pack(body) if may_pack else None
         if packed is not None and not has_query:
             content, note = packed, ""
         else:

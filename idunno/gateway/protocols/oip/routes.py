@@ -20,9 +20,17 @@ from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.parameters import attach
-from idunno.gateway.inference.core.request import DEADLINE_MAX_S, Body, ModelRoute, Outputs, PackedRows, parts_of
+from idunno.gateway.inference.core.request import (
+    DEADLINE_MAX_S,
+    Body,
+    ModelRoute,
+    Outputs,
+    PackedRows,
+    Relayed,
+    parts_of,
+)
+from idunno.gateway.inference.parameters import joined, of_query, signature_and_names
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.parameters import joined, of_query, signature_and_names
 from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, check_serves, wait_for_signature
 from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.gateway.protocols.oip.core.responses import Writer
@@ -230,7 +238,9 @@ class TensorPrediction(HttpPrediction):
 
     def note(self, outputs: Outputs) -> str:
         """On ignored parameters. The model's process may have found more of them."""
-        return joined(self._note, outputs.note) if outputs.note and self.content.options else self._note
+        if outputs.note and not isinstance(self.content, Relayed) and self.content.options:
+            return joined(self._note, outputs.note)
+        return self._note
 
     def write(self, outputs: Outputs) -> None:
         try:

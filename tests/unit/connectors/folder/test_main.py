@@ -106,3 +106,10 @@ async def test_a_folder_that_is_gone_is_told_and_watched_on(watched):
     assert watched.said()[""].startswith("passed by: the folder cannot be read")
     write(watched.folder, {"a.py": CODE})
     assert await watched.scan() == ["a"]
+
+
+async def test_a_model_of_mlserver_has_the_name_in_its_settings_unless_it_is_served_already(watched):
+    settings = '{"name": "%s", "implementation": "own.Model"}'
+    write(watched.folder, {f"{one}/model-settings.json": settings % f"{one}-model" for one in ("new", "old")})
+    watched.watcher.record.deployed["old"] = "by an earlier release"
+    assert await watched.scan() == ["new-model", "old"]

@@ -1,6 +1,7 @@
 # gRPC without a network: limits, keys, and clients that leave. tests/clients has the real clients.
 from __future__ import annotations
 
+import json
 import struct
 from typing import Any
 from urllib.parse import unquote
@@ -15,6 +16,7 @@ from idunno.gateway.control.messages import Address
 from idunno.gateway.http import config
 from idunno.gateway.protocols.grpc.connection import GrpcConnection
 from idunno.gateway.protocols.grpc.messages import MESSAGES
+from idunno.gateway.protocols.grpc.routes import _as_binary_request
 from idunno.gateway.server import HttpServer
 from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Transport
@@ -133,3 +135,12 @@ def test_a_slow_call_is_refused_and_a_cancelled_one_leaves_the_queue() -> None:
     client.exchange()
     assert client.predictions.cancelled == client.predictions.asked != []
     assert not client.site.memory.used
+
+
+def test_parameters_keep_their_types():
+    message = MESSAGES["Infer"](model_name="digits")
+    given = {"bool": False, "int64": 0, "double": 0.5, "string": "007"}
+    for kind, value in given.items():
+        message.parameters.add(key=kind, value={f"{kind}_param": value})
+    body, size = _as_binary_request(MESSAGES["Infer"].FromString(message.SerializeToString()))
+    assert repr(json.loads(body[:size])["parameters"]) == repr(given | {"binary_data_output": True})

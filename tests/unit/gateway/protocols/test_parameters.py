@@ -7,13 +7,15 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
+from idunno.base.errors import InvalidArgument
 from idunno.gateway.control.messages import Address
 from idunno.gateway.inference.core.request import Outputs, Tensor
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.server import HttpServer
 from idunno.ipc import inference as ipc
-from idunno.models import options
+from idunno.models import invocations, options
 from idunno.models.signature import Parameter, Signature, TensorSpec
+from idunno.node.directory.config import http_addresses
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from tests.support.fake_models import FakePredictions
 from tests.unit.gateway.transport import Client
@@ -137,3 +139,36 @@ async def test_mlserver_clients_use_its_versions_names_and_codecs():
     assert (said["model_version"], said["outputs"][0]["name"]) == ("3", "output")
     assert models.ask("/v2/models/echo/versions/v0.1.0")[1]["versions"] == ["3", "v0.1.0"]
     assert models.ask("/v2/models/echo/versions/v0.2.0/infer", TENSORS)[0] == 404
+
+
+async def test_an_mlflow_model_gets_the_body_of_an_invocation_as_it_came():
+    models, body = (
+        Models(echo=replace(ECHO, kind="mlflow", mlflow_version="3.1.0")),
+        {"inputs": [1], "params": {"k": 1}},
+    )
+    models.value = invocations.encode_response('{"predictions": [NaN]}')
+    status, said = models.ask("/invocations?z=1", body, "Content-Type: application/json\r\n", "mlflow:echo")
+    assert (status, repr(said)) == (200, "{'predictions': [nan]}")
+    assert models.headers["idunno-note"].startswith("ignored the parameter z")
+    assert models.got == [("echo", options.Options(invocation="application/json"), json.dumps(body).encode())]
+    assert models.ask("/version", protocol="mlflow:echo") == (200, b"3.1.0")
+    models.error = InvalidArgument(invocations.encode_error(400, "INVALID_PARAMETER_VALUE", "no"))
+    assert models.ask("/models/echo/invocations", body) == (
+        400,
+        {"error_code": "INVALID_PARAMETER_VALUE", "message": "no"},
+    )
+
+
+async def test_other_models_answer_invocations_too():
+    models = Models()
+    assert models.ask("/models/echo/invocations", {"inputs": ["hi"]}) == (200, {"predictions": ["ok"]})
+    assert models.ask("/models/echo/ping") == (200, b"\n")
+    for path, body in (("ping", None), ("invocations", {"inputs": ["hi"]})):
+        status, said = models.ask(f"/models/broken/{path}", body)
+        assert (status, said["error_code"]) == (503, "TEMPORARILY_UNAVAILABLE")
+
+
+def test_an_address_for_mlflow_names_its_model():
+    assert http_addresses("mlflow:churn@127.0.0.1:5000")[0].protocol == "mlflow:churn"
+    with pytest.raises(InvalidArgument, match="write mlflow:MODEL@"):
+        http_addresses("mlflow@127.0.0.1:5000")

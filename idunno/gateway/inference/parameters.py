@@ -50,5 +50,10 @@ def _of_route(route: ModelRoute) -> tuple[Signature | None, Declared]:
     return route.signature, declared_by([route])
 
 
+def takes_none(route: ModelRoute) -> bool:
+    """Whether the model has no parameters, so that no field of a body can be one."""
+    return declared_by([route]) == ()
+
+
 def joined(*notes: str) -> str:
     return "; ".join(filter(None, notes))
