@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import errno
 import io
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from gzip import GzipFile
 from typing import IO, Final, NamedTuple, cast
@@ -24,10 +24,9 @@ from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, looks_like_json
 from idunno.inputs.tables.kept import NO_NAMES
-from idunno.inputs.tables.layout import Record
 from idunno.inputs.tables.records import head_of_text, infer_columns
 from idunno.inputs.tables.schemas import Reading
-from idunno.inputs.tables.sheets import Sheet, head_of_workbook
+from idunno.inputs.tables.sheets import Sheet
 from idunno.inputs.tables.typed import Typed
 from idunno.inputs.tensors.columns import Tensors
 from idunno.models.columns import MISSING_MARKERS
@@ -120,15 +119,11 @@ def _for_model(reader: Reader, source: _Input) -> Reader:
     return Tensors(reader, source.signature) if isinstance(reader, RecordFile | Columnar) else reader
 
 
-def _open_table(source: _Input, head: Callable[[], Sequence[Record]], open_: Callable[[ColumnSpec], Reader]) -> Reader:
-    """A text file or a sheet, whose strings may be numbers."""
-    signature = source.signature
-    if signature.inputs[0].type != JSON:
-        with _hint_images(signature):
-            return open_(source.want)
-    want, is_pandas = infer_columns(head(), source.want, signature), signature.typed and takes_frame(signature)
+def _typed(source: _Input, table: Reader, want: ColumnSpec) -> Reader:
+    """A text file or a sheet, whose strings may be numbers, for a model that takes any columns."""
+    is_pandas = source.signature.typed and takes_frame(source.signature)
     reading = Reading(parses=True, markers=MISSING_MARKERS if is_pandas else (), dates=is_pandas)
-    return Typed(open_(want), signature, reading, source.plan.schema, want.names)
+    return Typed(table, source.signature, reading, source.plan.schema, want.names)
 
 
 def _open_reader(source: _Input) -> Reader:
@@ -216,11 +211,19 @@ def _open_text(source: _Input) -> Reader:
             if looks_like_json(sample):
                 raise
             file.seek(start)
-    return _open_table(source, lambda: head_of_text(file), lambda want: Delimited(file, want, index))
+    if signature.inputs[0].type == JSON:
+        want = infer_columns(head_of_text(file), want, signature)
+        return _typed(source, Delimited(file, want, index), want)
+    with _hint_images(signature):
+        return Delimited(file, want, index)
 
 
 def _open_sheet(source: _Input) -> Reader:
-    return _open_table(source, lambda: head_of_workbook(source.file), lambda want: Sheet(source.file, want))
+    if source.signature.inputs[0].type == JSON:
+        sheet = Sheet(source.file, lambda head: infer_columns(head, source.want, source.signature))
+        return _typed(source, sheet, sheet.want)
+    with _hint_images(source.signature):
+        return Sheet(source.file, lambda head: source.want)
 
 
 @contextmanager

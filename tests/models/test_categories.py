@@ -51,3 +51,19 @@ def test_blanks_and_the_form_of_accents_do_not_make_a_new_category(tmp_path, ser
     rows = [{"city": cell} for cell in (normalize("NFD", city), " Rio", "Natal ", normalize("NFC", city))]
     assert served(rows) == pytest.approx(model.predict(table[:4]))
     assert not served.note
+
+
+def test_categories_behind_a_custom_step_are_respelled_or_reported(tmp_path, serve):
+    import joblib
+    import pandas as pd
+    from sklearn.linear_model import LinearRegression
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import FunctionTransformer, OneHotEncoder
+
+    steps = FunctionTransformer(pd.DataFrame.copy), OneHotEncoder(handle_unknown="ignore"), LinearRegression()
+    joblib.dump(make_pipeline(*steps).fit(pd.DataFrame({"city": ["São Paulo", "Rio"]}), [1, 3]), tmp_path / "m.joblib")
+    served = serve(tmp_path / "m.joblib")
+    assert served([{"city": normalize("NFD", "São Paulo")}, {"city": " Rio"}]) == pytest.approx([1, 3])
+    assert not served.note
+    assert served([{"city": "RIO."}]) == pytest.approx([2])
+    assert "RIO." in served.note

@@ -3,17 +3,18 @@ from __future__ import annotations
 
 import io
 import zipfile
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from datetime import date, datetime, time
 from typing import IO, Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.cells import Notation, is_number
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.decompression import DOCUMENT_BYTES_MAX, read_all
 from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Table
 from idunno.inputs.tables.kept import kept_columns, of_values
-from idunno.inputs.tables.layout import Layout, detect_layout, is_blank
+from idunno.inputs.tables.layout import Layout, Record, detect_layout, is_blank
 from idunno.inputs.tables.sheet_formats import shown_with_zeros
 from idunno.models.columns import listed
 
@@ -22,13 +23,13 @@ CELLS_MAX: Final = 20_000_000
 
 
 class Sheet:
-    """The only sheet of a workbook that the model can use."""
+    """The only sheet of a workbook that the model can use. `want_of` gets its first records."""
 
-    def __init__(self, file: IO[bytes], want: ColumnSpec) -> None:
+    def __init__(self, file: IO[bytes], want_of: Callable[[Sequence[Record]], ColumnSpec]) -> None:
         content = read_all(file, "workbook", "save it as .csv")
         file.close()
-        name, grid, layout = _choose_sheet(_read_sheets(content), want)
-        self.note = layout.note
+        name, grid, layout, want = _choose_sheet(_read_sheets(content), want_of)
+        self.note, self.want = layout.note, want
         # A user may have touched the last cell that a sheet can have.
         end = next(i for i in range(len(grid.records), 0, -1) if not is_blank(grid.records[i - 1]))
         records = grid.records[layout.first : end]
@@ -39,6 +40,8 @@ class Sheet:
         text_mask = [want.is_text(i) or want.is_untyped for i in range(len(layout.indices))]
         for record in records:
             cells = [record[index] for index in layout.indices]
+            if layout.notation != Notation():
+                cells = [cell if want.is_text(i) else _in_plain_notation(cell, layout) for i, cell in enumerate(cells)]
             rows.append([_as_shown(cell) if text else cell for cell, text in zip(cells, text_mask, strict=True)])
         self._rows = rows
         kept = kept_columns(layout.header, want).items()
@@ -93,12 +96,9 @@ def _check_zeros(content: bytes, name: str, grid: _Grid, layout: Layout, want: C
             )
 
 
-def head_of_workbook(file: IO[bytes]) -> list[list[object]]:
-    """The first records of the first sheet. `file` stays where it is."""
-    start = file.tell()
-    sheets = _read_sheets(read_all(file, "workbook", "save it as .csv"))
-    file.seek(start)
-    return next(iter(sheets.values())).records[:HEAD_ROWS]
+def _in_plain_notation(cell: object, layout: Layout) -> object:
+    """A number that was typed as text, such as 1,5."""
+    return layout.notation.to_plain(cell) or cell if isinstance(cell, str) and is_number(cell) else cell
 
 
 def _kept_cells(records: Sequence[Sequence[object]], index: int) -> list[object]:
@@ -148,19 +148,27 @@ def _read_sheets(content: bytes) -> dict[str, _Grid]:
     return found
 
 
-def _choose_sheet(sheets: dict[str, _Grid], want: ColumnSpec) -> tuple[str, _Grid, Layout]:
-    found: dict[str, Layout] = {}
+def _choose_sheet(
+    sheets: dict[str, _Grid], want_of: Callable[[Sequence[Record]], ColumnSpec]
+) -> tuple[str, _Grid, Layout, ColumnSpec]:
+    found: dict[str, tuple[Layout, ColumnSpec]] = {}
     errors: list[str] = []
     for name, grid in sheets.items():
+        head = [[_as_shown(cell) for cell in record] for record in grid.records[:HEAD_ROWS]]
         try:
-            found[name] = detect_layout(
-                [[_as_shown(cell) for cell in record] for record in grid.records[:HEAD_ROWS]], want
-            )
+            want = want_of(head)
+            found[name] = detect_layout(head, want), want
         except InvalidArgument as error:
             errors.append(f"{name}: {error}" if len(sheets) > 1 else str(error))
-    usable = [name for name in found if found[name].valid_fraction >= 0.5] or list(found)
-    if len(usable) > 1:
-        raise InvalidArgument(f"the model can use each of the sheets {listed(usable)}: save the intended one as .csv")
+    usable = [name for name, (layout, _) in found.items() if layout.valid_fraction >= 0.5] or list(found)
     if not usable:
         raise InvalidArgument("; ".join(errors[:3]))
-    return usable[0], sheets[usable[0]], found[usable[0]]
+    if found[usable[0]][1].is_untyped:  # any table fits: the first one, but not a sheet of remarks
+        first = next((name for name in usable if found[name][0].width > 1), usable[0])
+        usable = [name for name in usable if found[name][1].names == found[first][1].names]
+    if len(usable) > 1:
+        raise InvalidArgument(f"the model can use each of the sheets {listed(usable)}: save the intended one as .csv")
+    layout, want = found[usable[0]]
+    if len(found) > 1 and want.is_untyped:
+        layout = replace(layout, note="; ".join(filter(None, (layout.note, f"only the sheet {usable[0]} was read"))))
+    return usable[0], sheets[usable[0]], layout, want

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any
 from unicodedata import normalize
 
@@ -40,6 +40,42 @@ class Categories:
     def note(self, columns: Mapping[str, Any]) -> str:
         notes = (self._columns[name].note(name, columns[name].tolist()) for name in self.known)
         return "; ".join(filter(None, notes))
+
+
+class Spellings:
+    """The categories of encoders behind a custom step. That step may change a column in any way, so
+    only a string that resembles a category is respelled or reported."""
+
+    def __init__(self, known: Mapping[str, Sequence[Any]]) -> None:
+        self._words = {name: {one for one in some if isinstance(one, str)} for name, some in known.items()}
+
+    def as_trained(self, frame: Any) -> Any:
+        for name, cells in self._unknown(frame):
+            if respelled := self._respelled(name, cells):
+                frame[name] = frame[name].map(lambda cell: respelled.get(cell, cell))  # noqa: B023 - called at once
+        return frame
+
+    def note(self, columns: Mapping[str, Any]) -> str:
+        notes = []
+        for name, cells in self._unknown(columns):
+            similar, fixed = {_letters(word): word for word in sorted(self._words[name])}, self._respelled(name, cells)
+            if cell := next((cell for cell in cells if cell not in fixed and _letters(cell) in similar), ""):
+                notes.append(f"{name} has {cell!r}, but the model's encoder knows it as {similar[_letters(cell)]!r}")
+        return "; ".join(notes)
+
+    def _respelled(self, name: str, cells: Sequence[str]) -> dict[str, str]:
+        by_bare = {_bare(word): word for word in self._words[name] if word == word.strip()}
+        return {cell: by_bare[_bare(cell)] for cell in cells if _bare(cell) in by_bare}
+
+    def _unknown(self, frame: Any) -> Iterator[tuple[str, list[str]]]:
+        for name, words in self._words.items():
+            cells = frame[name].tolist() if name in frame and frame[name].dtype.kind == "O" else ()
+            if unknown := {cell for cell in cells if isinstance(cell, str)} - words:
+                yield name, sorted(unknown)
+
+
+def _letters(text: str) -> str:
+    return "".join(filter(str.isalnum, normalize("NFKC", text).casefold()))
 
 
 def category_column(name: str, words: Collection[Any]) -> TensorSpec:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
+from itertools import dropwhile
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,7 +20,7 @@ from idunno.models.kinds.contents import head
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import JSON, TEXT, TensorSpec
 from idunno.runtimes.boosters import load as boosters
-from idunno.runtimes.common.categories import Categories, category_column
+from idunno.runtimes.common.categories import Categories, Spellings, category_column
 from idunno.runtimes.common.row_wise import why_independent
 from idunno.runtimes.common.tables import TablePredictor, labels_of, methods_of, number_column, numbers, predict_of
 from idunno.runtimes.compiled.accelerate import accelerate
@@ -57,7 +58,16 @@ def deserialize(path: Path) -> Any:
 
 def of_estimator(model: Any, call: Callable[[Any], Any]) -> Predictor:
     """`call` gets the batch that `model` takes."""
-    predictor = _of_estimator(model, call)
+    if known := _categories_behind_custom_step(_steps(model)):
+        spellings, predict = Spellings(known), call
+        predictor = _of_estimator(
+            model, lambda batch: predict(spellings.as_trained(batch) if hasattr(batch, "iloc") else batch)
+        )
+        predictor = (
+            replace(predictor, note=spellings.note, note_takes_columns=True) if predictor.form == "frame" else predictor
+        )
+    else:
+        predictor = _of_estimator(model, call)
     if getattr(getattr(_steps(model)[-1], "cluster_centers_", None), "dtype", None) == np.float32:
         # KMeans takes only the type that it was trained with.
         inputs = [structs.replace(one, type="float32") if one.type == "float64" else one for one in predictor.inputs]
@@ -154,6 +164,18 @@ def _known_categories(steps: Sequence[Any], names: Sequence[str]) -> Iterator[tu
                 yield from _known_categories(_steps(inner), names)
     if others and any(passed):
         yield from _known_categories(others, passed)
+
+
+def _categories_behind_custom_step(steps: Sequence[Any]) -> dict[str, list[Any]]:
+    """By the names that the columns have behind that step."""
+    rest = list(dropwhile(_is_custom, steps))
+    if len(rest) in (0, len(steps)) or not hasattr(rest[0], "feature_names_in_"):
+        return {}
+    return dict(_known_categories(rest, list(map(str, rest[0].feature_names_in_))))
+
+
+def _is_custom(step: Any) -> bool:
+    return type(step).__name__ == "FunctionTransformer" or not type(step).__module__.startswith("sklearn.")
 
 
 def _imputed_markers(first: Any, names: Sequence[str]) -> Iterator[tuple[str, Any]]:

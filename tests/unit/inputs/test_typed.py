@@ -8,6 +8,7 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+import xlsxwriter
 from msgspec.structs import replace
 from pandas.testing import assert_frame_equal
 
@@ -210,3 +211,13 @@ def test_a_kept_column_comes_back_and_reaches_only_a_model_that_names_it(saved, 
 def test_a_caller_picks_the_column_for_a_text_model(saved, content):
     (chunk,) = read_all(saved(content), TEXT, Options(column="ticket"), kind="")
     assert feeds(chunk, TEXT)[0][0].rows["sentence_in"].tolist() == ["It broke"]
+
+
+def test_a_workbook_with_a_sheet_of_remarks_and_numbers_typed_as_text(saved):
+    file = io.BytesIO()
+    with xlsxwriter.Workbook(file) as book:
+        book.add_worksheet().write_column(0, 0, ["Remarks", "Exported yesterday"])
+        sheet = book.add_worksheet("Rows")
+        for row, cells in enumerate([["id", "spend"], ["a", "12,5"], ["b", 3]]):
+            sheet.write_row(row, 0, cells)
+    assert frame_of(read_all(saved(file.getvalue()), FRAME)).to_dict("list") == {"id": ["a", "b"], "spend": [12.5, 3]}
