@@ -22,6 +22,7 @@ ENVELOPES: Final = ("parameters", "params")
 NON_STANDARD_BYTES_MAX: Final = 4 * 1024 * 1024
 """The limit on a body with NaN or Infinity. Its parser is slow, and other requests wait."""
 _start: Final = re.compile(rb"(?:\xef\xbb\xbf)?\s*(\[\s*)?\{").match
+_has_envelope: Final = re.compile(rb'"param(?:eter)?s"').search
 _decode: Final = msgspec.json.Decoder(dict[str, msgspec.Raw] | list[dict[str, msgspec.Raw]]).decode
 
 Fields = dict[str, msgspec.Raw]
@@ -40,7 +41,7 @@ def split(content: bytes, signature: Signature | None, declared: Collection[str]
     """`declared`: the names of the model's parameters, if they are known. Returns None if the body
     has no parameters. Raises InvalidArgument, TooLarge."""
     start = _start(content)
-    if start is None or not (declared or (not start[1] and b'"param' in content)):
+    if start is None or not (declared or (not start[1] and _has_envelope(content))):
         return None
     found = _fields(content.removeprefix(b"\xef\xbb\xbf"))
     try:
@@ -88,7 +89,7 @@ def _of_object(
     content: bytes, fields: Fields, signature: Signature | None, declared: Collection[str] | None
 ) -> Split | None:
     data = _data_names(signature)
-    is_wrapped = any(name in fields for name in WRAPPERS)
+    is_wrapped = "inputs" in fields or any(memoryview(fields[name])[0] in b"[{" for name in WRAPPERS if name in fields)
     is_converted = signature is not None and (not takes_raw(signature) or takes_frame(signature))
     may_remove = is_converted and signature is not None and (is_wrapped or _picks_fields(signature, fields))
     params: dict[str, Any] = {}

@@ -19,11 +19,15 @@ QUERY_FIELDS_MAX: Final = 1_000
 def of_query(target: bytes) -> dict[str, Any]:
     """The fields of a query string. A repeated name gives a list. Raises InvalidArgument."""
     try:
-        query = target.partition(b"?")[2].decode()
-        found = parse_qs(query, keep_blank_values=True, errors="strict", max_num_fields=QUERY_FIELDS_MAX)
+        # A value that is not UTF-8 is refused later, and only if the model declares its name.
+        query = target.partition(b"?")[2].decode(errors="surrogateescape")
+        found = parse_qs(query, keep_blank_values=True, errors="surrogateescape", max_num_fields=QUERY_FIELDS_MAX)
     except ValueError as error:
         raise InvalidArgument(f"the query string cannot be read: {error}") from error
-    return {name: values if len(values) > 1 else values[0] for name, values in found.items()}
+    return {
+        name.encode(errors="replace").decode(): values if len(values) > 1 else values[0]
+        for name, values in found.items()
+    }
 
 
 def attach(

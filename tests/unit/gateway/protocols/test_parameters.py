@@ -88,6 +88,8 @@ async def test_an_unknown_parameter_gets_a_note_or_is_refused():
     assert models.ask("/models/echo", {"inputs": ["hi"], "parameters": {"z": 1}})[1]["note"] == note
     assert models.ask("/v2/models/echo/infer", TENSORS | {"parameters": {"z": 1}})[1]["parameters"] == {"warning": note}
     assert models.ask("/models/digits?z=1", [1, 2, 3, 4])[1]["note"].endswith("the model takes none")
+    assert models.ask("/models/echo?z=%FF&%FE", "hi")[0] == 200
+    assert models.ask("/models/echo?k=%FF", "hi")[0] == 400
     assert all(chosen == options.NO_OPTIONS for _, chosen, _ in models.got)
     status, said = models.ask("/models/echo", {"inputs": ["hi"], "params": {"z": 1}})
     assert (status, said["error"]) == (400, "the model has no parameter z: it takes k, timeout")
