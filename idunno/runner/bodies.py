@@ -8,17 +8,17 @@ from __future__ import annotations
 
 import os
 import traceback
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
-from itertools import accumulate, chain, pairwise
-from typing import Final
+from itertools import accumulate, pairwise
+from typing import Final, NamedTuple
 
 from idunno.base.descriptors import write
 from idunno.base.errors import DiskFailed, IdunnoError, InternalError, InvalidArgument, TooLarge, Unavailable, from_code
 from idunno.base.memory_files import memory_file
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import Budget, Chunk, Reader, Table
+from idunno.inputs.common.rows import Budget, Chunk, Converted, Reader
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.inference import ROWS_MAX, BodyRequest
@@ -29,11 +29,19 @@ from idunno.models.signature import Signature, rules_of
 from idunno.runner.batching import merging
 from idunno.runner.batching.merging import Groups
 from idunno.runner.interface.model import Model
-from idunno.runner.records import Cells, RecordReader, Records
+from idunno.runner.records import Cells, RecordReader
 from idunno.runner.request_batch import SIZE_HINT, Batch, row_error
 
 BYTES_MAX: Final = 64 * 1024 * 1024
 """The size limit of one request after decompression."""
+
+
+class _Plain(NamedTuple):
+    """The requests of a batch that are plain records."""
+
+    group: Group  # all their rows
+    spans: dict[int, tuple[int, int]]  # by request: where its rows begin and end in the group
+    notes: dict[int, str]
 
 
 class BodyReader:
@@ -45,65 +53,59 @@ class BodyReader:
         bodies = [data[first:last] for first, last in pairwise(accumulate(message.sizes, initial=0))]
         try:
             has_choices = chosen.column or signature.parameters  # a key may be a parameter
-            plain, together = ({}, None) if has_choices else self._read_records(bodies, kind, signature)
-            notes = _notes(plain, model)
+            plain = None if has_choices else self._read_records(bodies, kind, model)
         except Exception:  # noqa: BLE001 - it comes again below, as the error of the request that causes it
-            plain, together, notes = {}, None, {}
-        batch = Batch([], [], {}, notes)
-        if together is not None and len(plain) == len(bodies) and _may_merge(together, len(bodies), signature):
-            batch.rows.extend([len(records.rows) for records in plain.values()])
-            batch.groups.append((together, together.indices))
-            return batch
-        parsed: list[Groups] = []
-        first = taken = 0  # the rows so far, and those of them that are in `together`
+            plain = None
+        if plain and len(plain.spans) == len(bodies) and _may_merge(plain.group, len(bodies), signature):
+            rows = [last - first for first, last in plain.spans.values()]
+            return Batch(rows, [(plain.group, plain.group.indices)], {}, plain.notes)
+        batch, parsed = Batch([], [], {}, plain.notes if plain else {}), list[Groups]()
         for request, body in enumerate(bodies):
-            if together is not None and request in plain:
-                count = len(plain[request].rows)
-                groups, taken = (
-                    [merging.slice_group(together, together.indices, taken, taken + count)[0]],
-                    taken + count,
-                )
+            if plain and request in plain.spans:
+                groups = [_slice(plain.group, *plain.spans[request])]
             else:
                 try:
-                    count, groups, note = _parse_body(body, kind, model, chosen)
+                    groups, note = _parse_body(body, kind, model, chosen)
                     batch.notes.update({request: note} if note else {})
                 except Exception as error:  # noqa: BLE001 - a bug in a reader must not end the others' requests
-                    count, groups, batch.errors[request] = 0, [], _client_error(error)
+                    groups, batch.errors[request] = [], _client_error(error)
+            first = sum(batch.rows)
             parsed.append([(group, [first + index for index in group.indices]) for group in groups])
-            batch.rows.append(count)
-            first += count
+            batch.rows.append(sum(len(group.indices) for group in groups))
         batch.groups.extend(merging.merge(parsed, signature))
         return batch
 
-    def _read_records(
-        self, bodies: Sequence[memoryview], kind: str, signature: Signature
-    ) -> tuple[dict[int, Records], Group | None]:
-        """The requests that are plain records, and all their rows."""
-        reader = self._records
+    def _read_records(self, bodies: Sequence[memoryview], kind: str, model: Model) -> _Plain | None:
+        reader, signature = self._records, model.signature
         if reader is None or reader.signature is not signature:
             reader = self._records = RecordReader(signature, partial(_open_body, kind="json", signature=signature))
-        plain = {request: found for request, body in enumerate(bodies) if (found := reader.records(body, kind))}
-        together = reader.group(_rows_of(plain)) if plain else None
-        return ({}, None) if together is None else (plain, together)
+        rows, spans, notes = list[Cells](), dict[int, tuple[int, int]](), dict[int, str]()
+        for request, body in enumerate(bodies):
+            if (records := reader.records(body, kind)) is not None:
+                spans[request], notes[request] = (len(rows), len(rows) + len(records.rows)), records.note
+                rows += records.rows
+        group = reader.group(rows) if rows else None
+        if group is None:
+            return None
+        # Few requests get a warning of the model, so it looks at all rows together first.
+        warning = _warning(model, group)
+        if len(spans) > 1 and (warning or not signature.merged):
+            notes = {at: _note(note, _warning(model, _slice(group, *spans[at]))) for at, note in notes.items()}
+        elif warning or any(notes.values()):
+            notes = {at: _note(note, warning) for at, note in notes.items()}
+        return _Plain(group, spans, {at: note for at, note in notes.items() if note})
 
 
 def _may_merge(group: Group, requests: int, signature: Signature) -> bool:
     return requests == 1 or (bool(signature.merged) and merging.may_split(group, signature))
 
 
-def _rows_of(requests: Mapping[int, Records]) -> list[Cells]:
-    return list(chain.from_iterable(records.rows for records in requests.values()))
+def _slice(group: Group, first: int, last: int) -> Group:
+    return merging.slice_group(group, group.indices, first, last)[0]
 
 
-def _notes(requests: Mapping[int, Records], model: Model) -> dict[int, str]:
-    """By request. Few have a warning of the model, so it looks at all rows together first."""
-
-    def warning(rows: list[Cells]) -> str:
-        return model.note(lambda: Chunk(range(len(rows)), Table(list(rows))))
-
-    is_clean = len(requests) > 1 and model.signature.merged and not warning(_rows_of(requests))
-    notes = {request: _note(one.note, "" if is_clean else warning(one.rows)) for request, one in requests.items()}
-    return {request: note for request, note in notes.items() if note}
+def _warning(model: Model, group: Group) -> str:
+    return model.note(lambda: Chunk(group.indices, Converted(group.rows, {})))
 
 
 def _note(of_reader: str, of_model: str) -> str:
@@ -124,8 +126,8 @@ def _open_body(content: Bytes, kind: str, signature: Signature, chosen: Options 
         os.close(file)
 
 
-def _parse_body(content: memoryview, kind: str, model: Model, chosen: Options) -> tuple[int, list[Group], str]:
-    """The row count, the rows and a warning for the client. Raises IdunnoError, OSError."""
+def _parse_body(content: memoryview, kind: str, model: Model, chosen: Options) -> tuple[list[Group], str]:
+    """The rows, and a warning for the client. Raises IdunnoError, OSError."""
     if model.signature.parameters:
         envelopes.check_none_left(bytes(content), model.signature, model.params)
     with _open_body(content, kind, model.signature, chosen) as source:
@@ -142,7 +144,7 @@ def _parse_body(content: memoryview, kind: str, model: Model, chosen: Options) -
             groups += [Group([rows + i for i in group.indices], group.rows, group.shared) for group in found]
             warning = warning or model.note(lambda: chunk)  # noqa: B023 - called at once
             rows += len(chunk.ids)
-        return count, groups, _note(source.note, warning)
+        return groups, _note(source.note, warning)
 
 
 def _client_error(error: Exception) -> IdunnoError:

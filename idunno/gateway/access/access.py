@@ -95,6 +95,8 @@ class Access:
             if not Actor(key.user, Role(key.role)).may(role):
                 raise PermissionDenied(f"this needs the role {role.value}, but {key.user} has the role {key.role}")
             request.user = key.user
+            if key.requests_per_s:  # each request must come here to be counted
+                request.siblings = None
             action(request, **names)
 
         return act

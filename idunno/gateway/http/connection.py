@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import socket
 import time
 from collections import deque
@@ -23,13 +24,14 @@ from idunno.base.errors import DecodeError, Exhausted, IdunnoError, InternalErro
 from idunno.gateway.http import config
 from idunno.gateway.http.errors import HeadTooLarge, TooSlow
 from idunno.gateway.http.memory import Memory
-from idunno.gateway.http.request import JSON, REASONS, Handler, Request, Router, refusal
+from idunno.gateway.http.request import JSON, REASONS, Handler, Request, Router, Siblings, refusal
 
 log: Final = logging.getLogger(__name__)
 
 HEADS_KEPT: Final = 1000
 HEAD_BYTES_KEPT: Final = 1024
 _HEAD_END: Final = b"\r\n\r\n"
+_CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length:[^\r]*", re.IGNORECASE)
 HTTP_1_0: Final = b":1.0"
 """Marks the headers of a client that knows no chunked responses. No real header has this name."""
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -43,6 +45,7 @@ class Head(NamedTuple):
     headers: dict[bytes, bytes]
     handler: Handler
     body_size: int
+    siblings: Siblings
 
 
 class Site:
@@ -55,6 +58,7 @@ class Site:
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
         self.store_durable: Callable[[Any], None] | None = None  # stores a prediction as a durable request
         self.heads: dict[bytes, Head] = {}  # the cache of parsed heads
+        self.siblings: dict[bytes, Siblings] = {}  # of those heads, by their bytes without Content-Length
         self.is_stopping = False
         self.drained = asyncio.Event()  # set when a stopping server has no connection left
         self.set_time(0.0, "")
@@ -291,15 +295,18 @@ class Connection(asyncio.Protocol):
 
     def _handle_cached(self, data: bytes) -> bool:
         """Handle `data` if it is one whole request with a cached head. Returns whether it was."""
-        end = data.find(_HEAD_END) + len(_HEAD_END)
-        head = self.site.heads.get(data[:end])
-        if head is None or len(data) != end + head.body_size or len(self._in_flight) >= config.IN_FLIGHT_MAX:
+        site, in_flight = self.site, len(self._in_flight)
+        raw, end, body = data.partition(_HEAD_END)
+        head = site.heads.get(raw)
+        if head is None or not end or len(body) != head.body_size or in_flight >= config.IN_FLIGHT_MAX:
             return False
-        if not self.site.memory.take(head.body_size):
+        if not site.memory.take(head.body_size):
             return False
-        request = Request(self, self.site.clock())
-        request.method, request.target, request.headers, handler, request.size = head
-        request.body = data[end:]
+        request = Request(self, site.clock())
+        request.method, request.target, request.headers, handler, request.size, siblings = head
+        request.body, request.handler = body, handler
+        if not in_flight:
+            request.siblings, handler = siblings, siblings.handler or handler
         self._dispatch(request, handler)
         return True
 
@@ -309,10 +316,12 @@ class Connection(asyncio.Protocol):
         size, end = int(headers.get(b"content-length", 0)), data.find(_HEAD_END) + len(_HEAD_END)
         if end + size != len(data) or end > HEAD_BYTES_KEPT or b"expect" in headers or request.handler is None:
             return
-        heads = self.site.heads
-        if len(heads) >= HEADS_KEPT:
-            heads.clear()
-        heads[data[:end]] = Head(request.method, request.target, headers, request.handler, size)
+        site, raw = self.site, data[: end - len(_HEAD_END)]
+        if len(site.heads) >= HEADS_KEPT:
+            site.heads.clear()
+            site.siblings.clear()
+        siblings = site.siblings.setdefault(_CONTENT_LENGTH.sub(b"", raw), Siblings())
+        site.heads[raw] = Head(request.method, request.target, headers, request.handler, size, siblings)
 
     def _without_upgrade(self) -> bytes:
         """The head of a request that offers another protocol, as if it did not. Java's and other

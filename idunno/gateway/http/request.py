@@ -46,12 +46,21 @@ REASONS: Final = {
 }
 
 
+class Siblings:
+    """Shared by the requests whose heads are equal apart from Content-Length."""
+
+    __slots__ = ("handler",)
+
+    def __init__(self) -> None:
+        self.handler: Handler | None = None  # while it is set, it gets these requests before their own handler
+
+
 class Request:
     """`body` is complete when the handler is called, which must respond once, then or later."""
 
     __slots__ = (
         *("began", "body", "connection", "handler", "headers", "id_header", "method", "on_disconnect", "on_drain"),
-        *("response", "size", "target", "user"),
+        *("response", "siblings", "size", "target", "user"),
     )
 
     def __init__(self, connection: Connection, began: float = 0.0) -> None:
@@ -68,6 +77,7 @@ class Request:
         self.on_drain: Callable[[], object] | None = None  # called when a streamed response may go on
         self.size = 0  # bytes counted for the body
         self.response: bytes | None = None
+        self.siblings: Siblings | None = None  # only with a cached head, and nothing else in flight on its connection
 
     def respond(self, body: bytes, status: int = 200, kind: bytes = JSON, headers: bytes = b"") -> None:
         """`headers`: additional lines, each ending in CRLF."""

@@ -18,7 +18,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
+from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
 from idunno.gateway.channels.channel import Channel, LocalChannel, RelayedRequest, finish
 from idunno.gateway.channels.inbound import InboundPeers
 from idunno.gateway.channels.links import ProcessList
@@ -73,11 +73,14 @@ class Dispatcher:
         try:
             if self._poison:
                 self._check_poison(request)
+            is_bundle = request.count > 1
+            if is_bundle and (request.failed_attempts or self._poison):
+                raise Conflict("each request of this bundle must be judged by itself")
             pool = self._pool_for(request)
             if type(request) is StepRequest:
                 is_sent = pool.place_stream(request, self._loop.time())
             else:
-                is_sent = pool.singles >= BYPASS_AFTER and pool.send_unqueued(request, self._loop.time())
+                is_sent = (is_bundle or pool.singles >= BYPASS_AFTER) and pool.send_unqueued(request, self._loop.time())
             if not is_sent:
                 pool.queue.put(request)
         except IdunnoError as error:
@@ -307,6 +310,7 @@ class Dispatcher:
     def _sweep(self) -> None:
         """Fail expired requests, forget unused versions, and report the demand."""
         now, sweep_again = self._loop.time(), False
+        self._poison = {key: found for key, found in self._poison.items() if found[0] > now}
         for key, pool in list(self._pools.items()):
             # Only the nodes know whether the model is loading, and they may respond too late.
             is_relayed = any(isinstance(channel, RelayChannel) for channel in pool.busy_channels())

@@ -97,7 +97,7 @@ class ReplicaPool:
     def send_unqueued(self, request: InferenceRequest, now: float) -> bool:
         """Bypass the queue if possible, to save a loop iteration. Returns whether it was sent."""
         content = request.content
-        if not self.idle or self.queue.rows or type(content) is not PackedRows or content.rows > 1:
+        if not self.idle or self.queue.rows or type(content) is not PackedRows or content.rows > request.count:
             return False
         channel = self._idle_channel()
         self.idle.remove(channel)

@@ -24,7 +24,7 @@ from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, Entry, History
 from idunno.gateway.inference.core.packing import packer
-from idunno.gateway.inference.core.request import Backend, Body, ModelRoute, Outputs, PackedRows, deadline_s
+from idunno.gateway.inference.core.request import Backend, Body, ModelRoute, Outputs, PackedRows, RoundTrip, deadline_s
 from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, Counts, RequestStats
 from idunno.gateway.inference.core.stream import Stream, StreamedRequest, Streams, Timer
 from idunno.scheduler.api.calls import Streaming
@@ -43,7 +43,10 @@ class ModelEndpoint:
     `plan`: of the application with this name, or of the model's rollout.
     """
 
-    __slots__ = ("breaker", "codecs", "deadline_s", "name", "others", "packer", "plan", "route", "stats")
+    __slots__ = (
+        *("breaker", "codecs", "deadline_s", "is_crowded", "last_trip", "name", "others", "packer", "plan", "route"),
+        *("stats", "unbundled_until"),
+    )
 
     def __init__(self, route: ModelRoute, stats: RequestStats, breaker: Breaker, plan: Plan | None = None) -> None:
         self.route, self.stats, self.breaker = route, stats, breaker
@@ -52,6 +55,10 @@ class ModelEndpoint:
         self.packer = packer(route) if plan is None else None  # each version has its own signature
         self.codecs = _Codecs(route)
         self.others = {other.version: ModelEndpoint(other, stats, Breaker()) for other in route.others}
+        # These decide whether requests are bundled (protocols/common/bundles.py).
+        self.last_trip: RoundTrip | None = None
+        self.is_crowded = False  # the last two requests shared a batch
+        self.unbundled_until = 0.0
 
     @property
     def may_stream(self) -> bool:
@@ -273,6 +280,7 @@ class ClientRequest(StreamedRequest):
         rows = len(outputs.values) or (content.rows if type(content) is PackedRows else 1)
         endpoint.stats.add(rows, self.started, now, self.trip)
         endpoint.breaker.record_success()
+        endpoint.is_crowded, endpoint.last_trip = self.trip is endpoint.last_trip, self.trip
         self.respond(outputs)
         self._add_to_history(history.succeeded, order, outputs.version, 200, "", rows, now)
 

@@ -34,6 +34,7 @@ _EXACT_MAX: Final = 2**53
 _Float: Final = Annotated[float, msgspec.Meta(gt=-float(_EXACT_MAX), lt=float(_EXACT_MAX))]
 _Int: Final = Annotated[int, msgspec.Meta(gt=-_EXACT_MAX, lt=_EXACT_MAX)]
 _SHAPES_MAX: Final = 1000
+_NOT_ROWS: Final = msgspec.MsgspecError, struct.error, OverflowError, UnicodeDecodeError
 _nesting: Final = re.compile(rb"[\s\[]*").match
 
 
@@ -75,7 +76,14 @@ class Packer:
                 return None
             pack = self._row_struct if rows == 1 else struct.Struct(f"<{len(values)}{self._code}")
             return PackedRows((pack.pack(*values),), rows, self._digest)
-        except (msgspec.MsgspecError, struct.error, OverflowError, UnicodeDecodeError):
+        except _NOT_ROWS:
+            return None
+
+    def pack_row(self, values: bytes) -> bytes | None:
+        """None: this is not one row as a flat list."""
+        try:
+            return self._row_struct.pack(*self._decoders[0].decode(values))
+        except _NOT_ROWS:
             return None
 
     def _count_rows(self, shape: Shape) -> int:

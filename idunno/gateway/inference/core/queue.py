@@ -85,7 +85,7 @@ class Queue:
         subqueue = self._subqueues.get(key)
         if subqueue is None:
             subqueue = self._add_subqueue(key)
-        may_split = self.signature is None or not self.signature.whole
+        may_split = request.count == 1 and (self.signature is None or not self.signature.whole)
         if rows > 1 and isinstance(content, PackedRows) and may_split and rows > (limit := subqueue.batch_rows()):
             parts: deque[InferenceRequest] = deque(SplitRequest(request, content, limit).parts)
         else:
@@ -112,7 +112,7 @@ class Queue:
 
     def requests(self) -> int:
         """The number of queued requests. Each part of a split request counts."""
-        return sum(not one.finished for one in self._all_requests())
+        return sum(one.count for one in self._all_requests() if not one.finished)
 
     def clear(self) -> list[InferenceRequest]:
         """Remove all requests, and return the unfinished ones."""

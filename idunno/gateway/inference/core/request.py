@@ -129,6 +129,9 @@ class InferenceRequest:
 
     pin: Pin | None = None
     """Only this process can serve the request."""
+    count = 1
+    """How many requests of clients it stands for. A bundle of several is never split or retried: it
+    fails, and its sender submits them one by one."""
     can_read_logs = False
     """Whether an error may quote what a crashed process has printed (printed_lines.py)."""
 

@@ -36,14 +36,15 @@ class RequestStats(msgspec.Struct):
     def failed(self) -> int:
         return sum(self.failures.values())
 
-    def add(self, rows: int, queued: float, now: float, trip: RoundTrip | None = None) -> None:
+    def add(self, rows: int, queued: float, now: float, trip: RoundTrip | None = None, count: int = 1) -> None:
+        """`count` requests with these times had `rows` together."""
         seconds = now - queued
         if trip is not None and trip.sent >= queued:  # else it has joined an equal request
-            self.waited_s += trip.sent - queued
-            self.computed_s += trip.compute_s
-        self.answered += 1
-        self.answered_s += seconds
-        self.classes[bisect_left(BOUNDS_S, seconds)] += 1
+            self.waited_s += (trip.sent - queued) * count
+            self.computed_s += trip.compute_s * count
+        self.answered += count
+        self.answered_s += seconds * count
+        self.classes[bisect_left(BOUNDS_S, seconds)] += count
         self.rows += rows
         self.last = now
 

@@ -10,6 +10,7 @@ from idunno.gateway.http.request import Handler, Request
 from idunno.gateway.inference.core.cache import max_age
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
+from idunno.gateway.protocols.common.bundles import open_bundle
 from idunno.scheduler.api.calls import Streaming
 
 POLL_S: Final = 0.01
@@ -44,6 +45,8 @@ class HttpPrediction(ClientRequest):
         request = self.request
         if type(self.content) is Body and self.is_durable() and (store := request.connection.site.store_durable):
             store(self)
+            return
+        if self.endpoint.is_crowded and type(self.content) is PackedRows and open_bundle(self):
             return
         request.on_disconnect = self.cancel
         self.service.submit(self, max_age(request.headers[_CACHE]) if _CACHE in request.headers else 0, streaming)

@@ -466,3 +466,19 @@ async def test_requests_that_come_one_by_one_pass_the_queue_by_and_the_node_hear
         assert w.dispatcher.load("m") == (BYPASS_AFTER + 1, 0)
         (demand,) = from_gateway((await next_of(w.node)).head).demands
         assert (demand.model, demand.version) == ("m", 1)
+
+
+async def test_a_bundle_is_neither_split_nor_retried() -> None:
+    class Bundle(Request):
+        __slots__ = ()
+        count = 40
+
+    async with world() as w:
+        bundle = Bundle(b"row1" * 40)
+        w.dispatcher.submit(bundle)
+        assert w.dispatcher.load("m").waiting == 40
+        first, _ = Process(w), Process(w)
+        assert (await first.next_batch())[0].rows == [40]
+        first.die()
+        await bundle.ended()
+        assert (bundle.error is not None, bundle.failed_attempts) == (True, 1)
