@@ -28,6 +28,7 @@ from typing import Any
 
 import joblib
 import numpy as np
+import pandas as pd
 import tables_data
 from online_load import ROOT, HttpCluster, Target, in_turn, median
 from sklearn.pipeline import make_pipeline
@@ -64,7 +65,7 @@ def save_model(name: str, made: Path, folder: Path) -> Path:
         (folder / "model.py").write_text(MODEL_PY)
     elif name == "function":
         steps = [step for _, step in tables_data.load(source).steps]
-        pipeline = make_pipeline(FunctionTransformer(), *steps)
+        pipeline = make_pipeline(FunctionTransformer(pd.DataFrame.dropna), *steps)
         joblib.dump(pipeline.fit(*tables_data.training_set()), weights)
     return weights
 

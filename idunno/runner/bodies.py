@@ -51,9 +51,11 @@ class BodyReader:
     def read(self, message: BodyRequest, data: memoryview, model: Model, chosen: Options = NO_OPTIONS) -> Batch:
         signature, kind = model.signature, message.kind
         bodies = [data[first:last] for first, last in pairwise(accumulate(message.sizes, initial=0))]
+        if self._records is None or self._records.signature is not signature:
+            self._records = RecordReader(signature, partial(_open_body, kind="json", signature=signature))
+        reader = None if chosen.column or signature.parameters else self._records  # a key may be a parameter
         try:
-            has_choices = chosen.column or signature.parameters  # a key may be a parameter
-            plain = None if has_choices else self._read_records(bodies, kind, model)
+            plain = reader and _read_records(reader, bodies, kind, model)
         except Exception:  # noqa: BLE001 - it comes again below, as the error of the request that causes it
             plain = None
         if plain and len(plain.spans) == len(bodies) and _may_merge(plain.group, len(bodies), signature):
@@ -65,7 +67,10 @@ class BodyReader:
                 groups = [_slice(plain.group, *plain.spans[request])]
             else:
                 try:
-                    groups, note = _parse_body(body, kind, model, chosen)
+                    if reader and (frame := reader.frame(body, kind)):
+                        groups, note = [frame[0]], _note(frame[1], _warning(model, frame[0]))
+                    else:
+                        groups, note = _parse_body(body, kind, model, chosen)
                     batch.notes.update({request: note} if note else {})
                 except Exception as error:  # noqa: BLE001 - a bug in a reader must not end the others' requests
                     groups, batch.errors[request] = [], _client_error(error)
@@ -75,25 +80,23 @@ class BodyReader:
         batch.groups.extend(merging.merge(parsed, signature))
         return batch
 
-    def _read_records(self, bodies: Sequence[memoryview], kind: str, model: Model) -> _Plain | None:
-        reader, signature = self._records, model.signature
-        if reader is None or reader.signature is not signature:
-            reader = self._records = RecordReader(signature, partial(_open_body, kind="json", signature=signature))
-        rows, spans, notes = list[Cells](), dict[int, tuple[int, int]](), dict[int, str]()
-        for request, body in enumerate(bodies):
-            if (records := reader.records(body, kind)) is not None:
-                spans[request], notes[request] = (len(rows), len(rows) + len(records.rows)), records.note
-                rows += records.rows
-        group = reader.group(rows) if rows else None
-        if group is None:
-            return None
-        # Few requests get a warning of the model, so it looks at all rows together first.
-        warning = _warning(model, group)
-        if len(spans) > 1 and (warning or not signature.merged):
-            notes = {at: _note(note, _warning(model, _slice(group, *spans[at]))) for at, note in notes.items()}
-        elif warning or any(notes.values()):
-            notes = {at: _note(note, warning) for at, note in notes.items()}
-        return _Plain(group, spans, {at: note for at, note in notes.items() if note})
+
+def _read_records(reader: RecordReader, bodies: Sequence[memoryview], kind: str, model: Model) -> _Plain | None:
+    rows, spans, notes = list[Cells](), dict[int, tuple[int, int]](), dict[int, str]()
+    for request, body in enumerate(bodies):
+        if (records := reader.records(body, kind)) is not None:
+            spans[request], notes[request] = (len(rows), len(rows) + len(records.rows)), records.note
+            rows += records.rows
+    group = reader.group(rows) if rows else None
+    if group is None:
+        return None
+    # Few requests get a warning of the model, so it looks at all rows together first.
+    warning = _warning(model, group)
+    if len(spans) > 1 and (warning or not model.signature.merged):
+        notes = {at: _note(note, _warning(model, _slice(group, *spans[at]))) for at, note in notes.items()}
+    elif warning or any(notes.values()):
+        notes = {at: _note(note, warning) for at, note in notes.items()}
+    return _Plain(group, spans, {at: note for at, note in notes.items() if note})
 
 
 def _may_merge(group: Group, requests: int, signature: Signature) -> bool:

@@ -1,4 +1,5 @@
-# Converts JSON objects of plain values to a model's arrays, for all requests of a batch at once.
+# Converts JSON objects of plain values to a model's inputs: tensors for all requests of a batch
+# at once, or a DataFrame for each.
 #
 # Rule 1: the result is exactly that of the input readers (idunno/inputs). They get every other
 #         body, and report the errors.
@@ -18,18 +19,26 @@ import msgspec
 import numpy as np
 
 from idunno.base.errors import IdunnoError
-from idunno.inputs.common.rows import Array, Budget, Chunk, Reader, Table
+from idunno.inputs.common.rows import Array, Budget, Chunk, Converted, Reader, Table
 from idunno.inputs.common.values import cast
+from idunno.inputs.tables.frames import Frame
+from idunno.inputs.tables.schemas import to_array
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.inference import ROWS_MAX
-from idunno.models.signature import IMAGE, TEXT, Signature, TensorSpec, row_size, takes_raw
+from idunno.models.signature import IMAGE, TEXT, Column, Signature, TensorSpec, row_size, takes_frame, takes_raw
 
 BYTES_MAX: Final = 100 * 1024
 """Beside the values of a larger body, opening a reader costs nothing."""
 COLUMNS_MAX: Final = 10_000
 """No more fit into such a body."""
-LAYOUTS_KEPT: Final = 32
+PROBES_KEPT: Final = 32
 _PLAIN: Final = frozenset((float, int, str, bool, NoneType))
+_COLUMN_TYPES: Final = {
+    float: Column("", "float64"),
+    int: Column("", "int64"),
+    str: Column("", TEXT),
+    bool: Column("", "bool"),
+}
 _EXACT_MAX: Final = 2**53
 """Above it, an integer may be rounded differently on its way through float64."""
 _begins_with_object: Final = re.compile(rb"\s*+\[?\s*+\{").match
@@ -44,6 +53,7 @@ class Records(NamedTuple):
 
     rows: list[Cells]
     note: str
+    columns: tuple[str, ...]  # of a DataFrame
 
 
 class RecordReader:
@@ -51,7 +61,7 @@ class RecordReader:
 
     def __init__(self, signature: Signature, open_json: Callable[[bytes], AbstractContextManager[Reader]]) -> None:
         self.signature, self._open_json = signature, open_json
-        self._layout = lru_cache(LAYOUTS_KEPT)(self._find_layout)
+        self._probe = lru_cache(PROBES_KEPT)(self._read_probe)
         specs = signature.inputs if not takes_raw(signature) and all(map(_holds_columns, signature.inputs)) else ()
         cells = [spec for spec in specs for _ in range(row_size(spec) or 0)]
         self._types = list(map(_cell_types, cells))
@@ -64,29 +74,29 @@ class RecordReader:
         self._other_cells = [at for at, spec in enumerate(cells) if not _is_float(spec)]
 
     def records(self, body: memoryview, kind: str) -> Records | None:
-        """None: the body is not one object, or a list of objects with equal keys, whose values
-        plainly have the model's types."""
-        if not self._types or kind not in ("", "json") or len(body) > BYTES_MAX or not _begins_with_object(body):
+        """For a model of tensors. None: the values do not plainly have the model's types."""
+        found = self._read(body, kind) if self._types else None
+        if found is None or len(found.rows[0]) != len(self._types):
             return None
-        try:
-            value = _decode(body)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-            return None
-        objects = value if type(value) is list else [value]
-        if len(objects) > ROWS_MAX or (kind and b"\n" in bytes(body).strip()):  # it may pass for damaged JSON Lines
-            return None
-        keys, rows = tuple(objects[0]), []
-        if (layout := self._layout(keys, objects is value)) is None:
-            return None
-        positions, note = layout
-        for one in objects:
-            if type(one) is not dict or tuple(one) != keys or not _PLAIN.issuperset(map(type, one.values())):
-                return None
-            cells = list(map(list(one.values()).__getitem__, positions))
+        for cells in found.rows:
             if not all(map(contains, self._types, map(type, cells))):
                 return None
-            rows.append(cells)
-        return Records(rows, note)
+        return found
+
+    def frame(self, body: memoryview, kind: str) -> tuple[Group, str] | None:
+        """For a model that takes a DataFrame, with the reader's note. None: a column's type is
+        declared, or is not that of each of its values."""
+        found = self._read(body, kind) if takes_frame(self.signature) and not self.signature.schema else None
+        if found is None:
+            return None
+        columns: dict[str | int, Any] = {}
+        for name, cells in zip(found.columns, zip(*found.rows, strict=True), strict=True):
+            first, *others = set(map(type, cells))
+            if others or first not in _COLUMN_TYPES or (first is int and max(map(abs, cells)) > _EXACT_MAX):
+                return None
+            columns[name] = to_array(list(cells), _COLUMN_TYPES[first])
+        frame: Any = Frame(columns, len(found.rows))
+        return Group(range(len(frame)), {self.signature.inputs[0].name: frame}, {}), found.note
 
     def group(self, rows: Sequence[Cells]) -> Group | None:
         """None: a value does not fit its input's type."""
@@ -121,21 +131,44 @@ class RecordReader:
             arrays[name] = narrow
         return arrays
 
-    def _find_layout(self, keys: tuple[str, ...], is_listed: bool) -> tuple[list[int], str] | None:
-        """The position of each of the model's cells among these keys, and the reader's note. None:
-        such an object is not one row."""
+    def _read(self, body: memoryview, kind: str) -> Records | None:
+        """None: the body is not one object of plain values, or a list of them with equal keys."""
+        if kind not in ("", "json") or len(body) > BYTES_MAX or not _begins_with_object(body):
+            return None
+        try:
+            value = _decode(body)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+            return None
+        objects = value if type(value) is list else [value]
+        if len(objects) > ROWS_MAX or (kind and b"\n" in bytes(body).strip()):  # it may pass for damaged JSON Lines
+            return None
+        keys = tuple(objects[0])
+        for one in objects:
+            if type(one) is not dict or tuple(one) != keys or not _PLAIN.issuperset(map(type, one.values())):
+                return None
+        if (probe := self._probe(keys, objects is value)) is None:
+            return None
+        rows = [list(map(list(one.values()).__getitem__, probe.rows[0])) for one in objects]
+        return Records(rows, probe.note, probe.columns)
+
+    def _read_probe(self, keys: tuple[str, ...], is_listed: bool) -> Records | None:
+        """Read an object whose values are their positions. None: it is not one row."""
         probe = {key: position for position, key in enumerate(keys)}
         try:
             with self._open_json(msgspec.json.encode([probe] if is_listed else probe)) as source:
                 rows, note = source.read(0, source.count(), Budget()).rows, source.note
         except (IdunnoError, OSError):  # the readers report it for the body itself
             return None
+        if isinstance(rows, Converted) and not rows.bad:
+            (frame,) = rows.arrays.values()
+            rows = [{name: column.item() for name, column in frame.columns.items()}] if len(frame) == 1 else []
         if not isinstance(rows, list) or len(rows) != 1:
             return None
         (row,) = rows
         positions = list(row.values()) if isinstance(row, dict) else row if isinstance(row, list) else [row]
-        is_row = len(positions) == len(self._types) and all(type(one) is int for one in positions)
-        return (positions, note) if is_row else None
+        if set(map(type, positions)) != {int}:
+            return None
+        return Records([positions], note, tuple(row) if isinstance(row, dict) else ())
 
 
 def _holds_columns(spec: TensorSpec) -> bool:

@@ -76,7 +76,7 @@ def _inputs(signature: Signature, group: Group, places: list[int]) -> list[dict[
         else:
             continue
         if isinstance(table, Frame):
-            table, chosen = np.fromiter(table[chosen].records(), object, len(chosen)), list(range(len(chosen)))
+            table, chosen = np.fromiter(_records(table[chosen]), object, len(chosen)), list(range(len(chosen)))
         if table.size and room > 0:
             table = table.reshape(len(table), -1)
             for name, column in _columns(spec, table, chosen, room, is_alone=len(signature.inputs) == 1).items():
@@ -84,6 +84,14 @@ def _inputs(signature: Signature, group: Group, places: list[int]) -> list[dict[
                 for row, cell in zip(rows, column, strict=True):
                     row[name] = cell
     return rows
+
+
+def _records(frame: Frame) -> list[Any]:
+    """As `frame.records()`, which takes milliseconds, but a missing value may be NaN or NA."""
+    if not frame.columns or any(type(name) is int or one.dtype.kind in "mM" for name, one in frame.columns.items()):
+        return frame.records()
+    rows = zip(*(column.tolist() for column in frame.columns.values()), strict=True)
+    return [dict(zip(frame.columns, row, strict=True)) for row in rows]
 
 
 def _columns(spec: TensorSpec, table: Array, places: list[int], room: int, *, is_alone: bool) -> dict[str, list[Any]]:
@@ -118,7 +126,7 @@ def _cell(value: object, missing: str | None = None) -> Cell:
         return value.encode(errors="replace").decode() if len(value) <= LABEL_CHARACTERS_MAX else LONG_TEXT
     if isinstance(value, int | float):
         return float(value) if abs(value) < 1e300 else None
-    return None if value is None else f"({type(value).__name__})"
+    return None if value is None or type(value).__name__ in ("NAType", "NaTType") else f"({type(value).__name__})"
 
 
 def output_cells(outputs: Mapping[str, Any], labels: Sequence[str]) -> dict[str, Cell]:

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from idunno.inputs.tensors.feeds import feeds
+from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.inference import BodyRequest
 from idunno.models.signature import Signature, TensorSpec
 from idunno.runner import bodies
@@ -34,6 +34,8 @@ INPUTS = [
     (column("a", "float32", 1), column("plan", "text", 1, missing="nan", numbers="1.0"), column("b", "int8", 1)),
     (column("x", "float32", 2, columns=("a", "b")), column("words", "text", 2, columns=("plan", "data"))),
     (column("a", "int64"), column("b", "bool")),
+    (column("table", "json", meaning="columns"),),
+    (column("table", "json", meaning="columns", columns=("b", "plan")),),
 ]
 NUMBERS = st.one_of(st.integers(-200, 200), st.floats(-1e5, 1e5), st.none())
 WORDS = st.sampled_from(["pro", " pro ", "new", "", "1", "NA", "e\u0301", None])
@@ -73,9 +75,13 @@ def read(model: Any, values: list[object], kind: str = "", indent: int | None = 
     return BodyReader().read(message, memoryview(b"".join(contents)), model)
 
 
+def arrays_of(group: Group) -> dict[Any, Any]:
+    return group.rows["table"].columns if "table" in group.rows else group.rows
+
+
 def described(batch: Batch) -> object:
     groups = [
-        (list(indices), [(name, one.dtype, one.shape, repr(one.tolist())) for name, one in group.rows.items()])
+        (list(indices), [(name, one.dtype, one.shape, repr(one.tolist())) for name, one in arrays_of(group).items()])
         for group, indices in batch.groups
     ]
     return batch.rows, groups, {at: (one.code, str(one)) for at, one in batch.errors.items()}, batch.notes
@@ -88,18 +94,19 @@ def described(batch: Batch) -> object:
 @example([{"a": 2**60 + 2**36 + 1, "b": 1}], INPUTS[2], True, "", None)
 @example([{"a": 1e5}, {"a": 1}], INPUTS[3], True, "", None)
 @example([{"0": 1, "1": 2}], INPUTS[3], True, "", None)
+@example([{"a": 1, "b": "", "c": True, "d": 0.5}, {"a": 2**63}, [{"a": 1}, {"a": 0.5}]], INPUTS[-2], True, "", None)
 def test_records_are_read_as_jobs_read_them(
     values: list[object], inputs: tuple[TensorSpec, ...], merged: bool, kind: str, indent: int | None
 ) -> None:
     model = model_of(inputs, merged=merged)
-    with patch.object(RecordReader, "records", return_value=None):
+    with patch.object(RecordReader, "_read", return_value=None):
         expected = read(model, values, kind, indent)
     assert described(read(model, values, kind, indent)) == described(expected)
 
 
-@pytest.mark.parametrize("inputs", INPUTS[:2])
+@pytest.mark.parametrize("inputs", [*INPUTS[:2], *INPUTS[-2:]])
 def test_only_the_first_request_with_its_keys_opens_a_reader(inputs: tuple[TensorSpec, ...]) -> None:
-    values: list[object] = [{"id": "c1", "B": None, "plan": "pro", "a": a} for a in range(5)]
+    values: list[object] = [{"id": "c1", "B": 0.5, "plan": "pro", "a": a} for a in range(5)]
     with patch.object(bodies, "open_source", wraps=bodies.open_source) as opened:
         batch = read(model_of(inputs), values)
     assert (batch.rows, len(batch.groups), opened.call_count) == ([1] * 5, 1, 1)
