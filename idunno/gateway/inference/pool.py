@@ -16,7 +16,7 @@ from idunno.gateway.channels.node_link import NodeLink, RelayChannel
 from idunno.gateway.channels.outbound import OutboundPeers, PeerChannel, Replica
 from idunno.gateway.inference.core import routing
 from idunno.gateway.inference.core.queue import Queue
-from idunno.gateway.inference.core.request import InferenceRequest, PackedRows
+from idunno.gateway.inference.core.request import Body, InferenceRequest, PackedRows
 from idunno.gateway.inference.core.stream import StepRequest
 
 RELAYS_MAX: Final = 2
@@ -97,7 +97,8 @@ class ReplicaPool:
     def send_unqueued(self, request: InferenceRequest, now: float) -> bool:
         """Bypass the queue if possible, to save a loop iteration. Returns whether it was sent."""
         content = request.content
-        if not self.idle or self.queue.rows or type(content) is not PackedRows or content.rows > request.count:
+        is_whole = type(content) is Body or (type(content) is PackedRows and content.rows <= request.count)
+        if not self.idle or self.queue.rows or not is_whole:  # else the queue may have to split it
             return False
         channel = self._idle_channel()
         self.idle.remove(channel)

@@ -57,6 +57,8 @@ class Packer:
         """None: the model's process reads it."""
         if body[:1] == b"[" and body[1:2].isdigit():  # the usual case
             depth = 1
+        elif body[:1] == b"{":
+            return None
         else:
             found = _nesting(body)
             depth = found[0].count(b"[") if found else 0
