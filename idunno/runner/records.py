@@ -68,7 +68,9 @@ class RecordReader:
         # Floats are most of a row, and `feeds` would convert each input by itself.
         self._floats = [spec for spec in specs if _is_float(spec)]
         self._float_cells = [at for at, spec in enumerate(cells) if _is_float(spec)]
-        self._float_rows = [(spec.name, row_size(spec) or 0, (-1, *spec.row_shape)) for spec in self._floats]
+        self._float_rows = [
+            (spec.name, row_size(spec) or 0, (-1, *filter(None, spec.row_shape))) for spec in self._floats
+        ]
         self._narrow = {spec.name: np.dtype(spec.type) for spec in self._floats if spec.type != "float64"}
         self._others = msgspec.structs.replace(signature, inputs=tuple(one for one in specs if not _is_float(one)))
         self._other_cells = [at for at, spec in enumerate(cells) if not _is_float(spec)]
