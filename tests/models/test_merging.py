@@ -8,7 +8,12 @@ import pytest
 from sklearn.base import clone
 from sklearn.calibration import CalibratedClassifierCV
 from sklearn.compose import TransformedTargetRegressor, make_column_transformer
-from sklearn.ensemble import GradientBoostingRegressor, HistGradientBoostingClassifier, StackingClassifier
+from sklearn.ensemble import (
+    GradientBoostingRegressor,
+    HistGradientBoostingClassifier,
+    RandomForestClassifier,
+    StackingClassifier,
+)
 from sklearn.impute import SimpleImputer
 from sklearn.linear_model import LogisticRegression, Ridge
 from sklearn.model_selection import GridSearchCV
@@ -38,6 +43,7 @@ def models():
         (True, StackingClassifier([("a", LGBMClassifier(verbose=-1)), ("b", HistGradientBoostingClassifier())], cv=2)),
         (True, CalibratedClassifierCV(SVC(), cv=2)),
         (True, GradientBoostingRegressor(n_estimators=2)),
+        (True, RandomForestClassifier(2)),
         (False, make_pipeline(FunctionTransformer(np.tanh), Ridge())),
         (False, make_pipeline(make_column_transformer((make_pipeline(Own()), [0])), Ridge())),
         (False, CalibratedClassifierCV(make_pipeline(Own(), SVC()), cv=2)),

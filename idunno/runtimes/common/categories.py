@@ -52,7 +52,7 @@ class Spellings:
     def as_trained(self, frame: Any) -> Any:
         for name, cells in self._unknown(frame):
             if respelled := self._respelled(name, cells):
-                frame[name] = frame[name].map(lambda cell: respelled.get(cell, cell))  # noqa: B023 - called at once
+                frame[name] = frame[name].map(lambda cell: respelled.get(cell, cell))
         return frame
 
     def note(self, columns: Mapping[str, Any]) -> str:

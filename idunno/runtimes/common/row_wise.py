@@ -75,6 +75,8 @@ def _steps(value: Any, seen: set[int]) -> Iterator[Any]:
     if isinstance(value, str | int | float | type) or id(value) in seen:
         return
     seen.add(id(value))
+    if (_library(value), type(value).__name__) == ("sklearn", "Tree"):  # a tree's nodes: it has `predict` too
+        return
     parts: Any = ()
     if isinstance(value, dict):
         parts = value.values()
