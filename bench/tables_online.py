@@ -39,6 +39,8 @@ GOALS = {name: {1: 8, 16: 25} for name in tables_data.MODELS} | {
 }
 """By model and number of connections: how many times FastAPI's rate."""
 CHECKED_ROWS = 20
+WARM_UP_S = 4
+"""A new process records its first 200 rows for the next deploy, and its first 512 for drift."""
 MODEL_PY = """
 import joblib
 import pandas as pd
@@ -114,6 +116,7 @@ def main() -> None:
                 targets = [Target(f"http://{address}/models/{name}", pid, body) for address, pid in servers.items()]
                 for target in targets:
                     check(target.url, tables_data.load(file), rows)
+                targets[0].burst(1, WARM_UP_S)
                 for connections, goal in GOALS[name].items():
                     found = in_turn(targets, connections, options.rounds)
                     ratio = statistics.median(a.per_s / b.per_s for a, b in zip(*found, strict=True))

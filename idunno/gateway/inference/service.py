@@ -35,6 +35,8 @@ log = logging.getLogger("idunno.gateway")
 PACKED_BYTES_MAX: Final = 100 * 1024
 """Larger bodies are parsed in the model's process. A megabyte of JSON would block all requests here
 for 5 ms."""
+CROWDING: Final = 8
+"""After this many requests in a row that ran alone, no more bundles are opened."""
 
 
 class ModelEndpoint:
@@ -44,7 +46,7 @@ class ModelEndpoint:
     """
 
     __slots__ = (
-        *("breaker", "codecs", "deadline_s", "is_crowded", "last_trip", "name", "others", "packer", "plan", "route"),
+        *("breaker", "codecs", "crowding", "deadline_s", "last_trip", "name", "others", "packer", "plan", "route"),
         *("stats", "unbundled_until"),
     )
 
@@ -57,7 +59,7 @@ class ModelEndpoint:
         self.others = {other.version: ModelEndpoint(other, stats, Breaker()) for other in route.others}
         # These decide whether requests are bundled (protocols/common/bundles.py).
         self.last_trip: RoundTrip | None = None
-        self.is_crowded = False  # the last two requests shared a batch
+        self.crowding = 0  # positive: requests have shared a batch lately
         self.unbundled_until = 0.0
 
     @property
@@ -280,7 +282,8 @@ class ClientRequest(StreamedRequest):
         rows = len(outputs.values) or (content.rows if type(content) is PackedRows else 1)
         endpoint.stats.add(rows, self.started, now, self.trip)
         endpoint.breaker.record_success()
-        endpoint.is_crowded, endpoint.last_trip = self.trip is endpoint.last_trip, self.trip
+        endpoint.crowding = CROWDING if self.trip is endpoint.last_trip else endpoint.crowding - 1
+        endpoint.last_trip = self.trip
         self.respond(outputs)
         self._add_to_history(history.succeeded, order, outputs.version, 200, "", rows, now)
 

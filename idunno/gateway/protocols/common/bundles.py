@@ -24,13 +24,13 @@ from idunno.gateway.http.encodings import COMPRESSED_BYTES_MIN
 from idunno.gateway.http.request import JSON, Request, Siblings
 from idunno.gateway.inference.core.packing import STRUCT_CODES, Packer
 from idunno.gateway.inference.core.request import Outputs, PackedRows, Tensor
-from idunno.gateway.inference.service import ClientRequest
+from idunno.gateway.inference.service import CROWDING, ClientRequest
 
 if TYPE_CHECKING:
     from idunno.gateway.protocols.common.predictions import HttpPrediction
 
-REQUESTS_MAX: Final = 32
-"""A full bundle leaves at once, so that the model works while the gateway reads the next one."""
+REQUESTS_MAX: Final = 64
+"""A full bundle leaves at once. Smaller ones cost more in round trips than they gain in overlap."""
 QUICK_S: Final = 0.002
 """The longest that the model's last batch may have taken."""
 PAUSE_S: Final = 1.0
@@ -151,7 +151,7 @@ class Bundle(ClientRequest):
         # The requests were read one after the other, so the middle one has their mean latency.
         endpoint.stats.add(self.count, requests[self.count // 2].began, now, trip, self.count)
         endpoint.breaker.record_success()
-        endpoint.last_trip, written = trip, service.clock()
+        endpoint.crowding, endpoint.last_trip, written = CROWDING, trip, service.clock()
         history.succeeded.extend([
             (number, model, version, user or one.connection.client, 200, "", 1, one.began, one.began, trip, now, written, number)
             for number, one in zip(numbers, requests, strict=True)

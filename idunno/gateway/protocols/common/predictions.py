@@ -46,7 +46,7 @@ class HttpPrediction(ClientRequest):
         if type(self.content) is Body and self.is_durable() and (store := request.connection.site.store_durable):
             store(self)
             return
-        if self.endpoint.is_crowded and type(self.content) is PackedRows and open_bundle(self):
+        if self.endpoint.crowding > 0 and type(self.content) is PackedRows and open_bundle(self):
             return
         request.on_disconnect = self.cancel
         self.service.submit(self, max_age(request.headers[_CACHE]) if _CACHE in request.headers else 0, streaming)
