@@ -23,7 +23,7 @@ from idunno.models.signature import TEXT, Signature, takes_frame, takes_raw
 BATCH_ROWS: Final = 16_384
 """The most rows that are decoded at a time."""
 BATCH_BYTES: Final = 16 * 1024 * 1024
-BUFFER_BYTES: Final = 32 * 1024
+BUFFER_BYTES: Final = 256 * 1024
 """For each column of a Parquet file. Without it, pyarrow reads a whole row group at once."""
 WRONG_PYARROW: Final = (
     "the worker's pyarrow is incompatible with the model's packages: name a compatible one in requirements.txt"

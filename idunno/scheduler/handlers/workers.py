@@ -86,7 +86,8 @@ class WorkerCalls:
         cost = Cost(request.query_us or -(-timing.sum_us // max(1, timing.count)), request.call_us)
         model = machine.registry.find(job.model)
         given = job.batch_size or (model.batch_size if model is not None else 0)
-        size = task_queries(given, request.queries, cost, leading.dispatch.loaded_count(job.model))
+        is_alone = machine.ledger.pending_models() <= {job.model}
+        size = task_queries(given, request.queries, cost, leading.dispatch.loaded_count(job.model), is_alone=is_alone)
         # A size that was chosen here grows as needed. A given size is kept, or refused with the
         # numbers.
         if not job.batch_size:

@@ -12,7 +12,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from heapq import merge
 from itertools import count, islice
 from typing import Final
@@ -210,6 +210,10 @@ class Ledger:
     def pending_rows(self, model: str) -> int:
         """How many rows of the model's unfinished jobs are not processed yet. O(1)."""
         return self._totals.pending_rows.get(model, 0)
+
+    def pending_models(self) -> Set[str]:
+        """The models that have `pending_rows`. O(1)."""
+        return self._totals.pending_rows.keys()
 
     def needs(self, model: str, version: int) -> bool:
         """Whether an unfinished job belongs to that version of the model. O(1)."""

@@ -43,24 +43,26 @@ class Cost(NamedTuple):
         return cls(max(1, round(max(took_us - call_us, took_us / 4) / queries)), call_us)
 
 
-def best_queries(cost: Cost) -> int:
-    """The number of rows in a task of a long job."""
+def best_queries(cost: Cost, *, is_alone: bool = False) -> int:
+    """The number of rows in a task of a long job. `is_alone`: no other model has rows waiting."""
     if not cost.query_us:
         return QUERIES_UNMEASURED
     row_us = cost.query_us + cost.call_us / CALL_QUERIES
     worth_a_call = min(CALL_QUERIES, min(CALL_RATIO * cost.call_us, AMORTIZED_US_MAX) / cost.query_us)
     size = max(min(TASK_US / row_us, CHEAP_QUERIES), CHEAP_US / row_us, worth_a_call)
+    if is_alone and size > CALL_QUERIES:  # so large an output takes 10 ms to store
+        size = TASK_US / row_us
     return max(1, min(QUERIES_MAX, int(size)))
 
 
-def task_queries(batch_size: int, queries: int, cost: Cost, workers: int) -> int:
+def task_queries(batch_size: int, queries: int, cost: Cost, workers: int, *, is_alone: bool = False) -> int:
     """The rows in each task of a job of `queries`, at most QUERIES_MAX. `batch_size`: the size that
     a user has chosen, or 0. `workers`: those that can begin at once."""
     if batch_size:
         return min(QUERIES_MAX, batch_size)
     if not cost.query_us:
         return QUERIES_UNMEASURED
-    tasks = max(1, -(-queries // best_queries(cost)))
+    tasks = max(1, -(-queries // best_queries(cost, is_alone=is_alone)))
     if tasks < workers:
         tasks = max(tasks, min(workers, queries * cost.query_us // max(SHARE_US, cost.call_us)))
     return max(1, -(-queries // tasks))
