@@ -155,6 +155,7 @@ class Columnar:
         return table.select(self._kept).replace_schema_metadata() if self._kept else None
 
     def close(self) -> None:
+        self._later = None  # it refers to this reader, and the garbage collector seldom runs
         self._file.close()
 
 

@@ -1,4 +1,5 @@
 # A model that takes a DataFrame gets what pandas reads from the whole file, however it is split.
+import gc
 import io
 import json
 from datetime import date, datetime
@@ -14,11 +15,13 @@ from pandas.testing import assert_frame_equal
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common import record_file
+from idunno.inputs.common.rows import Budget
+from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.options import Options
 from idunno.models.signature import Column, Signature, TensorSpec
 from tests.support.frames import FRAME, frame_of, planned, read_all
-from tests.support.tables import TEXT, port
+from tests.support.tables import ONE, TEXT, port
 
 VALUES = Signature("python", (TensorSpec("value", "json", (None,), 0, "values"),), (), typed=True)
 
@@ -221,3 +224,17 @@ def test_a_workbook_with_a_sheet_of_remarks_and_numbers_typed_as_text(saved):
         for row, cells in enumerate([["id", "spend"], ["a", "12,5"], ["b", 3]]):
             sheet.write_row(row, 0, cells)
     assert frame_of(read_all(saved(file.getvalue()), FRAME)).to_dict("list") == {"id": ["a", "b"], "spend": [12.5, 3]}
+
+
+def test_a_closed_parquet_file_holds_no_memory(tmp_path):
+    pq.write_table(pa.table({"x": range(100_000)}), tmp_path / "t")
+    gc.disable()
+    try:
+        before = pa.total_allocated_bytes()
+        source = open_source(str(tmp_path / "t"), "", rules="2", signature=ONE)
+        source.read(0, 10, Budget())
+        source.close()
+        del source
+        assert pa.total_allocated_bytes() <= before
+    finally:
+        gc.enable()
