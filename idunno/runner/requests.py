@@ -385,6 +385,7 @@ def _row_outputs(model: Model, batch: Batch, group: Group, indices: Sequence[int
     except ModelFailed as error:  # one request may have most of the rows: retry each request alone
         each = list(merging.by_request(group, indices, list(map(batch.request_of, indices))))
         if len(each) == 1:
+            batch.errors.setdefault(batch.request_of(indices[0]), ModelFailed(str(error)))  # no row is to blame
             return [Bad(str(error))] * len(indices)
     return [result for one in each for result in _row_outputs(model, batch, *one)]
 
