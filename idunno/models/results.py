@@ -15,7 +15,7 @@ from typing import IO, Annotated, Any, Final
 
 import msgspec
 
-from idunno.base.errors import Corrupt
+from idunno.base.errors import Corrupt, TooLarge
 from idunno.models.signature import JSON, Signature
 
 MAGIC: Final = b"\x89idunno1"
@@ -42,6 +42,8 @@ WIDTH_MAX: Final = 2_048
 """An output with more values for each row is one column of a table, not a column for each."""
 LABEL_CHARACTERS_MAX: Final = 64 * 1024
 """For all labels that name columns, since routes and responses carry them."""
+OBJECTS_MAX: Final = 4_000_000
+"""Bounds the Python objects that a forged block can make of a few bytes each."""
 VALUES_AT_ONCE: Final = 16_384
 """So many become Python objects in one step, during which no other thread runs: about 2 ms."""
 _LENGTH: Final = struct.Struct("<I")
@@ -154,8 +156,10 @@ def of_lines(first: int, some: Sequence[bytes]) -> Block:
 
 def json_values(column: OutputColumn, rows: int, item: Any = Any) -> list[Any]:
     """Each row's value in a JSON column, decoded as `item`. Raises Corrupt."""
+    # A tuple's length is checked while it is decoded, but its type takes long to make.
+    type_ = list[item] if column.data.count(b",") < OBJECTS_MAX else tuple[(item,) * rows]  # type: ignore[misc]
     try:
-        found: list[Any] = msgspec.json.decode(column.data, type=list[item])
+        found = list(msgspec.json.decode(column.data, type=type_))
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise Corrupt(f"stored results cannot be read: {error}") from error
     if len(found) != rows:
@@ -168,6 +172,8 @@ def _values(column: OutputColumn, rows: int) -> Iterator[Any]:
         yield from json_values(column, rows, msgspec.Raw)
         return
     width, code = math.prod(column.shape), CODES[column.type]
+    if width * len(column.shape) > 4 * OBJECTS_MAX:
+        raise TooLarge(f"an output of shape {column.shape} is too large for JSON Lines: save the results as Parquet")
     step = max(1, VALUES_AT_ONCE // width)
     for row in range(0, rows, step):
         layout, offset = f"<{min(step, rows - row) * width}{code}", row * width * struct.calcsize(code)

@@ -94,7 +94,11 @@ class ReplayService:
         if new.before != NEVER_SERVED or new.replay:
             return None
         records, silent = await self._gather(serving)
-        signature = await StoredSignature(self._store, model, serving.version, serving.files).read()
+        try:
+            async with asyncio.timeout(READ_S):
+                signature = await StoredSignature(self._store, model, serving.version, serving.files).read()
+        except (IdunnoError, TimeoutError):  # the result says that the replay is incomplete
+            signature, records, silent = None, [], ["the file store"]
         return Replayer(serving.version, signature, records, silent, is_strict=new.strict)
 
     async def _gather(self, serving: ModelRecord) -> tuple[list[Record], list[str]]:
@@ -183,12 +187,14 @@ class Replayer:
             return
         end_s = _now_s() + REPLAY_S
         for record in self._records:
+            calls = 1 if new is not None and (new.batched or new.whole) else min(record.rows, 3)
+            timeout_s = calls * max(RECORD_S, 0 if new is None else new.timeout_s)
             try:
-                done = await runner.replay(record.content, timeout_s=RECORD_S)
+                done = await runner.replay(record.content, timeout_s=timeout_s)
                 self._count(record.rows, done.errors, done.labels_differ, done.outputs_differ)
             except IdunnoError as error:  # its text may quote a row
                 if not runner.alive and not isinstance(error, ModelDied):
-                    self._result = replace(self._result, incomplete=f"a call gave no result within {RECORD_S:g} s")
+                    self._result = replace(self._result, incomplete=f"a call gave no result within {timeout_s:g} s")
                     return
                 self._count(record.rows, {OTHER if runner.alive else CRASH: record.rows})
             if not runner.alive or _now_s() > end_s:

@@ -74,25 +74,27 @@ class RecordFile:
         else:
             table = None
             start = end = index.rows[index.parts(first, last).start]
-        if end < last and (more := self._parse_parts(index.parts(end, last))) is not None:
+        keep = index.offsets[index.parts(first, last).start]
+        if end < last and (more := self._parse_parts(index.parts(end, last), keep)) is not None:
             table = more if table is None else pyarrow.concat_tables([table, more])
         if table is None:
             return self.read(first, min(last, index.rows[index.parts(first, last).start + 1]), budget)
         self._parsed, table = (start, table), table.slice(first - start, last - first)
         return self._chunk_of(range(first, first + len(table)), table)
 
-    def _parse_parts(self, parts: range) -> Any:
-        """The first of these parts, and as many more as are likely to be regular."""
+    def _parse_parts(self, parts: range, keep: int) -> Any:
+        """The first of these parts, and as many more as are likely to be regular. The bytes from
+        `keep` on stay in memory, in case the careful reader needs them."""
         rows, offsets = self._index().rows, self._index().offsets
         parts = parts[: self._run_parts]
         while len(parts) > 1 and offsets[parts.stop] - offsets[parts.start] > RUN_BYTES:
             parts = parts[:-1]
-        table = self._parse_plain(self._block(offsets[parts.start], offsets[parts.stop]))
+        table = self._parse_plain(self._block(keep, offsets[parts.stop])[offsets[parts.start] - keep :])
         if table is not None and len(table) == rows[parts.stop] - rows[parts.start]:
             self._run_parts = min(2 * self._run_parts, PARTS_MAX)
             return table
         self._run_parts = 1
-        return self._parse_parts(parts) if len(parts) > 1 else None
+        return self._parse_parts(parts, keep) if len(parts) > 1 else None
 
     def _block(self, start: int, end: int, *, to_line_end: bool = False) -> bytes:
         at, data = self._window

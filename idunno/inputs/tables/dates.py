@@ -36,7 +36,9 @@ def parse(cell: object, format_: str) -> datetime | None:
     """None: it is no date in this format."""
     if isinstance(cell, date):
         return cell if isinstance(cell, datetime) else datetime.combine(cell, time())
-    if type(cell) is int and (format_ or 10**7 <= cell < 10**8):  # 20260304
+    if type(cell) is int and "%" in format_:  # a number has lost the zero of 01032026
+        cell = str(cell).zfill(len(datetime(2011, 11, 11, 11, 11, 11).strftime(format_)))
+    elif type(cell) is int and 10**7 <= cell < 10**8:  # 20260304
         cell = str(cell)
     if not isinstance(cell, str):
         return None

@@ -108,6 +108,8 @@ def parse_objects(block: bytes, types: Mapping[str, str], others: Collection[str
     of them, and no field beside them and `others`."""
     import pyarrow.json
 
+    if not block.startswith(b"{"):  # pyarrow 25 crashes on `null`
+        return None
     schema = pyarrow.schema(list(types.items()))
     try:
         table = pyarrow.json.read_json(

@@ -12,6 +12,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable
 from datetime import date, datetime
+from decimal import Decimal
 from functools import cache
 from typing import Any, Final, NamedTuple
 
@@ -80,6 +81,7 @@ class Evidence:
         self.largest = 0  # of the integers, without their signs
         self._has_values = False  # not all cells are strings
         self._example = ""
+        self._parses = reading.parses or (declared is not None and declared.type not in (TEXT, JSON, BYTES))
         self._dates = dates.DateEvidence(declared) if declared is not None and declared.type == DATETIME else None
 
     def add(self, cells: Iterable[tuple[object, int]]) -> None:
@@ -89,7 +91,7 @@ class Evidence:
                 self._dates.add(cell)
             if type(cell) is not str:
                 self._has_values = self._has_values or (cell is not None and cell == cell)
-            elif self._reading.parses:
+            elif self._parses:
                 cell = parsed(cell)
             kind = type(cell) if cell == cell else type(None)
             self.kinds[kind] += count
@@ -157,7 +159,7 @@ def _as_text(cell: object, column: Column) -> str:
 
 
 def _as_number(cell: object, column: Column) -> object:
-    found = number(cell) if isinstance(cell, str) else cell
+    found = number(str(cell)) if isinstance(cell, str | Decimal) else cell
     if not isinstance(found, int | float):
         return None
     if column.type == "bool":

@@ -123,6 +123,7 @@ class RunningTask:
         self.cost_us = cost_us
         self.held = Held(lease.job, lease.task, lease.attempt)
         self._computing_from_s: float | None = None
+        self._input_path = ""
         self._has_file = True  # an output file may exist, and must be removed
         self._group_result: Ran | None = None  # its result, if it ran in another task's group
         self.model = (lease.model, lease.model_version)
@@ -195,6 +196,7 @@ class RunningTask:
             raise NotReady(f"model {lease.model} version {lease.model_version} is not held here")
         pin = await self._fetch()
         try:
+            self._input_path = pin.path
             self._step("fetched")
             path = context.disk.local_path(pin.path)
             # First the model, then the slot: others may compute while the model is loaded.
@@ -313,6 +315,7 @@ class RunningTask:
             if other.state == "queued"
             and other.model == self.model
             and other.lease.job == self.lease.job
+            and other._input_path == self._input_path  # a large input has a file for each stretch
             and other.lease.task != PLAN
             and not other.lease.poison
             and other._group_result is None

@@ -12,6 +12,7 @@ import zlib
 from collections.abc import Generator
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
+from types import SimpleNamespace
 from typing import Final
 
 import msgspec
@@ -52,6 +53,8 @@ class SimChannel:
     """
 
     signature = None
+    activity = SimpleNamespace(has_mismatch=False)
+    replay = SimpleNamespace(records=list)
 
     def __init__(
         self, loop: SimLoop, number: int, rng: random.Random, request_s: float, generated: list[Generated]

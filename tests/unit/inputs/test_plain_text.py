@@ -117,3 +117,12 @@ def test_ordinary_files_need_no_python_value_for_each_cell(tmp_path, monkeypatch
     monkeypatch.setattr(record_file, "PART_BYTES", 100)
     (tmp_path / "t").write_text("".join(f"{line}\r\n" for line in [header, *[row] * 60] if line))
     assert all(isinstance(chunk.rows, Converted) for chunk in read_all(tmp_path / "t", MIXED, step=25, kind=""))
+
+
+def test_a_compressed_file_is_read_forwards_although_its_chunks_need_the_careful_reader(tmp_path, monkeypatch):
+    monkeypatch.setattr(record_file, "PART_BYTES", 9000)
+    (tmp_path / "t").write_bytes(gzip.compress(b'{"a": 1.5, "b": 7, "c": 2}\n' * 6000))
+    with mock.patch.object(gzip._GzipReader, "_rewind", autospec=True, side_effect=gzip._GzipReader._rewind) as rewind:
+        rows = rows_of(read_all(tmp_path / "t", MIXED, step=170, kind="jsonl"), MIXED)
+    assert rows == [repr(((1.5, "7", 2), None))] * 6000
+    assert rewind.call_count < 25  # opening a reader looks at the head several times

@@ -238,3 +238,14 @@ def test_a_closed_parquet_file_holds_no_memory(tmp_path):
         assert pa.total_allocated_bytes() <= before
     finally:
         gc.enable()
+
+
+def test_a_marker_in_a_declared_column_of_json_is_a_missing_value_and_not_zero(saved):
+    model = replace(FRAME, schema=(Column("age", "int64"), Column("ok", "bool")))
+    frame = frame_of(read_all(saved('[{"age": "", "ok": "NA"}, {"age": "3", "ok": true}]'), model, kind="json"), model)
+    assert frame.isna().to_numpy().tolist() == [[True, True], [False, False]]
+
+
+def test_a_date_that_is_stored_as_a_number_has_lost_its_leading_zero(saved):
+    chunks = read_all(saved('{"at": 1032026}'), dated("%d%m%Y"), kind="json")
+    assert frame_of(chunks)["at"].tolist() == [datetime(2026, 3, 1)]

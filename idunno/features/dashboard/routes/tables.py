@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import IO, TYPE_CHECKING, Any, Final
 
-from idunno.base.errors import Conflict, Exhausted, InvalidArgument
+from idunno.base.errors import Conflict, Exhausted, InvalidArgument, TooLarge
 from idunno.base.os_errors import reason
 from idunno.features.dashboard.routes.pages import PRIVATE, query_of, respond_json
 from idunno.features.dashboard.routes.viewers import Viewers
@@ -22,7 +22,12 @@ if TYPE_CHECKING:
     from idunno.client.api import Cluster
 
 TABLES_MAX: Final = 2
-"""Those that are built or sent at once. They share the CPU with online requests."""
+"""Those that are built at once. They share the CPU with online requests."""
+DOWNLOADS_MAX: Final = 8
+BYTES_MAX: Final = 512 * 1024 * 1024
+"""Of a job's stored results. The node keeps them and the table in temporary files."""
+ERROR_BYTES: Final = 300
+"""What a row of a failed task takes."""
 WAIT_S: Final = 10.0
 """For a job to finish. The page then asks again."""
 PIECE_BYTES: Final = 256 * 1024
@@ -37,7 +42,8 @@ CONTENT_TYPES: Final = {
 
 class Tables:
     def __init__(self, clients: UserClients, viewers: Viewers) -> None:
-        self._clients, self._viewers, self._building = clients, viewers, 0
+        self._clients, self._viewers = clients, viewers
+        self._building, self._downloads = _Turns(TABLES_MAX, "preparing"), _Turns(DOWNLOADS_MAX, "sending")
 
     def routes(self) -> Iterator[HttpRoute]:
         action = self._clients.action
@@ -65,33 +71,52 @@ class Tables:
                     finished = await cluster.wait(job)
             body: dict[str, Any] = {"job": finished or await cluster.job(job)}
             if finished is not None and finished.queries:
-                async with self._turn(), cluster._table(finished.job, warn=lambda note: None) as table:
-                    body["preview"] = await in_thread(table.preview, PREVIEW_ROWS)
-                    body["notes"] = table.notes
+                try:
+                    await _check_size(cluster, finished.job)
+                    async with self._building.take(), cluster._table(finished.job, warn=lambda note: None) as table:
+                        body["preview"] = await in_thread(table.preview, PREVIEW_ROWS)
+                        body["notes"] = table.notes
+                except (Exhausted, TooLarge) as error:
+                    body["notes"] = [f"no preview: {error}"]
         respond_json(request, body)
 
     async def _download(self, request: Request, job: str) -> None:
         user, format = await self._viewers.user(request), query_of(request).get("format", "csv")
         if format not in CONTENT_TYPES:
             raise InvalidArgument(f"{format[:40]!r} is not a format for results: use {', '.join(CONTENT_TYPES)}")
-        async with self._turn():
+        async with self._downloads.take():
             try:
                 with tempfile.TemporaryFile() as file:
-                    async with self._clients.cluster_of(user.name) as cluster:
+                    async with self._building.take(), self._clients.cluster_of(user.name) as cluster:
                         await _write(cluster, job, format, file)
                     await _send(request, file, format)
             except OSError as error:
                 raise Exhausted(f"the node cannot write the file: {reason(error)}; use `idunno results`") from error
 
+
+class _Turns:
+    def __init__(self, count: int, doing: str) -> None:
+        self._free, self._refusal = count, f"this node is {doing} {count} tables: try again, or use `idunno results`"
+
     @asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
-        if self._building >= TABLES_MAX:
-            raise Exhausted(f"this node is preparing {TABLES_MAX} tables: try again, or use `idunno results`")
-        self._building += 1
+    async def take(self) -> AsyncIterator[None]:
+        if not self._free:
+            raise Exhausted(self._refusal)
+        self._free -= 1
         try:
             yield
         finally:
-            self._building -= 1
+            self._free += 1
+
+
+async def _check_size(cluster: Cluster, job: str) -> None:
+    """Raises TooLarge. The job has finished."""
+    size = 0
+    async with aclosing(cluster._runs(job, cluster._deadline(), None)) as runs:
+        async for run in runs:
+            size += sum(part.size or ERROR_BYTES * (part.last - part.first) for part in run)
+            if size > BYTES_MAX:
+                raise TooLarge(f"the results have more than {BYTES_MAX >> 20} MiB: use `idunno results {job}`")
 
 
 async def _write(cluster: Cluster, job: str, format: str, file: IO[bytes]) -> None:
@@ -100,6 +125,7 @@ async def _write(cluster: Cluster, job: str, format: str, file: IO[bytes]) -> No
     info = await cluster.job(job)
     if info.finished is None:
         raise Conflict(f"job {info.job} is {info.state}: wait for its end")
+    await _check_size(cluster, info.job)
     if format != "jsonl":
         async with cluster._table(info.job, warn=lambda note: None) as table:
             await in_thread(table.write, file, format)

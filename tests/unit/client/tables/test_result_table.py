@@ -220,3 +220,14 @@ def test_a_sheet_refuses_what_it_cannot_hold(monkeypatch):
 def test_forged_kept_columns_are_refused(stream):
     with pytest.raises(Corrupt):
         arrow(of_json(1, kept=stream))
+
+
+def test_a_forged_block_cannot_fill_the_memory_of_the_node_that_converts_it(monkeypatch):
+    monkeypatch.setattr(results, "OBJECTS_MAX", 100)
+    nested = results.OutputColumn("", "uint8", [100, *[1] * 60], bytes(100))
+    with pytest.raises(TooLarge):
+        list(results.lines(results.Block(0, 1, [nested])))
+    wide = results.OutputColumn("", "json", [], json.dumps([[0] * 200] * 2).encode())
+    assert b"".join(results.lines(results.Block(0, 2, [wide]))).count(b"\n") == 2
+    with pytest.raises(Corrupt):
+        list(results.lines(results.Block(0, 1, [wide])))

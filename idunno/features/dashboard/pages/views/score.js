@@ -38,7 +38,7 @@ function Outcome({ job, preview, notes = [] }, name) {
     ${job.state === 'success' && !job.queries && html`<p class="note">The table has no rows.</p>`}
     ${job.failures?.slice(0, 3).map(one => html`<p class="bad">${count(one.queries)} × ${one.error}</p>`)}
     ${[job.note, ...notes].filter(Boolean).map(note => html`<p class="note">${note}</p>`)}
-    ${preview && html`${Preview(preview)}${Downloads({ job: job.job, name: `${name.replace(/\.\w+(\.gz)?$/, '')}-scored`, tablesOnly: true })}`}`
+    ${job.queries > 0 && html`${preview && Preview(preview)}${Downloads({ job: job.job, name: `${name.replace(/\.\w+(\.gz)?$/, '')}-scored`, tablesOnly: true })}`}`
 }
 
 export const Score = part((redraw, signal) => {
