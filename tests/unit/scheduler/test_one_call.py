@@ -1,0 +1,22 @@
+# The tasks of a job whose rows belong together.
+import pytest
+
+from idunno.base.errors import InvalidArgument
+from idunno.coordinator.state_machine.schema.commands import PlanJob
+from idunno.scheduler.core.common.messages import PlanDone
+from idunno.scheduler.handlers.workers import _with_plan
+
+
+def planned(rows, batch_size=0):
+    return _with_plan(PlanJob("job", rows, 32), PlanDone("node", "job", rows, whole_rows=100_000), batch_size)
+
+
+def test_it_is_one_task_that_is_never_repartitioned():
+    assert (planned(100_000).task_queries, planned(100_000).whole, planned(100_000).note) == (100_000, True, "")
+
+
+def test_beyond_the_limit_only_a_chosen_batch_size_allows_pieces():
+    with pytest.raises(InvalidArgument, match="--batch-size"):
+        planned(100_001)
+    assert planned(100_001, 500).task_queries == 500
+    assert planned(100_001, 500).note
