@@ -77,7 +77,10 @@ def _value(parameter: Parameter, value: Any) -> Any:
         return _converted(parameter.type, value)
     except (ValueError, OverflowError, RecursionError):
         shown = msgspec.json.encode(value).decode()[:80]
-        raise InvalidArgument(f"the parameter {parameter.name} must be of type {parameter.type}, not {shown}") from None
+        hint = f""": write "{shown}", in a shell '"{shown}"'""" if parameter.type == "str" else ""
+        raise InvalidArgument(
+            f"the parameter {parameter.name} must be of type {parameter.type}, not {shown}{hint}"
+        ) from None
 
 
 def _converted(type_: str, value: Any) -> Any:

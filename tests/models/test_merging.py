@@ -91,3 +91,10 @@ def test_merged_requests_with_missing_values_get_the_librarys_answers(tmp_path, 
     rows = table.astype(object).where(table.notna(), None).to_dict("records")
     found = [output for (output,) in Process(served.child.model())(*rows)]
     assert [one if packed == "mlflow" else one["label"] for one in found] == model.predict(table).tolist()
+
+
+def test_probabilities_of_several_targets_belong_to_their_rows(tmp_path, serve):
+    model = RandomForestClassifier(3, random_state=0).fit(X, X > 0)
+    joblib.dump(model, tmp_path / "m.joblib")
+    found = Process(serve(tmp_path / "m.joblib", api="predict_proba").child.model())(*X[:3].tolist())
+    assert np.allclose(np.concatenate(found), np.stack(model.predict_proba(X[:3]), axis=1))

@@ -33,7 +33,7 @@ from idunno.client.serving.models import Models
 from idunno.client.serving.python_input import index_of, open_path, open_value
 from idunno.client.tables.formats import JSON_LINES, format_of, new_table
 from idunno.features.tracing.client import join_trace
-from idunno.models import options, results
+from idunno.models import options, parameters, results
 from idunno.models.options import Options
 from idunno.models.results import Block
 from idunno.models.signature import takes_files
@@ -269,6 +269,8 @@ class Jobs(Models):
                 path.stat()  # before the model is looked up, so that a mistyped path is reported first
                 source = path.absolute()
         serving = await self._check_deployed(model, deadline)
+        if params and (declared := await self._stored_signature(serving, deadline)) is not None and declared.typed:
+            parameters.bind(declared.parameters, params)  # before the upload
         job = new_request()
         if stored is not None:
             kind = kind_of_stored(stored)

@@ -86,7 +86,7 @@ def _is_faithful(column: Any, kind: Any) -> bool:
     objects: dicts get each other's keys, and strings among bytes become bytes."""
     import pyarrow as pa
 
-    if isinstance(kind, pa.BaseExtensionType):
+    if isinstance(kind.value_type if pa.types.is_dictionary(kind) else kind, pa.BaseExtensionType):
         return False
     if column.dtype != object or pa.types.is_string(kind) or pa.types.is_large_string(kind):
         return True

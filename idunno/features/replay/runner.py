@@ -64,6 +64,7 @@ class _Call(msgspec.Struct, frozen=True, array_like=True):
     params: dict[str, Any]
     digests: list[Digest]
     whole: bool  # the rows belong together
+    names: list[str] = []  # of the outputs
 
 
 def _digest(outputs: Mapping[str, Any], signature: Signature) -> Digest:
@@ -112,7 +113,8 @@ class Recorder:
                 return True
             file, is_exact = _file(signature, group, list(answered))
             digests = [_digest(found, signature) if is_exact else None for found in answered.values()]
-            call = msgspec.msgpack.encode(_Call(file, self._params(), digests, whole))
+            names = list(output_cells(next(iter(answered.values())), signature.labels))
+            call = msgspec.msgpack.encode(_Call(file, self._params(), digests, whole, names))
             _check_size(len(call))
             rows, content = len(digests), call
             self._page.put(Record(began_s, rows, content))
@@ -228,15 +230,19 @@ def replay(model: Model, content: bytes) -> Replayed:
     except InvalidArgument:
         return Replayed({UNREADABLE: count})
     digests: dict[int, Digest] = {}
+    names: set[str] = set()
 
     def watch(signature: Signature, group: Group, outputs: Outputs) -> None:
         digests.update((index, _digest(outputs(at), signature)) for at, index in enumerate(group.indices))
+        names.update(name for at in range(len(group.indices)) for name in output_cells(outputs(at), signature.labels))
 
     model.watcher = watch
     errors = dict.fromkeys(set(range(count)).difference(*(group.indices for group in groups)), UNREADABLE)
     for group in groups:
         errors.update(_failures(model, group, may_split=not call.whole))
     differing = [old for at, old in enumerate(call.digests) if at not in errors and _differ(old, digests.get(at))]
+    if not errors and not names.issuperset(call.names):  # a client would miss that output
+        return Replayed({}, 0, count)
     labels = sum(isinstance(old, str) for old in differing)
     return Replayed(dict(Counter(errors.values())), labels, len(differing) - labels)
 

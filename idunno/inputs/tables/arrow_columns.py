@@ -87,7 +87,9 @@ class NativeEvidence:
             self._column = replace(self._column, nullable=True)
         if pa.types.is_int64(cells.type):
             self._largest = max(self._largest, _largest(cells))
-        for chunk in cells.chunks if pa.types.is_dictionary(cells.type) else ():
+        kind = getattr(cells.type, "value_type", None) if pa.types.is_dictionary(cells.type) else None
+        is_plain = kind is not None and not (pa.types.is_nested(kind) or isinstance(kind, pa.BaseExtensionType))
+        for chunk in cells.chunks if is_plain else ():
             if self._dictionary is None or not chunk.dictionary.equals(self._dictionary):
                 self._dictionary, self._dictionaries = chunk.dictionary, self._dictionaries + 1
                 self._categories |= dict.fromkeys(chunk.dictionary.to_pylist())

@@ -40,7 +40,7 @@ class Columnar:
         except ImportError as error:
             raise Unavailable(WRONG_PYARROW) from error
         self._file = file
-        self._errors = (pyarrow.ArrowException, OSError, ValueError)
+        self._errors = (pyarrow.ArrowException, OSError, ValueError, TypeError)  # the last: from pandas' types
         start = file.tell()
         magic = file.read(6)
         file.seek(start)

@@ -191,12 +191,27 @@ def find_any_header(records: Sequence[Record], width: int) -> tuple[int, list[st
         if len(record) in (width, width - 1) and 2 * sum(not is_empty(cell) for cell in record) > width
     ]
     start = next((i for i in filled if any(map(is_number, top[i]))), None)
+    if start is not None and start == filled[0] and _names_with_numbers(top[start], records[start + 1 :]):
+        return start, names_of(top[start])
     if start is not None and (commented := _comment_header(top[:start], width)) is not None:
         return start - 1, commented
     at = _header_index(top[: next(iter(filled), len(top)) + 1 if start is None else start], width)
     if at is None and start is None:
         at = next((i for i, record in enumerate(records) if len(record) == width and not is_blank(record)), None)
     return (-1, None) if at is None or any(map(is_number, records[at])) else (at, names_of(records[at]))
+
+
+def _names_with_numbers(record: Record, below: Sequence[Record]) -> bool:
+    """Whether a first record with numbers is a header: it has a word above a column of numbers, or
+    years above other values."""
+    rows = [row for row in below[:SAMPLE_ROWS] if len(row) == len(record)]
+    columns = [[cell for cell in column if not is_missing(cell)] for column in zip(*rows, strict=True)]
+    pairs = [(top, column) for top, column in zip(record, columns, strict=False) if column and not is_missing(top)]
+    if any(not is_number(top) and str(top)[0] != "#" and all(map(is_number, column)) for top, column in pairs):
+        return True
+    numbered = [(top, column) for top, column in pairs if is_number(top)]
+    has_years = any(_are_years([_as_int(cell)]) for _, column in numbered for cell in column)
+    return len(numbered) > 1 and _are_years([_as_int(top) for top, _ in numbered]) and not has_years
 
 
 def names_of(record: Record) -> list[str]:
@@ -366,7 +381,7 @@ def _without_header(body: Sequence[Record], width: int, want: ColumnSpec) -> Col
                 f"{listed(want.names, 9)}: write these names into the first line"
             )
         return ColumnMatch(indices, f"the input names no columns: they were taken as {listed(want.names)}")
-    if want.text_mask == (True,) and len(body) > 1:
+    if (want.text_mask == (True,) or (want.is_untyped and True in want.text_mask)) and len(body) > 1:
         return ColumnMatch(indices, f"the first record ({listed(top)}) was read as a row, not as names of columns")
     return ColumnMatch(indices)
 

@@ -230,7 +230,7 @@ class BatchedModel(ABC):
         try:
             self.signature = invariance.check(*arguments, measured=self._axes_to_measure, add_missing=add_missing)
         except BatchRejected as error:  # it rejects each row alone, which decides nothing unless it forecasts
-            if self.signature.whole and error.has_more_outputs:
+            if self.signature.whole and error.outputs > 1:
                 self.signature = invariance.interacting(self.signature, "the number of outputs")
 
     def has_unbatched_rows(self, group: Group) -> bool:
@@ -270,21 +270,23 @@ class BatchedModel(ABC):
 
     def _check_resized(self, group: Group, error: BatchRejected) -> None:
         """Raises Resized if the model is meant to return another number of outputs than it gets
-        rows. Dropping some of the rows is not: nobody could tell which."""
+        rows: it forecasts or aggregates. Dropping some rows is not: nobody could tell which. Nor is
+        a single output: such code may just read its first row."""
         if error.columns is None:
             return
-        is_meant, solo = "batch" in self.signature.sources, error
-        if not is_meant and len(group.indices) > 1:
+
+        def outputs(copies: int) -> int:
             try:
-                self._run(invariance.take(group.rows, [0]), group.shared, 1)
-                return
-            except BatchRejected as alone:
-                solo = alone
-        if is_meant or solo.has_more_outputs:
-            resized = Resized(error.columns, len(group.indices))
+                self._run(invariance.take(group.rows, [0] * copies), group.shared, copies)
+            except BatchRejected as rejected:
+                return rejected.outputs
+            return copies
+
+        is_meant = "batch" in self.signature.sources or error.outputs > len(group.indices)
+        if is_meant or (error.outputs > 1 and (outputs(1) > 1 or outputs(2) == 1)):
             if self.watcher is not None:  # no output belongs to a row
-                self.watcher(self.signature, group, lambda row: {"number of outputs": float(resized.count)})
-            raise resized
+                self.watcher(self.signature, group, lambda row: {"number of outputs": float(error.outputs)})
+            raise Resized(error.columns, len(group.indices))
 
     def _run_in_calls(self, group: Group, call: Call[T], output: RowGetter[T]) -> list[T]:
         """The results for all rows, in as few calls as the signature allows."""

@@ -38,7 +38,7 @@ from idunno.models.signature import (
 from idunno.runner.batching.comparison import TOLERANCE, TOLERANCE_FLOAT16, Baseline
 from idunno.runner.batching.missing_values import missing_mask, with_missing_values
 from idunno.runner.batching.rejections import is_oom
-from idunno.runner.interface.model import CHUNK_BYTES
+from idunno.runner.interface.model import CHUNK_BYTES, BatchRejected
 from idunno.runner.interface.outputs import split_rows
 
 CHECK_S: Final = 2.0
@@ -47,6 +47,8 @@ SOLO_SHARE: Final = 0.25
 ROWS: Final = 8
 RANDOM_SUFFIX: Final = ", apart from random fields"
 LOAD_CRASHED: Final = f"{UNTRIED}: the first process that loaded the model died"
+SORTED: Final = "the place of the output"
+"""The prefix of `why` if rows interact, and reversing them leaves the outputs as they are."""
 INCONCLUSIVE: Final = "the check was inconclusive"
 """The prefix of `why` if rows were compared without a verdict. The outputs' axes are then known."""
 ATTEMPTS: Final = 6
@@ -141,6 +143,8 @@ def _compare(
             runs.append((run(batch, shared, size), size))
     except ModelFailed as error:
         failure = str(error)
+        if signature.whole and isinstance(error, BatchRejected) and error.outputs > 1:
+            return interacting(signature, "the number of outputs")
     sizes = [*((results, 1) for results in (*alone, *extra)), *runs]
     specs = tuple(
         replace(
@@ -159,7 +163,7 @@ def _compare(
         return _with_verdict(signature, False, failure if outliers else FAILS_TOGETHER)
     baselines = [_baseline(spec, _solo_outputs(alone, i, spec)) for i, spec in enumerate(specs)]
     again: list[list[Any]] = []
-    changed, keeps_order = "", True
+    changed, keeps_order, ignores_order = "", True, False
     for i, (spec, baseline) in enumerate(zip(specs, baselines, strict=True)):
         forwards, reverse = (split_rows(results[i], spec, size)[:count] for results, size in runs)
         if not (baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1])):
@@ -170,8 +174,11 @@ def _compare(
         baseline.ignore_random(_solo_outputs(again, i, spec))
         if baseline.differs_from(forwards) or baseline.differs_from(reverse[::-1]):
             changed = changed or spec.name
+            in_batch = _baseline(spec, forwards)
+            ignores_order = ignores_order or (in_batch.has_distinct_rows and not in_batch.differs_from(reverse))
             keeps_order = keeps_order and not any(map(baseline.is_reordered_in, (forwards, reverse[::-1])))
     if changed:
+        changed = SORTED if keeps_order and ignores_order else changed
         return replace(interacting(signature, changed), whole=signature.whole and keeps_order)
     if all(baseline.is_all_random for baseline in baselines):
         return _with_verdict(signature, False, ALL_RANDOM)

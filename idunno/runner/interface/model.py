@@ -30,7 +30,7 @@ class BatchRejected(ModelFailed):
         """`columns`: its outputs, if only their number is wrong."""
         super().__init__(f"the model rejected a batch of {count}: {reason}")
         self.reason, self.columns = reason, columns
-        self.has_more_outputs = columns is not None and len(next(iter(columns.values()))) > count
+        self.outputs = 0 if columns is None else len(next(iter(columns.values())))
 
 
 class Resized(Exception):

@@ -4,10 +4,13 @@
 #         whole if the model rejects all its rows.
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import Final
 
 from idunno.inputs.common.rows import Bad
 from idunno.runner.interface.model import BatchRejected, Rejected
+
+HOPELESS_ROWS: Final = 16
 
 
 class Tally:
@@ -25,7 +28,14 @@ class Tally:
                 if result.lacks_memory:
                     self.out_of_memory.append(first + position)
 
-    def check(self) -> None:
-        """Raises BatchRejected if the model rejected rows, and succeeded on none."""
+    @property
+    def is_hopeless(self) -> bool:
+        return self._rejected >= HOPELESS_ROWS and not self.done
+
+    def check(self, withheld: Sequence[str] = ()) -> None:
+        """Raises BatchRejected if the model rejected rows, and succeeded on none. `withheld`: kept
+        columns that it did not get."""
         if self._rejected and not self.done:
-            raise BatchRejected(self._rejected, self._first_reason)
+            name = next((name for name in withheld if repr(name) in self._first_reason), "")
+            hint = f": the model does not get the kept column {name}; keep all columns to send it too" if name else ""
+            raise BatchRejected(self._rejected, self._first_reason + hint)

@@ -21,7 +21,8 @@ from idunno.models import options, parameters, plans, results
 from idunno.models.plans import FOUND_LATE, Plan
 from idunno.models.signature import Signature, batching_note, row_size, rules_of
 from idunno.runner.batching import merging
-from idunno.runner.batching.rejections import is_oom
+from idunno.runner.batching.invariance import SORTED
+from idunno.runner.batching.rejections import ALONE_MAX, is_oom
 from idunno.runner.interface.model import BatchRejected, Model, Rejected, Resized, Results
 from idunno.runner.jobs import encoding, verdicts
 from idunno.runner.jobs.tally import Tally
@@ -90,6 +91,10 @@ class Tasks:
         apart = batching_note(found) if count > 1 and not plan.one_call else ""
         if model.signature.batched and found.batched is False and not request.may_plan:
             apart = "the model's rows affect each other, but are split: `idunno upgrade` allows one call for a job"
+        if plan.one_call and found.why.startswith(SORTED):
+            apart = "the model seems to sort its rows and reset their index, so outputs are not in the input's order"
+            if options.decode(request.options).keeps_columns:
+                raise InvalidArgument(f"{apart}: keep the index in its code, or keep no columns")
         note = one_line("; ".join(filter(None, (source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX)
         width = len(plan.schema) if plan.schema else sum(row_size(spec) or 1 for spec in stored.inputs)
         whole_rows = verdicts.one_call_rows(count, width, os.path.getsize(request.path)) if plan.one_call else 0
@@ -118,6 +123,7 @@ class Tasks:
             raise InvalidArgument(f"a task has at least one row, not [{task.first}, {task.last})")
         source = self._open(task, task.rules, plan)
         tally, budget, timing, first = Tally(), Budget(), TimingTotal(), task.first
+        params, may_succeed = parameters.bind(stored.parameters, chosen.params), False
         with TaskOutput(task.out_path, task.inline) as out:
             if chosen.columnar:
                 out.write(results.MAGIC)
@@ -125,7 +131,7 @@ class Tasks:
                 if self._pause():
                     raise Cancelled("the task was cancelled")
                 started = time.perf_counter_ns()
-                with self._as_job(task, plan, parameters.bind(stored.parameters, chosen.params)):
+                with self._as_job(task, plan, params):
                     predict = self._predict_whole if plan.one_call else self._predict_chunk
                     count, chunk, found = predict(source, first, task, budget)
                 tally.add(first, count, found.errors)
@@ -137,9 +143,30 @@ class Tasks:
                 if first not in task.bad and not plan.one_call:
                     self._chunk_size.took(count, took_s)
                 first += count
-        tally.check()
+                if (
+                    tally.is_hopeless
+                    and not may_succeed
+                    and not (may_succeed := self._takes_any(source, first, task, plan, params))
+                ):
+                    break
+        tally.check(() if stored.inputs[0].columns else chosen.keep)
         new = None if self._model.signature is stored else self._model.signature
         return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.out_of_memory, out.content)
+
+    def _takes_any(self, source: Reader, first: int, task: Run, plan: Plan, params: dict[str, Any]) -> bool:
+        """Whether the rest of a task is worth running, although the model has rejected all rows so
+        far. Finding out that each of thousands fails would keep other jobs waiting for minutes."""
+        step = (task.last - first) // ALONE_MAX
+        for row in range(first, task.last, step) if step > 1 else ():
+            if self._pause():
+                raise Cancelled("the task was cancelled")
+            with self._as_job(task, plan, params):
+                if (
+                    row not in task.bad
+                    and not self._model.predict_columns(_read(source, row, row + 1, Budget()), task.rules).errors
+                ):
+                    return True
+        return step <= 1
 
     @contextmanager
     def _as_job(self, task: Run, plan: Plan, params: dict[str, Any]) -> Iterator[None]:

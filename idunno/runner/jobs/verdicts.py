@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 from msgspec.structs import asdict, replace
@@ -51,6 +52,9 @@ def check_job(model: Model, count: int, read: Read) -> Signature:
         is_quick, is_stable = time.perf_counter() - began_s < SPLIT_S, not found.why.endswith(invariance.RANDOM_SUFFIX)
         if found.whole and found.batched is not False and is_quick and is_stable:
             found = _check_halves(model, count, read)
+        elif stored.whole and not found.whole and is_quick:  # it seems to sort, as an aggregate by distinct keys does
+            model.signature = stored
+            found = _if_resized(model, _group(read([range(min(count, SPLIT_ROWS[-1]))]), stored)) or found
     finally:
         model.signature, model.watcher = stored, watcher
     if is_provisional and found.batched is not False:
@@ -75,7 +79,9 @@ def _check_halves(model: Model, count: int, read: Read) -> Signature:
             called_s, whole = time.perf_counter(), model.predict_whole(head)
             row_s = (time.perf_counter() - called_s) / len(head.indices)
             halves = [model.predict_whole(_every_other(head, first)) for first in (0, 1)]
-        except (BatchRejected, Resized):  # the tasks find the rows that cause it
+        except Resized:
+            return invariance.interacting(model.signature, "the number of outputs")
+        except BatchRejected:  # the tasks find the rows that cause it
             return model.signature
         if model.signature.batched is None:
             model.check(_with_distinct_outputs(head, whole))
@@ -89,6 +95,16 @@ def _check_halves(model: Model, count: int, read: Read) -> Signature:
     if model.signature.batched is None and count * row_s < UNCHECKED_S and count <= 1_000_000:
         return invariance.interacting(model.signature, "as far as is known, the output")
     return model.signature
+
+
+def _if_resized(model: Model, head: Group | None) -> Signature | None:
+    try:
+        with suppress(BatchRejected):  # the tasks report it
+            if head is not None:
+                model.predict_whole(head)
+    except Resized:
+        return invariance.interacting(model.signature, "the number of outputs")
+    return None
 
 
 def _every_other(group: Group, first: int) -> Group:

@@ -127,11 +127,20 @@ def _frame(specs: Sequence[TensorSpec], arrays: Mapping[str, Any]) -> object:
     return pandas.DataFrame(columns)
 
 
-def is_permuted(result: Any) -> bool:
-    """Whether this is a pandas object with the index 0, 1, 2 ... in another order."""
-    if not hasattr(result, "iloc") or result.index.is_monotonic_increasing or result.index.dtype.kind != "i":
+def row_labels(result: Any) -> Array | None:
+    """The integers in the index of a pandas object; after `groupby().rolling()`, its last level."""
+    if not hasattr(result, "iloc"):
+        return None
+    index = result.index.get_level_values(-1)
+    return np.asarray(index) if index.dtype.kind == "i" else None
+
+
+def is_permuted(result: Any, count: int) -> bool:
+    """Whether this is a pandas object with the labels 0 to `count` in another order."""
+    labels = row_labels(result) if count > 1 else None
+    if labels is None or len(labels) != count or (labels[1:] > labels[:-1]).all():
         return False
-    return np.array_equal(np.sort(result.index), np.arange(len(result)))
+    return np.array_equal(np.sort(labels), np.arange(count))
 
 
 def columns_of(result: Any, count: int) -> Columns:
@@ -171,6 +180,8 @@ def _unwrap(value: Any) -> Any:
     if hasattr(value, "detach"):
         value = value.detach().cpu()
         value = value.float() if "bfloat16" in str(value.dtype) else value  # numpy has none
+    if hasattr(value, "iloc") and getattr(value, "hasnans", False) and value.dtype.kind in "iub":
+        return value.to_numpy(object)  # floats would round large integers
     for method in ("numpy", "toarray", "to_numpy", "__array__"):
         if hasattr(value, method) and not isinstance(value, np.generic):
             return np.asarray(getattr(value, method)())
@@ -195,7 +206,7 @@ def _json_value(value: Any) -> Any:
         return {field.name: _json_value(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if type(value).__name__ in ("NAType", "NaTType"):  # pandas' missing values
         return None
-    value = _unwrap(value)
+    value = value if getattr(value, "tzinfo", None) else _unwrap(value)  # numpy has no time zones
     if isinstance(value, np.ndarray | np.generic):
         if value.dtype.kind in "biuf":
             return value.copy()

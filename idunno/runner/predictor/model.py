@@ -14,7 +14,7 @@ import io
 import os
 import time
 import traceback
-from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from copy import deepcopy
 from functools import partial
 from pathlib import Path
@@ -52,6 +52,7 @@ from idunno.runner.predictor.batches import (
     columns_of,
     is_permuted,
     items_of,
+    row_labels,
     spec_of,
 )
 from idunno.runner.predictor.signature import ANY_OUTPUT, signature_for
@@ -227,7 +228,7 @@ class PredictorModel(BatchedModel):
         if predictor.stream_only:
             return list(map(self._collect_stream, items_of(predictor.form, batch)))
         result = self._call_predict(batch)
-        return self._in_input_order(result, given) if predictor.form == "frame" and is_permuted(result) else result
+        return self._in_input_order(result, given) if predictor.form == "frame" else result
 
     def _call_predict(self, batch: object) -> Any:
         return (
@@ -237,11 +238,14 @@ class PredictorModel(BatchedModel):
     def _in_input_order(self, result: Any, given: Mapping[str, Array]) -> Any:
         """A sorted frame still has its input's index. The result of a lookup has the keys as its
         index, which may look the same: but then a row that is run alone keeps its key."""
-        if len(result) != len(next(iter(given.values()))):
-            return result
-        row = int(np.argmax(result.index))
-        alone = self._call_predict(batch_of("frame", self.signature.inputs, invariance.take(given, [row])))
-        return result.sort_index() if hasattr(alone, "iloc") and list(alone.index) == [0] else result
+        count, parts = len(next(iter(given.values()))), dict(_parts(result))
+        for name, part in parts.items():
+            if is_permuted(part, count) and (labels := row_labels(part)) is not None:
+                row = invariance.take(given, [int(np.argmax(labels))])
+                alone = dict(_parts(self._call_predict(batch_of("frame", self.signature.inputs, row)))).get(name)
+                if np.array_equal(row_labels(alone), [0]):  # type: ignore[arg-type]
+                    parts[name] = part.iloc[np.argsort(labels)]
+        return parts if isinstance(result, dict) else parts[None]
 
     def _collect_stream(self, item: object) -> object:
         """The whole output of a stream: its strings joined, or else the list of its chunks."""
@@ -344,6 +348,10 @@ class PredictorModel(BatchedModel):
                 bug = causes[0]
         if bug is not None:
             raise ModelFailed(f"its code has a bug: {reason(bug, self._folder)}") from bug
+
+
+def _parts(result: Any) -> Iterable[tuple[Any, Any]]:
+    return result.items() if isinstance(result, dict) else [(None, result)]
 
 
 def _close(chunks: Iterator[Any]) -> None:

@@ -32,9 +32,10 @@ class Categories:
         import pandas
 
         for name, column in self._columns.items():
-            if column.holds_objects or frame[name].dtype.kind not in "biuf":
+            is_object = column.holds_objects or (column.holds_booleans and frame[name].dtype.kind != "b")
+            if is_object or frame[name].dtype.kind not in "biuf":
                 cells = map_distinct(column.as_trained, frame[name].tolist())
-                frame[name] = pandas.Series(cells, frame.index, object if column.holds_objects else None)
+                frame[name] = pandas.Series(cells, frame.index, object if is_object else None)
         return frame
 
     def note(self, columns: Mapping[str, Any]) -> str:
@@ -88,6 +89,7 @@ class _Column:
         self._known, self._marker = {one for one in known if not _is_missing(one)}, marker
         words = sorted((one for one in self._known if isinstance(one, str)), key=lambda word: (-len(word), word))
         self.holds_objects = bool(words) or not known
+        self.holds_booleans = any(isinstance(one, bool) for one in known)  # objects, beside a missing value
         self._by_number = {number(word): word for word in words}  # of "01" and "1" the shorter one
         # A category with blanks shows that blanks matter.
         self._by_bare = {} if any(word != word.strip() for word in words) else {_bare(word): word for word in words}

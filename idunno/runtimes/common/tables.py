@@ -63,7 +63,18 @@ def predict_of(model: Any, api: str) -> Callable[[Any], Any]:
             f"the file holds a {type(model).__name__}, which has no method {api or 'predict'}: name another by --api, or "
             "write a model.py"
         )
+    if lists_targets(model, methods[""]):
+        return lambda batch: [list(row) for row in zip(*method(batch), strict=True)]
     return method  # type: ignore[no-any-return]
+
+
+def lists_targets(model: Any, method: str) -> bool:
+    """Whether the method returns an array for each target, and so no item for each row."""
+    return (
+        method in ("predict_proba", "predict_log_proba")
+        and isinstance(getattr(model, "classes_", None), list)
+        and (type(model).__name__ != "ClassifierChain")
+    )
 
 
 def labels_of(model: Any) -> list[str]:

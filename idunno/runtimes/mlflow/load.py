@@ -18,6 +18,7 @@ from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.parameters import shown_default
 from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column, Parameter, Signature, TensorSpec
 from idunno.runtimes.common.row_wise import why_independent
+from idunno.runtimes.common.tables import lists_targets
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.mlflow.scoring import Scoring
 from idunno.runtimes.sklearn.load import of_estimator
@@ -60,7 +61,7 @@ def of_folder(folder: Path, setup: Setup) -> Predictor:
     predict = partial(_with_params, model)
     predictor = replace(
         _predictor(model, predict, folder, setup.signature),
-        independent=why_independent(inner),
+        independent="" if lists_targets(inner, method) else why_independent(inner),
         parameters=_parameters(model),
         invoke=Scoring(model, predict).invoke,
         mlflow_version=mlflow.__version__,

@@ -36,6 +36,7 @@ def node_python(library_path: str = "") -> NodePython:
     path = list(dict.fromkeys(os.path.abspath(entry) for entry in entries if entry))
     libraries = [os.path.join(prefix, name) for prefix in (sys.base_prefix, sys.prefix) for name in ("lib", "lib64")]
     read = [*SYSTEM, *libraries, os.path.dirname(idunno.__file__), *filter(os.path.isabs, library_path.split(":"))]
+    read.append(os.path.join(sys.base_prefix, "share", "zoneinfo"))  # conda's Python has its own time zones
     listed = []
     for entry in map(Path, path):
         if entry.name in SITES or not entry.is_dir() or any(entry.is_relative_to(one) for one in libraries):

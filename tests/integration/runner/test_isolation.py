@@ -226,6 +226,7 @@ def test_a_table_with_missing_values_gets_the_outputs_of_the_whole_table(serve, 
         "batch.x.rolling(3, min_periods=1).mean()",
         "batch.groupby('customer').x.transform('mean')",
         "batch.customer.duplicated()",
+        "batch.groupby('customer').x.mean()",
         "batch.sort_values('x').x.cumsum().sort_index()",
         "pandas.to_datetime(batch.day).dt.month",
     ],
@@ -238,6 +239,37 @@ def test_a_job_whose_rows_belong_together_is_one_call(serve, returned):
     served([{"customer": n, "x": 0, "day": f"2025-0{n}-01"} for n in (1, 2)])  # another caller's rows may pass
     expected = eval(returned, {"batch": frame, "pandas": pandas}).tolist()  # noqa: S307
     assert served(frame.to_csv(index=False), "csv", task_rows=50) == expected
+
+
+@pytest.mark.parametrize("returned", ["rolled", "{'output': rolled}"])
+def test_outputs_of_groupby_rolling_belong_to_their_rows(serve, returned):
+    rolled = "rolled = batch.groupby('k').x.rolling(2, min_periods=1).sum()"
+    code = f"def predict(batch: pd.DataFrame):\n    {rolled}\n    return {returned}"
+    served, rows = serve(code), [{"k": "b", "x": 1}, {"k": "a", "x": 2}, {"k": "b", "x": 4}]
+    expected = [1, 2, 5] if returned == "rolled" else [{"output": x} for x in (1, 2, 5)]
+    assert served(rows) == Process(served.child.model())(rows)[0] == expected
+
+
+def test_no_column_is_kept_beside_outputs_that_are_sorted_without_their_index(serve):
+    served = serve("def predict(batch: pd.DataFrame): return batch.x.sort_values().cumsum().to_numpy()")
+    assert served("id,x\na,4\nb,1\nc,2\n", "csv") == [1, 3, 7]
+    assert "order" in served.note
+    with pytest.raises(ValueError, match="order"):
+        served("id,x\na,4\nb,1\nc,2\n", "csv", keep=("id",))
+
+
+def test_a_task_whose_rows_all_fail_ends_early_and_names_a_withheld_column(serve):
+    served = serve(CALLS.format("pd.DataFrame", "batch['id']"))
+    calls = calls_of(served)
+    with pytest.raises(ValueError, match="kept column id"):
+        served("id,x\n" + "a,1\n" * 3000, "csv", keep=("id",))
+    assert len(calls) < 400
+
+
+def test_large_integers_and_time_zones_survive_in_outputs(serve):
+    code = "import pandas\ndef predict(batch: pd.DataFrame): return batch.assign(at=pandas.Timestamp('2026-03-04T00:00+01:00'))"
+    first, second = serve(code)([{"id": 2**60 + 1}, {"id": None}])
+    assert (first, second["id"]) == ({"id": 2**60 + 1, "at": "2026-03-04T00:00:00+01:00"}, None)
 
 
 def test_a_job_of_one_call_fails_as_a_whole(serve):

@@ -1,4 +1,5 @@
 # A model that takes a DataFrame gets what pandas reads from the whole file, however it is split.
+import contextlib
 import gc
 import io
 import json
@@ -249,3 +250,20 @@ def test_a_marker_in_a_declared_column_of_json_is_a_missing_value_and_not_zero(s
 def test_a_date_that_is_stored_as_a_number_has_lost_its_leading_zero(saved):
     chunks = read_all(saved('{"at": 1032026}'), dated("%d%m%Y"), kind="json")
     assert frame_of(chunks)["at"].tolist() == [datetime(2026, 3, 1)]
+
+
+@pytest.mark.parametrize("header", ["city,2023,2024", "city,age,0", "city,inf,gdp"])
+def test_a_header_may_have_numbers(saved, header):
+    content = f"{header}\nBonn,1,2.5\nUlm,3,4\n"
+    assert_frame_equal(frame_of(read_all(saved(content), FRAME)), pd.read_csv(io.StringIO(content)))
+
+
+def test_a_first_line_like_the_others_is_a_row_with_a_note(saved):
+    path = saved("Bonn,2023,2024\nUlm,2021,2022\n")
+    assert (planned(path, FRAME)[0], bool(planned(path, FRAME)[2])) == (2, True)
+
+
+def test_a_file_that_pyarrow_cannot_read_back_is_refused(tmp_path):
+    pd.DataFrame({"band": pd.cut([1, 2, 3], 2)}).to_feather(tmp_path / "t")
+    with contextlib.suppress(InvalidArgument):  # a later pyarrow may read it
+        assert len(frame_of(read_all(tmp_path / "t", FRAME))) == 3
