@@ -28,6 +28,8 @@ class Frame:
             count = len(range(len(self))[rows])
             if count == len(self):
                 return self
+        elif len(self) == len(rows) == 1:  # a request of one row, which is sampled
+            return self
         else:
             rows, count = np.asarray(rows, int), len(rows)
         return Frame({name: column[rows] for name, column in self.columns.items()}, count)
