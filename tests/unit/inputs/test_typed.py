@@ -1,5 +1,4 @@
 # A model that takes a DataFrame gets what pandas reads from the whole file, however it is split.
-import contextlib
 import gc
 import io
 import json
@@ -265,5 +264,10 @@ def test_a_first_line_like_the_others_is_a_row_with_a_note(saved):
 
 def test_a_file_that_pyarrow_cannot_read_back_is_refused(tmp_path):
     pd.DataFrame({"band": pd.cut([1, 2, 3], 2)}).to_feather(tmp_path / "t")
-    with contextlib.suppress(InvalidArgument):  # a later pyarrow may read it
-        assert len(frame_of(read_all(tmp_path / "t", FRAME))) == 3
+    try:
+        expected = pd.read_feather(tmp_path / "t")
+    except TypeError:
+        with pytest.raises(InvalidArgument):
+            read_all(tmp_path / "t", FRAME)
+    else:  # a later pyarrow may
+        assert_frame_equal(frame_of(read_all(tmp_path / "t", FRAME)), expected)
