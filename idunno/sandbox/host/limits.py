@@ -78,7 +78,8 @@ async def exceeded_limit(pid: int, folder: str, limits: Limits) -> str:
             if stored > quota:
                 why = "sandbox_disk in node.toml" if quota == limits.disk_bytes else "the disk is nearly full"
                 return f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(quota)} ({why})"
-            is_stale, disk_due_s = False, loop.time() + min(IDLE_S, (quota - stored) / DISK_BYTES_PER_S)
+            # A process that has just worked may still write megabytes before its next tick.
+            is_stale, disk_due_s = ticks != before, loop.time() + min(IDLE_S, (quota - stored) / DISK_BYTES_PER_S)
         left = limits.memory_bytes - resident - in_files
         if left < 0:
             return (
