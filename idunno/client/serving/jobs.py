@@ -14,14 +14,14 @@ import logging
 import os
 import tempfile
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import Corrupt, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed, NotFound
+from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.client.connection.base import JOB_S, POLL_PAUSE_S, TRANSFER_S, Deadline, new_request
 from idunno.client.files.local_files import find_same_file, in_thread, replacing_aside
 from idunno.client.files.sources import local_path
@@ -31,11 +31,11 @@ from idunno.client.serving.failures import FinishedJob, by_reason, check_deploye
 from idunno.client.serving.job_input import kind_of_stored, stored_name
 from idunno.client.serving.models import Models
 from idunno.client.serving.python_input import index_of, open_path, open_value
+from idunno.client.serving.result_parts import blocks_of, in_batches, lines_of, run_from
 from idunno.client.tables.formats import JSON_LINES, format_of, new_table
 from idunno.features.tracing.client import join_trace
 from idunno.models import options, parameters, results
 from idunno.models.options import Options
-from idunno.models.results import Block
 from idunno.models.signature import takes_files
 from idunno.scheduler.api.calls import (
     CANCEL,
@@ -70,14 +70,6 @@ FETCH_AHEAD: Final = 4
 """The number of parts that are fetched at once, which hides the round trips of small ones."""
 SPOOL_BYTES: Final = 4 * 1024 * 1024
 """The most that one part takes in memory. At most FETCH_AHEAD + 1 parts are there at once."""
-BATCH_BYTES: Final = 64 * 1024
-"""The size of the batches in which results are handed on. To hand a single one from thread to
-thread costs 0.5 ms."""
-TABLE_BATCH_BYTES: Final = 1024 * 1024
-"""Of the lines that become one block of a table. That many are fewer than BLOCK_ROWS_MAX."""
-LINE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The limit for one row's output as JSON. A longer one is refused, because it could fill the
-memory."""
 REASON_POLL_S: Final = 2.0
 """A long poll ends when the job changes, but not when the reason for its waiting changes. The user
 learns of a new reason at most this much later."""
@@ -467,7 +459,7 @@ class Jobs(Models):
     async def _result_batches(
         self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
     ) -> AsyncGenerator[list[dict[str, Any]], None]:
-        """The same rows as `results`, in batches of those that are there, up to BATCH_BYTES."""
+        """The same rows as `results`, in batches of those that are there."""
         last: JobInfo | None = None
 
         def on_info(info: JobInfo) -> None:
@@ -528,7 +520,7 @@ class Jobs(Models):
         with await asyncio.to_thread(new_table, keep) as table:
             async with aclosing(self._parts(job, deadline, progress)) as parts:
                 async for part, file in parts:
-                    await in_thread(table.extend, _blocks_of(part, file))
+                    await in_thread(table.extend, blocks_of(part, file))
             last = await self._call(OUTPUTS, JobRequest(job, first=table.rows, columnar=True), deadline)
             _check_was_read(last.job)
             signature = await self._signature_of(last.job.model, last.model_version, deadline)
@@ -555,7 +547,7 @@ class Jobs(Models):
     ) -> AsyncGenerator[list[bytes], None]:
         async with aclosing(self._parts(_id_of(job), self._deadline(JOB_S), progress)) as parts:
             async for part, file in parts:
-                for batch in _batches(_lines_of(part, file)):
+                for batch in in_batches(lines_of(part, file)):
                     yield batch
 
     async def _parts(
@@ -581,7 +573,7 @@ class Jobs(Models):
             finished = info.state in FINISHED
             more = response.more and bool(response.outputs)
             until = response.outputs[-1].last if more else info.queries
-            run = _run_from(first, response.outputs, info if finished else None, until)
+            run = run_from(first, response.outputs, info if finished else None, until)
             if run:
                 first = run[-1].last
                 yield run
@@ -632,69 +624,3 @@ class Jobs(Models):
 def _check_was_read(job: JobInfo) -> None:
     if job.state == "failed" and not job.queries:  # there is no row that could have the error
         raise ModelFailed(f"job {job.job} failed: {job.reason}")
-
-
-def _lines_of(part: OutputInfo, file: IO[bytes] | None) -> Iterator[bytes]:
-    """The lines of a part, each with its newline."""
-    if file is None or results.is_columnar(file):
-        for block in _blocks_of(part, file):
-            for some in results.lines(block):
-                yield from some.splitlines(keepends=True)
-        return
-    while line := file.readline(LINE_BYTES_MAX):
-        if len(line) == LINE_BYTES_MAX:
-            raise Corrupt(f"{part.name} has a line of more than {LINE_BYTES_MAX} bytes: fetch it with `get`")
-        yield line if line.endswith(b"\n") else line + b"\n"
-
-
-def _blocks_of(part: OutputInfo, file: IO[bytes] | None) -> Iterator[Block]:
-    if file is None:
-        for first in range(part.first, part.last, results.BLOCK_ROWS_MAX):
-            count = min(results.BLOCK_ROWS_MAX, part.last - first)
-            yield Block(first, count, errors=dict.fromkeys(range(count), part.error))
-    elif results.is_columnar(file):
-        yield from results.blocks(file)
-    else:
-        first = part.first
-        for lines in _batches(_lines_of(part, file), TABLE_BATCH_BYTES):
-            yield results.of_lines(first, lines)
-            first += len(lines)
-
-
-def _batches(lines: Iterator[bytes], most_bytes: int = BATCH_BYTES) -> Iterator[list[bytes]]:
-    """Group the lines. A batch ends with the line that brings it to `most_bytes`."""
-    batch: list[bytes] = []
-    size = 0
-    for line in lines:
-        batch.append(line)
-        size += len(line)
-        if size >= most_bytes:
-            yield batch
-            batch, size = [], 0
-    if batch:
-        yield batch
-
-
-def _run_from(first: int, outputs: Sequence[OutputInfo], finished: JobInfo | None, until: int) -> list[OutputInfo]:
-    """The parts that follow from row `first` on without a gap.
-
-    In a `finished` job, each gap up to `until` becomes a part whose error is the job's reason.
-    """
-    run: list[OutputInfo] = []
-    for part in sorted(outputs, key=lambda part: part.first):
-        if part.last <= first or not (part.name or part.error):
-            continue  # given out before, or not done yet
-        if part.first != first:
-            if finished is None:
-                break
-            run.append(_gap(first, part.first, finished))
-        run.append(part)
-        first = part.last
-    if finished is not None and first < until:
-        run.append(_gap(first, until, finished))
-    return run
-
-
-def _gap(first: int, last: int, job: JobInfo) -> OutputInfo:
-    why = f"job {job.state}: {job.reason}" if job.reason else f"job {job.state}"
-    return OutputInfo(task=-1, first=first, last=last, error=why)
