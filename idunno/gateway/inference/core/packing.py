@@ -13,21 +13,10 @@ import msgspec
 
 from idunno.gateway.inference.core.request import ROWS_MAX, ModelRoute, PackedRows
 from idunno.inputs.common.shapes import Shape, fitted, is_one_row
+from idunno.models.results import CODES
 from idunno.models.signature import Signature, TensorSpec, row_size
 
-STRUCT_CODES: Final = {
-    "float16": "e",
-    "float32": "f",
-    "float64": "d",
-    "int8": "b",
-    "int16": "h",
-    "int32": "i",
-    "int64": "q",
-    "uint8": "B",
-    "uint16": "H",
-    "uint32": "I",
-    "uint64": "Q",
-}
+STRUCT_CODES: Final = {name: code for name, code in CODES.items() if name != "bool"}
 """The types of numbers as `struct` names them."""
 _EXACT_MAX: Final = 2**53
 """Floats hold integers exactly up to this. Above it, rounding depends on the other values."""

@@ -23,6 +23,7 @@ import msgspec
 from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
 from idunno.gateway.inference.core.packing import STRUCT_CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, ModelRoute, PackedRows
+from idunno.models import results
 from idunno.models.signature import (
     BYTES,
     IMAGE,
@@ -44,7 +45,7 @@ DATATYPES: Final = {
 }
 """Every other type is BYTES: strings, and non-tensor values as JSON strings."""
 TYPES: Final = {name: type_ for type_, name in DATATYPES.items()} | {"BYTES": TEXT}
-ITEM_CODES: Final = STRUCT_CODES | {"bool": "?"}
+ITEM_CODES: Final = results.CODES
 ITEM_BYTES: Final = {type_: struct.calcsize(f"<{code}") for type_, code in ITEM_CODES.items()}
 OUTPUTS_MAX: Final = 1000
 """The limit on outputs per response. A request may name the same output repeatedly."""
