@@ -166,3 +166,12 @@ def test_the_ring_keeps_the_newest_records_that_are_intact(page):
     for number in range(1, 12):
         page.put(Record(number, 1, bytes([number]) * 900_000))
     assert [(record.at_s, set(record.content)) for record in page.records()] == [(n, {n}) for n in (11, 10, 9, 8)]
+
+
+def test_a_renamed_output_differs_and_an_added_one_does_not(recorded, replayed):
+    def returning(fields):
+        return function("list[dict]", f"return [{fields} for row in batch]")
+
+    Process(recorded(returning("{'hi': 'yes'}")).child.model())([{"a": 1}])
+    assert replayed(returning("{'high': 'yes'}")) == {"rows": 1, "outputs": 1}
+    assert replayed(returning("{'hi': 'yes', 'score': 0.5}")) == {"rows": 1}
