@@ -39,6 +39,7 @@ nav:
           - guides/training.md
       - Get predictions:
           - guides/http.md
+          - guides/openai-api.md
           - guides/open-inference-protocol.md
           - guides/python-client.md
           - guides/command-line.md

@@ -156,11 +156,15 @@ class Process:
         self._link.respond(ControlResponse(invite.id, invitation=await self.dispatcher.inbound.invite(invite.node)))
 
     async def _drain(self, grace_s: float) -> None:
-        stopping = Unavailable("this node is stopping: send the request to another one")
+        def fail_all() -> None:
+            stopping = Unavailable("this node is stopping: send the request to another one")
+            self.service.streams.fail_all(stopping)
+            self.service.calls.fail_all(stopping)
+
         # Before the connections are closed, so that clients of streams get the error.
-        asyncio.get_running_loop().call_later(grace_s / 2, self.service.streams.fail_all, stopping)
+        asyncio.get_running_loop().call_later(grace_s / 2, fail_all)
         await asyncio.gather(*(server.close(grace_s) for server in self._servers))
-        self.service.streams.fail_all(stopping)
+        fail_all()
         self.ended.set()
 
 

@@ -29,6 +29,8 @@ from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.native.scrapes import scrape
 from idunno.gateway.protocols.oip.repository import Repository
 from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, read_here
+from idunno.gateway.protocols.openai import errors as openai_errors
+from idunno.gateway.protocols.openai import routes as openai
 from idunno.wire.calls import Role
 
 OTHER_DESCRIPTORS: Final = 64
@@ -99,6 +101,8 @@ class HttpServer(Server):
             bytes_max=max(config.BODY_BYTES_MAX, min(config.MEMORY_BYTES_MAX, memory) // share),
         )
         self._site.refusal = refusal
+        if refusal is request.refusal:
+            self._site.below = openai_errors.PREFIX, openai_errors.refusal
         self._site.store_durable = None if connect is no_node else durable.submit
         if address.protocol == GRPC:
             from idunno.gateway.protocols.grpc.connection import GrpcConnection
@@ -111,4 +115,4 @@ def own_routes(
 ) -> list[HttpRoute]:
     oip = OipRoutes(service, read_large)
     routes = [*NativeRoutes(service).routes(), *oip.routes(), *Repository(clients, oip.reply).routes(), durable.route()]
-    return with_document([*routes, *mlflow.routes(service)])
+    return with_document([*routes, *mlflow.routes(service), *openai.routes(service)])

@@ -24,6 +24,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     # For requests: as `params`, but those that the model does not declare are ignored.
     offered: dict[str, Any] = {}
     invocation: str = ""  # the content type of a request to /invocations, which MLflow reads itself
+    api: str = ""  # the endpoint of the OpenAI API that a request, or each line of a job, is for
 
     @property
     def keeps_columns(self) -> bool:

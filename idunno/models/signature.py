@@ -162,6 +162,11 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     typed: bool = False  # clients send tables as Arrow; False: stored by a release that sent dates as text
     accelerate: bool = True  # False: model.toml forbids a compiled form of the model
     execution: str = ""  # whether a compiled form of the model runs, and why; for users to read
+    task: str = ""  # by the name of the Hugging Face Hub, such as "text-classification"
+    source: str = ""  # where the model came from, as in "hf:ORG/NAME@COMMIT"
+    endpoints: tuple[str, ...] = ()  # those of the OpenAI API that it serves (openai.py)
+    created_s: int = 0  # of a model with endpoints: the Unix time of its first load
+    probes: tuple[tuple[float, ...], ...] = ()  # an embedding model's vectors of a few fixed texts
 
     @property
     def image(self) -> ImagePreprocessing | None:

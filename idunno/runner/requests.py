@@ -50,9 +50,11 @@ from idunno.runner import invocations, tensors
 from idunno.runner.batching import merging
 from idunno.runner.batching.merging import Groups
 from idunno.runner.bodies import BodyReader
+from idunno.runner.interface.calls import Calls, handler_of
 from idunno.runner.interface.model import Model, Resized, RowOutput
 from idunno.runner.interface.outputs import json_rows
 from idunno.runner.jobs.time_slicer import CHUNK_S
+from idunno.runner.predictor.model import PredictorModel
 from idunno.runner.request_batch import SIZE_HINT, Batch
 from idunno.runner.streams import Streams
 
@@ -75,6 +77,7 @@ class RequestHandler:
         self._pass_count = 0.0
         self._deadline_s = math.inf  # of the current batch
         self._bodies, self._chunk_size, self._streams = BodyReader(), ChunkSize(), Streams()
+        self._calls = Calls(lambda: activity.begin(time.monotonic()))  # the model's timeout is for each step
         self._json = msgspec.json.Encoder()
 
     def fileno(self) -> int:
@@ -94,9 +97,8 @@ class RequestHandler:
             response, data = self._stream(message, packet.data, began_s)
         else:
             response, data = self._run_batch(message, packet.data, began_s)
-        if self._streams:
-            self._streams.expire(began_s)
-            response = msgspec.structs.replace(response, open_streams=len(self._streams))
+        if self._streams or self._calls:
+            response = msgspec.structs.replace(response, open_streams=self._expire(began_s))
         self._activity.end(time.monotonic() - began_s)
         # A gateway that does not read has ended or hangs, so its clients get no response anyway.
         self._packets.send(encode(response), data)
@@ -104,11 +106,17 @@ class RequestHandler:
 
     def expire_streams(self) -> bool:
         """Call this now and then while no request comes. Returns whether any stream is open."""
-        if self._streams:
+        if self._streams or self._calls:
             self._activity.begin(time.monotonic())  # closing a generator may hang
-            self._streams.expire(time.monotonic())
+            self._expire(time.monotonic())
             self._activity.end(0.0)
-        return bool(self._streams)
+        return bool(self._streams or self._calls)
+
+    def _expire(self, now_s: float) -> int:
+        """Returns how many streams and calls stay open."""
+        self._streams.expire(now_s)
+        self._calls.expire(now_s)
+        return len(self._streams) + len(self._calls)
 
     def _run_batch(
         self, message: BatchRequest, data: memoryview, began_s: float
@@ -143,6 +151,10 @@ class RequestHandler:
     ) -> tuple[BatchResponse, Sequence[Bytes]]:
         model, notes, chunk = self._model(), dict[int, str](), None
         try:
+            if request.options and (api := options.decode(request.options).api):
+                handlers = model.handlers if isinstance(model, PredictorModel) else {}
+                line = self._calls.serve(request, data, handler_of(handlers, api))
+                return BatchResponse(request.id, [1], time.monotonic() - began_s, streamed=True), [line, b"\n"]
             if request.step in ("open", "try"):
                 batch = self._read_batch(request, data, model)
                 if batch.errors:

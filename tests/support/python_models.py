@@ -15,7 +15,10 @@ from idunno.gateway.channels.channel import _split_response
 from idunno.ipc.control import Count, Load, Refused, Run
 from idunno.ipc.inference import BodyRequest
 from idunno.models.kinds import find_model
+from idunno.models.kinds.repositories import Choices
+from idunno.models.openai import ApiError
 from idunno.models.options import Options, encode
+from idunno.runner.interface.calls import Calls
 from idunno.runner.main import ModelRunner
 from idunno.runner.requests import RequestHandler
 
@@ -25,8 +28,8 @@ HEAD = "from __future__ import annotations\nimport numpy as np\n"
 class Served:
     """A model whose files were copied as a deploy does it."""
 
-    def __init__(self, path: Path, work: Path, api: str = "") -> None:
-        found, self.work, self.child = find_model(path, api), work, ModelRunner()
+    def __init__(self, path: Path, work: Path, api: str = "", choices: Choices | None = None) -> None:
+        found, self.work, self.child = find_model(path, api, choices), work, ModelRunner()
         for file in found.files:
             copy = work / "model" / file.name
             copy.parent.mkdir(parents=True, exist_ok=True)
@@ -42,6 +45,19 @@ class Served:
         if isinstance(answer, Refused):
             raise ValueError(answer.text)
         return answer
+
+    def call(self, endpoint, file=b"", **body):
+        """The response to a request of the OpenAI API: its body, or the list of its events."""
+        calls = Calls()
+        call = calls.open(1, self.child.model().handlers[endpoint], {"model": "m", **body}, file)
+        while call.ending is None:
+            calls.advance([call])
+        ending, self.note = call.ending, call.ending.note
+        if (failure := ending.failure) is not None:
+            raise ApiError(failure.message, failure.status, code=failure.code, param=failure.param)
+        if call.events:
+            return [json.loads(bytes(event)) for event in call.events]
+        return json.loads(bytes(ending.json)) if ending.text is None else ending.text
 
     def __call__(self, content, kind="json", task_rows=0, **chosen):
         """For each query its output, or "error: ..."."""
@@ -95,12 +111,12 @@ def serve(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "dont_write_bytecode", sys.dont_write_bytecode)
     monkeypatch.setattr(os, "environ", dict(os.environ))
 
-    def load(model, toml="", api=""):
+    def load(model, toml="", api="", **choices):
         work = tmp_path / f"served-{len(os.listdir(tmp_path))}"
         if isinstance(model, str):
             files = {"model.py": HEAD + textwrap.dedent(model)} | ({"model.toml": toml} if toml else {})
             model = write(work / "given", files)
-        return Served(model, work, api)
+        return Served(model, work, api, Choices(**choices))
 
     yield load
     for name, module in list(sys.modules.items()):

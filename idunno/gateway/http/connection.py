@@ -56,6 +56,8 @@ class Site:
         self.connections: set[Connection] = set()
         self.connections_max = 0
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
+        # A prefix of paths with errors of their own, which have further headers.
+        self.below: tuple[bytes, Callable[[IdunnoError], tuple[int, bytes, bytes, bytes]]] | None = None
         self.store_durable: Callable[[Any], None] | None = None  # stores a prediction as a durable request
         self.heads: dict[bytes, Head] = {}  # the cache of parsed heads
         self.siblings: dict[bytes, Siblings] = {}  # of those heads, by their bytes without Content-Length

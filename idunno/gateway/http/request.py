@@ -40,6 +40,7 @@ REASONS: Final = {
     499: b"Client Closed Request",
     500: b"Internal Server Error",
     501: b"Not Implemented",
+    502: b"Bad Gateway",
     503: b"Service Unavailable",
     504: b"Gateway Timeout",
     507: b"Insufficient Storage",
@@ -103,8 +104,12 @@ class Request:
 
     def _refuse(self, error: IdunnoError) -> None:
         if not self.is_over:
-            status, body, kind = self.connection.refusal(error)
-            self.respond(body, status, kind, error_headers(error))
+            site, headers = self.connection.site, b""
+            if site.below is not None and self.target.startswith(site.below[0]):
+                status, body, kind, headers = site.below[1](error)
+            else:
+                status, body, kind = self.connection.refusal(error)
+            self.respond(body, status, kind, headers + error_headers(error))
 
     def handle(self, handler: Handler) -> None:
         """Call `handler`, and respond with the error that it raises."""

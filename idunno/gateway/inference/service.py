@@ -4,7 +4,7 @@
 # Rule 1: the service decides between application, rollout, stream, cache and circuit breaker, and
 #         records the statistics. The backend (dispatcher.py) queues, routes and retries.
 # Rule 2: a request that was packed for a version which has since been replaced is packed again.
-# Rule 3: streams bypass the cache, and are not replayed on shadows.
+# Rule 3: streams and calls (core/calls.py) bypass the cache, and are not replayed on shadows.
 from __future__ import annotations
 
 import asyncio
@@ -22,6 +22,7 @@ from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.runs import Applications, Run
 from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache
+from idunno.gateway.inference.core.calls import Calls, OpenCall
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, Entry, History
 from idunno.gateway.inference.core.packing import packer
 from idunno.gateway.inference.core.request import Backend, Body, ModelRoute, Outputs, PackedRows, RoundTrip, deadline_s
@@ -98,6 +99,7 @@ class InferenceService:
         self.history = History(clock, time.time, rng.getrandbits(32))
         self.applications = Applications(backend, self.cache, clock, _later)
         self.streams = Streams(backend, clock, _later, rng.getrandbits(62))
+        self.calls = Calls(backend, clock, _later, rng.getrandbits(62))
         self.clashes: frozenset[tuple[str, str]] = frozenset()
         """Aliases that hide a name of another owner, each with that name (base/aliases.py)."""
         self._models: dict[str, ModelEndpoint] = {}
@@ -130,11 +132,26 @@ class InferenceService:
         endpoint, body, version = request.endpoint, request.content, request.version
         assert isinstance(body, Body), "the model's process reads the input of a stream"
         if endpoint.plan is not None and not version:
-            version = self.applications.next_streaming_version(endpoint.plan)
+            version = self.applications.next_version(endpoint.plan, lambda signature: signature.streams)
         elif not request.skips_breaker:
             endpoint.breaker.check(request.model, request.started)
         request.operation = stream = self.streams.add(request, version)
         stream.start(body, "open" if streaming == "required" else "try")
+
+    def call(self, request: ClientRequest, api: str) -> None:
+        """Submit a request for this endpoint of the OpenAI API. It ends with an Answered."""
+        endpoint, version = request.endpoint, 0
+        try:
+            if endpoint.plan is not None:
+                version = self.applications.next_version(endpoint.plan, lambda signature: api in signature.endpoints)
+            else:
+                endpoint.breaker.check(request.model, request.started)
+        except IdunnoError as error:
+            request.finished = True
+            request.refuse(error)
+        else:
+            request.operation = call = self.calls.add(request, version)
+            call.start()
 
     def resolve(self, name: str) -> ModelEndpoint:
         """The application with this name, or else the model. Raises NotFound."""
@@ -227,7 +244,7 @@ class ClientRequest(StreamedRequest):
         self.service, self.endpoint = service, endpoint
         self.caller, self.began, self.traceparent = caller, began, traceparent
         self.number = 0  # in the history, which derives the request's id from it
-        self.operation: Run | Stream | None = None
+        self.operation: Run | Stream | OpenCall | None = None
         # Calling the base class would take a twentieth of a small request's time.
         self.model, self.content, self.version, self.values = endpoint.route.model, content, version, values
         self.client, self.deadline = client, now + endpoint.deadline_s
@@ -255,7 +272,7 @@ class ClientRequest(StreamedRequest):
     # -- what a transport calls --------------------------------------------------------------------
 
     def resume(self) -> None:
-        if isinstance(self.operation, Stream):
+        if isinstance(self.operation, Stream | OpenCall):
             self.operation.resume()
 
     def cancel(self) -> None:

@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from importlib import import_module
@@ -19,8 +19,9 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.version import VERSION
 from idunno.models import model_toml
 from idunno.models.columns import listed
-from idunno.models.kinds.files import REQUIREMENTS, made_file, toml_files
+from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file, toml_files
 from idunno.models.kinds.interface import Kind, ModelFile
+from idunno.models.kinds.repositories import Choices, Conversion, Repository, Selection
 from idunno.models.kinds.unknown import refusal
 
 GROUP: Final = "idunno.kinds"
@@ -49,6 +50,7 @@ class FoundModel:
     files: list[ModelFile]
     notes: list[str] = field(default_factory=list)
     """Warnings to show the user at deploy."""
+    conversion: Conversion | None = None
 
     @property
     def local(self) -> list[ModelFile]:
@@ -93,11 +95,11 @@ def plugins() -> dict[str, str]:
     return {one.name: one.value for one in entry_points(group=GROUP) if one.name not in BUILT_IN}
 
 
-def find_model(path: Path, api: str = "") -> FoundModel:
+def find_model(path: Path, api: str = "", choices: Choices | None = None) -> FoundModel:
     """The model in a file or folder. `api`: its entry point. Raises InvalidArgument, OSError."""
     path.stat()  # first, so that a missing file is reported as missing
     notes: list[str] = []
-    for one in _kinds(notes):
+    for one in () if choices else _kinds(notes):
         found = one.find(path, api)
         if found is None:
             continue
@@ -113,7 +115,35 @@ def find_model(path: Path, api: str = "") -> FoundModel:
             if found.requirements and REQUIREMENTS not in files:
                 files[REQUIREMENTS] = made_file(REQUIREMENTS, "\n".join([*found.requirements, ""]).encode())
         return FoundModel(one.name, list(files.values()), [*notes, *found.notes])
+    local = {file.name: file for file in (files_in(path) if path.is_dir() else [model_file(path, path.name)])}
+    folder, sizes = path if path.is_dir() else path.parent, {name: file.size for name, file in local.items()}
+    repository = Repository(str(path), sizes, lambda name: (folder / name).read_bytes())
+    if (selected := select(repository, choices or Choices())) is not None:
+        return assemble(*selected, [local[name] for name in selected[1].files])
     raise InvalidArgument("; ".join([refusal(path), *notes]))
+
+
+def select(repository: Repository, choices: Choices) -> tuple[Kind, Selection] | None:
+    """The kind that serves a repository, and what it needs of it. Raises InvalidArgument."""
+    for one in _kinds([]):
+        if one.select is not None and (selection := one.select(repository, choices)) is not None:
+            return one, selection
+    return None
+
+
+def assemble(of: Kind, selection: Selection, files: Sequence[ModelFile], source: str = "") -> FoundModel:
+    """The model with the selected `files`, which are on this machine."""
+    entry = {"entry": "", "api": "", "settings": dict(selection.settings), "source": source}
+    made = [made_file(ENTRY, json.dumps(entry).encode())]
+    if selection.requirements:
+        made.append(made_file(REQUIREMENTS, "\n".join([*selection.requirements, ""]).encode()))
+    return FoundModel(of.name, [*files, *made], list(selection.notes), selection.conversion)
+
+
+def settings_of(folder: Path) -> tuple[dict[str, Any], str]:
+    """The settings and the source of a model from a repository, in a worker's folder of it."""
+    entry = json.loads((folder / ENTRY).read_bytes()) if (folder / ENTRY).is_file() else {}
+    return entry.get("settings", {}), entry.get("source", "")
 
 
 def entry_of(folder: Path, of: Kind) -> tuple[Path, str]:

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, TypeAlias
 
+from idunno.models.kinds.repositories import Choices, Repository, Selection
+from idunno.models.openai import Handler
 from idunno.models.signature import Column, Parameter, Signature, TensorSpec
 
 Form: TypeAlias = Literal["array", "arrays", "frame", "texts", "images", "pictures", "bytes", "values"]
@@ -60,6 +62,10 @@ class Setup:
     """Around each call with synthetic inputs. It ends the process if the call takes too long."""
     on_mismatch: Callable[[], None] = lambda: None
     """Call it when `Predictor.fast` has turned itself off because it differed from `predict`."""
+    settings: Mapping[str, Any] = field(default_factory=dict)
+    """Those of the Selection, for a model from a repository."""
+    source: str = ""
+    """Where the model came from, as in "hf:ORG/NAME@COMMIT"."""
 
     @property
     def signature(self) -> Signature | None:
@@ -126,6 +132,10 @@ class Predictor:
     """Whether a compiled form of the model runs, and why; for users to read."""
     note_takes_columns: bool = False
     """`note` gets a dict of arrays by column, which costs far less than a DataFrame."""
+    task: str = ""
+    """What the model does, by the name of the Hugging Face Hub, such as "text-classification"."""
+    handlers: Mapping[str, Handler] = field(default_factory=dict)
+    """By endpoint: what answers requests of the OpenAI API."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,3 +148,6 @@ class Kind:
     """"module:function". The function takes a Setup and returns a Predictor."""
     runs_code: bool = True
     """Whether a model of this kind can run its deployer's code, or install packages."""
+    select: Callable[[Repository, Choices], Selection | None] | None = None
+    """As `find`, for a repository on the hub or in a folder. It is tried if no kind's `find`
+    recognises a path."""

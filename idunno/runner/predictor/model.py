@@ -29,7 +29,7 @@ from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models import model_toml
 from idunno.models.invocations import encode_error
-from idunno.models.kinds import entry_of, import_object, kind
+from idunno.models.kinds import entry_of, import_object, kind, settings_of
 from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
 from idunno.models.kinds.requirements import excluded_by_python
 from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_frame, takes_raw
@@ -55,6 +55,7 @@ from idunno.runner.predictor.batches import (
     row_labels,
     spec_of,
 )
+from idunno.runner.predictor.endpoints import with_endpoints
 from idunno.runner.predictor.signature import ANY_OUTPUT, signature_for
 from idunno.sandbox.child.confine import hint_for
 
@@ -119,10 +120,12 @@ class PredictorModel(BatchedModel):
 
     def __init__(self, kind: str, predictor: Predictor, setup: Setup) -> None:
         self._predictor, self._folder, self._watchdog = predictor, setup.folder, setup.watchdog
+        self.handlers = predictor.handlers
         signature = setup.signature
         if signature is None:
             signature = self._with_merging(signature_for(kind, predictor, metadata_files(str(setup.folder))))
-            signature = replace(signature, streams=predictor.stream is not None)
+            signature = replace(signature, streams=predictor.stream is not None, task=predictor.task)
+            signature = with_endpoints(replace(signature, source=setup.source), predictor.handlers, setup.watchdog)
             may_try = setup.prove and not predictor.stream_only and not any(p.required for p in predictor.parameters)
             if may_try and not takes_raw(signature):
                 signature = self._check_synthetic(signature)
@@ -394,4 +397,6 @@ def load_model(
     """
     model_kind = kind(runtime)
     entry, api = entry_of(Path(folder), model_kind)
-    return load(model_kind, Setup(Path(folder), entry, api, threads, signature, prove, on_mismatch=on_mismatch))
+    settings, source = settings_of(Path(folder)) if model_kind.select is not None else ({}, "")
+    setup = Setup(Path(folder), entry, api, threads, signature, prove, on_mismatch=on_mismatch)
+    return load(model_kind, dataclasses.replace(setup, settings=settings, source=source))

@@ -43,6 +43,7 @@ from idunno.gateway.inference.core.request import (
 )
 from idunno.gateway.inference.core.stream import Timer
 from idunno.models import envelopes, options
+from idunno.models.signature import Signature
 from idunno.scheduler.api.applications import Application, VariantStats, trial_of
 
 SHADOWS_MAX: Final = 256
@@ -115,12 +116,12 @@ class Applications:
         trial = route.of(route.rollout[0]) if route is not None and route.rollout and not version else None
         return [one for one in (route, trial) if one is not None]
 
-    def next_streaming_version(self, rollout: Plan) -> int:
-        """The canary if it is its turn and it can stream; else 0, for the version that serves."""
+    def next_version(self, rollout: Plan, can_serve: Callable[[Signature], bool]) -> int:
+        """The canary if it is its turn and it can serve; else 0, for the version that serves."""
         variant = next_variant(rollout.stages[0].serving).variant
         route = self.route(variant.model, variant.version)
-        can_stream = route is not None and route.state == "deployed" and route.signature and route.signature.streams
-        return variant.version if can_stream else 0
+        signature = route.signature if route is not None and route.state == "deployed" else None
+        return variant.version if signature is not None and can_serve(signature) else 0
 
     def submit(self, request: InferenceRequest, plan: Plan, max_age_s: int = 0) -> Run:
         """The request ends with an ApplicationResponse. `max_age_s`: the client's limit on the age

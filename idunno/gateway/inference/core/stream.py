@@ -141,10 +141,17 @@ class Stream:
             self._timer = None
 
 
+class StepSender(Protocol):
+    @property
+    def request(self) -> InferenceRequest: ...
+    def on_step_done(self, step: StepRequest, outputs: Outputs) -> None: ...
+    def on_step_failed(self, error: IdunnoError) -> None: ...
+
+
 class StepRequest(InferenceRequest):
     __slots__ = ("_stream", "can_read_logs", "pin")
 
-    def __init__(self, stream: Stream, content: StreamStep, deadline: float, version: int, pin: Pin | None) -> None:
+    def __init__(self, stream: StepSender, content: StreamStep, deadline: float, version: int, pin: Pin | None) -> None:
         request = stream.request
         super().__init__(request.model, content, client=request.client, deadline=deadline, version=version)
         self._stream, self.pin, self.can_read_logs = stream, pin, request.can_read_logs

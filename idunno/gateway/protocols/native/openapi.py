@@ -28,6 +28,14 @@ SUMMARIES: Final = {
     "GET /models/{model}/health": "The same as ping",
     "GET /models/{model}/version": "The MLflow version that runs the model",
     "GET /jobs/{job}": "State and result of a durable request",
+    "GET /v1/models": "List the models that the OpenAI API serves",
+    "GET /v1/models/{model}": "One of these models",
+    "POST /v1/embeddings": "Embed texts, as in the OpenAI API",
+    "POST /v1/rerank": "Sort documents by their relevance to a query, as in Cohere's and Jina's APIs",
+    "POST /v2/rerank": "The same as /v1/rerank",
+    "POST /v1/chat/completions": "Continue a conversation, as in the OpenAI API",
+    "POST /v1/completions": "Continue a text, as in the OpenAI API",
+    "POST /v1/audio/transcriptions": "Transcribe a recording, as in the OpenAI API",
     "GET /v2": "Name, version and extensions of the server",
     "GET /v2/health/live": "Server liveness",
     "GET /v2/health/ready": "Server readiness",
@@ -102,6 +110,17 @@ MLFLOW_ERROR: Final = {
     "type": "object",
     "properties": {"error_code": {"type": "string"}, "message": {"type": "string"}},
 }
+OPENAI_EXAMPLES: Final[dict[str, dict[str, Any]]] = {
+    "POST /v1/embeddings": {"model": "minilm", "input": ["a text"]},
+    **{f"POST /{v}/rerank": {"model": "ranker", "query": "a text", "documents": ["a", "b"]} for v in ("v1", "v2")},
+    "POST /v1/chat/completions": {"model": "chat", "messages": [{"role": "user", "content": "Hello"}]},
+    "POST /v1/completions": {"model": "chat", "prompt": "Once upon a time"},
+}
+OPENAI_FORMS: Final = ("POST /v1/audio/transcriptions",)
+OPENAI_ERROR: Final = {
+    "type": "object",
+    "properties": {"error": {"type": "object", "required": ["message", "type", "param", "code"]}},
+}
 INFERRED: Final[dict[str, Any]] = {
     "type": "object",
     "properties": {"model_name": {"type": "string"}, "model_version": {"type": "string"}, "outputs": TENSORS},
@@ -142,8 +161,12 @@ def _operation(method: str, path: str) -> dict[str, Any]:
         body = INVOCATION
     elif key.endswith("/infer"):
         body, schema = {"application/json": {"schema": INFER}}, INFERRED
+    elif key in OPENAI_EXAMPLES:
+        body = {"application/json": {"schema": {"type": "object"}, "example": OPENAI_EXAMPLES[key]}}
+    elif key in OPENAI_FORMS:
+        body = {"multipart/form-data": ROWS["multipart/form-data"]}
     content = {"application/json": {"schema": schema}}
-    error = MLFLOW_ERROR if path.startswith("/models/{model}/") else ERROR
+    error = MLFLOW_ERROR if path.startswith("/models/{model}/") else OPENAI_ERROR if path.startswith("/v1/") else ERROR
     if key == "POST /models/{model}":
         content["text/event-stream"] = {"schema": EVENTS}
     return {

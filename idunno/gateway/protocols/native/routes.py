@@ -24,7 +24,7 @@ from idunno.models.signature import batching_reason, call_timeout_s
 from idunno.wire.calls import Role
 
 EVENT_STREAM: Final = b"text/event-stream"
-_UNBUFFERED: Final = b"cache-control: no-store\r\nx-accel-buffering: no\r\n"
+UNBUFFERED: Final = b"cache-control: no-store\r\nx-accel-buffering: no\r\n"
 """Proxies such as nginx would hold the events back."""
 _refuses: Final = re.compile(rb"text/event-stream\s*;\s*q=0(\.0*)?\s*(,|$)").search
 _VERSION: Final = re.compile(rb"[?&]version=")
@@ -199,7 +199,7 @@ class _Events(_Values):
     def _send_headers(self) -> bool:
         self.request.id_header = self.service.history.header % self.number
         try:
-            self.request.begin_stream(EVENT_STREAM, _UNBUFFERED)
+            self.request.begin_stream(EVENT_STREAM, UNBUFFERED)
         except InvalidArgument as error:
             self.cancel()
             self.request.refuse(error)

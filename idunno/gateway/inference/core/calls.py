@@ -1,0 +1,208 @@
+# Requests of the OpenAI API (*calls*), from their first step in a model's process to their end
+# (docs/internals/decisions/0030-models-answer-the-openai-api.md).
+#
+# Rule 1: a call is opened by an ordinary request, which is queued, routed and retried like any
+#         other. If that does not end it, it is polled in that process.
+# Rule 2: one poll at a time carries all calls that this gateway has in a process.
+# Rule 3: a call whose process is lost begins again, unless its client has got an event.
+# Rule 4: the timeout is for each poll, not for the whole call.
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
+from idunno.gateway.inference.core.request import Backend, Body, InferenceRequest, Outputs, Pin, StreamStep
+from idunno.gateway.inference.core.stream import GRACE_S, PAUSE_S, StepRequest, StreamedRequest, Timer
+from idunno.ipc.calls import Ending, Poll, Progress, decode_progress, encode
+from idunno.models.openai import ApiError
+
+ATTEMPTS_MAX: Final = 2
+"""The call itself may have killed the process."""
+
+
+class Answered(Outputs, frozen=True, gc=False, kw_only=True):
+    """The result of a call."""
+
+    ending: Ending
+
+
+class Calls:
+    """The open calls of a gateway. `later(seconds, call)` sets a timer."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        clock: Callable[[], float],
+        later: Callable[[float, Callable[[], None]], Timer],
+        salt: int,
+    ) -> None:
+        self.backend, self.clock, self.later = backend, clock, later
+        self.open: set[OpenCall] = set()
+        self.pollers: dict[tuple[str, int, Pin], Poller] = {}
+        self._last_id = salt  # random, because a process serves the calls of all gateways
+
+    def next_id(self) -> int:
+        self._last_id += 1
+        return self._last_id
+
+    def add(self, request: StreamedRequest, version: int) -> OpenCall:
+        call = OpenCall(self, request, version)
+        self.open.add(call)
+        return call
+
+    def fail_all(self, error: IdunnoError) -> None:
+        for call in list(self.open):
+            call.fail(error)
+
+
+class OpenCall:
+    def __init__(self, calls: Calls, request: StreamedRequest, version: int) -> None:
+        assert isinstance(request.content, Body)
+        self._calls, self.request, self.body, self._version = calls, request, request.content, version
+        self.timeout_s = request.deadline - calls.clock()
+        self.id = self.events = self._attempts = 0
+        self.paused_at: float | None = None
+        self._opening: StepRequest | None = None
+        self._poller: Poller | None = None
+
+    def start(self) -> None:
+        self.id, self._poller, self._attempts = self._calls.next_id(), None, self._attempts + 1
+        step = StreamStep(
+            self.body.content, "", self.body.options, stream=self.id, step="open", sequence=0, keep_s=self.keep_s
+        )
+        self._opening = StepRequest(self, step, self._calls.clock() + self.timeout_s, self._version, None)
+        self._calls.backend.submit(self._opening)
+
+    @property
+    def keep_s(self) -> float:
+        return self.timeout_s + 2 * GRACE_S
+
+    def resume(self) -> None:
+        """The client has room again."""
+        self.paused_at = None
+
+    def cancel(self) -> None:
+        """The next poll closes its handler."""
+        self.request.finished = True
+        self._calls.open.discard(self)
+        if self._opening is not None and self._opening.trip is None:  # it is still queued
+            self._opening.finished = True
+
+    def fail(self, error: IdunnoError) -> None:
+        if not self.request.finished:
+            self.cancel()
+            self.request.failed(error)
+
+    def on_step_done(self, step: StepRequest, outputs: Outputs) -> None:
+        assert step.trip is not None
+        self._opening, self.request.trip = None, step.trip
+        try:
+            progress = _progress_in(outputs).get(self.id)
+        except IdunnoError as error:
+            return self.fail(error)
+        if progress is not None:
+            self.on_progress(progress, outputs.version, outputs.note)
+        if progress is None or progress.ending is None:
+            key = step.model, outputs.version, Pin(step.trip.worker, step.trip.process)
+            (self._calls.pollers.get(key) or Poller(self._calls, key, self)).add(self)
+        return None
+
+    def on_step_failed(self, error: IdunnoError) -> None:
+        self._opening = None
+        self.fail(error)
+
+    def on_progress(self, progress: Progress, version: int, note: str = "") -> None:
+        for event in progress.events:
+            self.events += 1
+            if not self.request.finished and not self.request.chunk(bytes(event)):
+                self.paused_at = self.paused_at or self._calls.clock()
+        if (ending := progress.ending) is None or self.request.finished:
+            return
+        if (failure := ending.failure) is not None:
+            self.fail(ApiError(failure.message, failure.status, code=failure.code, param=failure.param))
+        else:
+            self.cancel()
+            self.request.done(Answered(version, note="; ".join(filter(None, (ending.note, note))), ending=ending))
+
+    def on_lost(self, error: IdunnoError) -> None:
+        if self.events or self._attempts >= ATTEMPTS_MAX or self.request.finished:
+            self.fail(error)
+        else:
+            self.start()
+
+
+class Poller:
+    """Polls one process while it has calls of this gateway."""
+
+    def __init__(self, calls: Calls, key: tuple[str, int, Pin], first: OpenCall) -> None:
+        self._calls, self._key, self._open = calls, key, dict[int, OpenCall]()
+        self.request: InferenceRequest = first.request  # its steps count as this client's
+        self._options, self._timeout_s, self._keep_s = first.body.options, first.timeout_s, first.keep_s
+        self._pending: tuple[StepRequest, Timer] | None = None
+        calls.pollers[key] = self
+
+    def add(self, call: OpenCall) -> None:
+        self._open[call.id] = call
+        if self._pending is None:
+            self._poll()
+
+    def _poll(self) -> None:
+        if not self._open:
+            del self._calls.pollers[self._key]
+            return
+        poll, now = Poll({}, [], []), self._calls.clock()
+        for number, call in list(self._open.items()):
+            if call.paused_at is not None and now - call.paused_at > PAUSE_S:
+                call.fail(DeadlineExceeded(f"the client has not read the stream for {PAUSE_S:g} s"))
+            if call.request.finished:
+                poll.cancelled.append(self._open.pop(number).id)
+            elif call.paused_at is None:
+                poll.wanted[number] = call.events
+            else:
+                poll.paused.append(number)
+        model, version, pin = self._key
+        content = StreamStep(encode(poll), "", self._options, stream=0, step="next", sequence=0, keep_s=self._keep_s)
+        step = StepRequest(self, content, now + self._timeout_s, version, pin)
+        late = DeadlineExceeded(f"the process of model {model} has not responded for {self._timeout_s:.0f} s")
+        self._pending = step, self._calls.later(self._timeout_s + GRACE_S, lambda: self.on_step_failed(late))
+        self._calls.backend.submit(step)
+
+    def on_step_done(self, step: StepRequest, outputs: Outputs) -> None:
+        try:
+            found = _progress_in(outputs)
+        except IdunnoError as error:
+            return self.on_step_failed(error)
+        for number in self._open.keys() & found.keys():
+            call, progress = self._open[number], found[number]
+            if progress.is_lost or progress.ending is not None:
+                del self._open[number]
+            if progress.is_lost:
+                call.on_lost(Unavailable(f"the process of model {step.model} has lost this request: send it again"))
+            else:
+                call.on_progress(progress, outputs.version)
+        self._end_poll()
+        return self._poll()
+
+    def on_step_failed(self, error: IdunnoError) -> None:
+        self._end_poll()
+        del self._calls.pollers[self._key]
+        for call in self._open.values():
+            # A process that does not respond may still be computing it.
+            (call.fail if isinstance(error, DeadlineExceeded) else call.on_lost)(error)
+
+    def _end_poll(self) -> None:
+        assert self._pending is not None
+        (step, timer), self._pending = self._pending, None
+        step.finished = True
+        timer.cancel()
+
+
+def _progress_in(outputs: Outputs) -> dict[int, Progress]:
+    """Raises ModelFailed."""
+    try:
+        return {one.call: one for one in decode_progress(outputs.values[0])}
+    except (IdunnoError, IndexError, msgspec.MsgspecError) as error:
+        raise ModelFailed("the model's process sent a response that does not match the request") from error

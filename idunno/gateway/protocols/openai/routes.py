@@ -1,0 +1,183 @@
+# The routes of the OpenAI API that call a model (docs/guides/openai-api.md).
+#
+# Rule 1: the gateway reads only the model's name. The model's process reads the rest, and writes
+#         the response (models/openai.py).
+# Rule 2: the status is sent with the first event, so a refused prompt is an ordinary error.
+# Rule 3: a stream ends with [DONE] only if it is complete. Otherwise its last event is an error.
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, Final
+from urllib.parse import quote
+
+import msgspec
+
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound, NotReady
+from idunno.base.text import NOTE_CHARACTERS_MAX
+from idunno.gateway.http import forms
+from idunno.gateway.http.request import JSON, TEXT, Request
+from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.inference.core.calls import Answered
+from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
+from idunno.gateway.protocols.common.predictions import HttpPrediction, check_serves, wait_for_signature
+from idunno.gateway.protocols.native.routes import EVENT_STREAM, UNBUFFERED
+from idunno.ipc.calls import Opening, encode
+from idunno.models import options
+from idunno.models.openai import ENDPOINTS, RERANK, TRANSCRIPTIONS, ApiError, error_body, model_not_found
+from idunno.wire.calls import Role
+
+_OPTIONS: Final = {api: options.encode(options.Options(api=api)) for api in ENDPOINTS}
+
+
+class _Named(msgspec.Struct):
+    model: str
+
+
+_read_name: Final = msgspec.json.Decoder(_Named).decode
+
+
+def routes(service: InferenceService) -> Iterator[HttpRoute]:
+    yield HttpRoute("GET", "/v1/models", partial(_list, service=service))
+    yield HttpRoute("GET", "/v1/models/{model}", partial(_show, service=service))
+    for api in ENDPOINTS:
+        yield HttpRoute("POST", f"/v1/{api}", partial(_call, service=service, api=api), Role.USER)
+    yield HttpRoute("POST", "/v2/rerank", partial(_call, service=service, api=RERANK), Role.USER)  # Cohere's
+
+
+def resolve(service: InferenceService, name: str) -> ModelEndpoint:
+    """The model with this name, or the only one from this repository. Raises IdunnoError."""
+    if "/" in name:
+        found = [model for model, route in sorted(service.backend.routes.items()) if _repository(route) == name.lower()]
+        if len(found) > 1:
+            raise Conflict(f"several models are deployed from {name[:80]}: name one of {', '.join(found[:9])}")
+        name = found[0] if found else name
+    try:
+        endpoint = service.resolve(name)
+    except NotFound as error:
+        raise model_not_found(error) from error
+    if not endpoint.route.version:
+        raise ApiError(f"{name} is an application, which is served at /models/{name}: name a model", param="model")
+    return endpoint
+
+
+def check_api(route: ModelRoute, api: str) -> None:
+    """Raises IdunnoError unless the model serves this endpoint."""
+    if route.signature is None:
+        check_serves(route)
+        raise NotReady(f"this node does not know the signature of {route.model} yet: try again")
+    if api not in route.signature.endpoints:
+        paths = [*(f"/v1/{one}" for one in route.signature.endpoints), f"/models/{route.model}"]
+        raise ApiError(f"model {route.model} does not serve /v1/{api}: use {' or '.join(paths)}", param="model")
+
+
+def _repository(route: ModelRoute) -> str:
+    source = route.signature.source if route.signature is not None else ""
+    return source.removeprefix("hf:").partition("@")[0].lower()
+
+
+def _list(request: Request, service: InferenceService) -> None:
+    """Only the models that /v1 serves, because chat programs offer all that are listed."""
+    routes = [route for _, route in sorted(service.backend.routes.items()) if route.state == "deployed"]
+    if any(route.signature_pending for route in routes):
+        return wait_for_signature(request, partial(_list, service=service))
+    found = [_described(route) for route in routes if route.signature is not None and route.signature.endpoints]
+    return request.respond(msgspec.json.encode({"object": "list", "data": found}))
+
+
+def _show(request: Request, service: InferenceService, model: str) -> None:
+    route = resolve(service, model).route
+    if route.signature_pending:
+        return wait_for_signature(request, partial(_show, service=service, model=model))
+    if route.signature is None or not route.signature.endpoints:
+        raise model_not_found(NotFound(f"model {route.model} is not served below /v1: see /models/{route.model}"))
+    return request.respond(msgspec.json.encode(_described(route)))
+
+
+def _described(route: ModelRoute) -> dict[str, Any]:
+    signature = route.signature
+    assert signature is not None
+    return {
+        "id": route.model,
+        "object": "model",
+        "created": signature.created_s,
+        "owned_by": "idunno",
+        "version": route.version,
+        "task": signature.task,
+        "source": signature.source,
+        "endpoints": [f"/v1/{api}" for api in signature.endpoints],
+    }
+
+
+def _call(request: Request, service: InferenceService, api: str) -> None:
+    opening = _form(request) if api == TRANSCRIPTIONS else Opening(request.body.removeprefix(b"\xef\xbb\xbf"))
+    try:
+        name = _read_name(opening.body).model
+    except msgspec.ValidationError as error:
+        raise ApiError(f"the request must name a model: {error}", param="model") from error
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise ApiError(f"the body is not valid JSON: {error}") from error
+    endpoint = resolve(service, name)
+    if endpoint.route.signature_pending:
+        return wait_for_signature(request, partial(_call, service=service, api=api))
+    check_api(endpoint.route, api)
+    call = _Call(service, request, endpoint, Body(encode(opening), "", _OPTIONS[api]))
+    call.is_streaming, request.on_disconnect, request.on_drain = False, call.cancel, call.resume
+    return service.call(call, api)
+
+
+def _form(request: Request) -> Opening:
+    """Raises IdunnoError."""
+    kind = request.headers.get(b"content-type", b"")
+    if not kind.lower().startswith(b"multipart/form-data"):
+        raise ApiError("send a form with `file` and `model`, as in: curl -F file=@talk.mp3 -F model=NAME")
+    body, files = dict[str, Any](), []
+    for field in forms.fields(request.body, kind):
+        if field.name == "file":
+            files.append(field.content)
+        elif field.name.endswith("[]"):
+            body.setdefault(field.name, []).append(field.content.decode(errors="replace"))
+        else:
+            body[field.name] = field.content.decode(errors="replace")
+    if len(files) != 1 or not files[0]:
+        raise ApiError("the form must have one `file`, which is not empty", param="file")
+    return Opening(msgspec.json.encode({name.removesuffix("[]"): value for name, value in body.items()}), files[0])
+
+
+class _Call(HttpPrediction):
+    __slots__ = ("is_streaming",)
+    is_streaming: bool
+
+    def send_chunk(self, value: bytes) -> bool:
+        if not self.is_streaming:
+            self.request.id_header = self.service.history.header % self.number
+            try:
+                self.request.begin_stream(EVENT_STREAM, UNBUFFERED)
+            except InvalidArgument as error:
+                self.cancel()
+                self.request.refuse(error)
+                return False
+            self.is_streaming = True
+        return self.request.stream(b"data: %b\n\n" % value)
+
+    def write(self, outputs: Outputs) -> None:
+        assert isinstance(outputs, Answered)
+        ending = outputs.ending
+        if self.is_streaming or not (ending.json or ending.text is not None):
+            return self._end(b"[DONE]")
+        headers = b"idunno-version: %d\r\n" % outputs.version
+        if outputs.note:
+            headers += b"idunno-note: %b\r\n" % quote(outputs.note[:NOTE_CHARACTERS_MAX], safe=" ,:;").encode()
+        body, kind = (bytes(ending.json), JSON) if ending.text is None else (ending.text.encode(), TEXT)
+        return self.request.respond(body, 200, kind, headers)
+
+    def refuse(self, error: IdunnoError) -> None:
+        if self.is_streaming:
+            self._end(msgspec.json.encode(error_body(error)))
+        else:
+            super().refuse(error)
+
+    def _end(self, last: bytes) -> None:
+        self.send_chunk(last)
+        self.request.end_stream()

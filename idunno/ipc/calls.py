@@ -1,0 +1,63 @@
+# Requests of the OpenAI API (*calls*) between a gateway and a model's process. They travel as the
+# data of a StreamRequest whose options name an endpoint: "open" has a call, and "next" a Poll.
+# Each is answered by one line, a list of Progress.
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from idunno.base.errors import DecodeError
+
+Count = Annotated[int, msgspec.Meta(ge=0)]
+NO_JSON: Final = msgspec.Raw()
+"""Only this very object is left out of a message."""
+
+
+class Opening(msgspec.Struct, frozen=True, gc=False):
+    body: bytes  # JSON
+    file: bytes = b""
+
+
+class Poll(msgspec.Struct, frozen=True, gc=False):
+    """All calls that one gateway has in one process."""
+
+    wanted: dict[int, Count]  # by id: how many events have arrived, so that a lost response is repeated
+    paused: list[int] = []  # their clients have no room
+    cancelled: list[int] = []
+
+
+class Failure(msgspec.Struct, frozen=True, gc=False):
+    message: str
+    status: Annotated[int, msgspec.Meta(ge=400, le=599)]
+    code: str | None = None
+    param: str | None = None
+
+
+class Ending(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """A Reply (models/openai.py), or an error."""
+
+    json: msgspec.Raw = NO_JSON
+    text: str | None = None
+    failure: Failure | None = None
+    note: str = ""
+    prompt_tokens: Count = 0
+    completion_tokens: Count = 0
+
+
+class Progress(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    call: int
+    events: list[msgspec.Raw] = []
+    ending: Ending | None = None
+    is_lost: bool = False  # the process does not have this call
+
+
+encode: Final = msgspec.msgpack.Encoder().encode
+_PROGRESS: Final = msgspec.json.Decoder(list[Progress])
+
+
+def decode_progress(line: bytes) -> list[Progress]:
+    try:
+        return _PROGRESS.decode(line)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise DecodeError(f"{len(line)} bytes are not a response from a model: {error}") from error

@@ -1,0 +1,102 @@
+# The interface by which a model answers requests of the OpenAI API
+# (docs/internals/decisions/0030-models-answer-the-openai-api.md).
+#
+# Rule 1: a handler is a generator, and each step of it is short. Between two steps, the process
+#         serves other requests. Closing the generator cancels the request.
+# Rule 2: live requests and the lines of a batch go to the same handlers.
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias, TypeVar
+
+import msgspec
+
+from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
+
+EMBEDDINGS: Final = "embeddings"
+RERANK: Final = "rerank"
+CHAT: Final = "chat/completions"
+COMPLETIONS: Final = "completions"
+TRANSCRIPTIONS: Final = "audio/transcriptions"
+ENDPOINTS: Final = (EMBEDDINGS, RERANK, CHAT, COMPLETIONS, TRANSCRIPTIONS)
+"""Their paths below /v1/."""
+
+T = TypeVar("T")
+
+
+class Wait(enum.Enum):
+    WAIT = enum.auto()
+
+
+WAIT: Final = Wait.WAIT
+"""A handler yields this if another thread does its work. It is resumed after `Call.wake`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """One request, as its handler gets it."""
+
+    body: dict[str, Any]
+    """Without the fields that are null. The fields of a form are strings, or lists of them."""
+    file: bytes = b""
+    wake: Callable[[], None] = lambda: None
+    """Any thread may call it."""
+    is_live: bool = True
+    """False: it is part of a job, and should leave room for live requests."""
+
+    def read(self, fields: type[T]) -> T:
+        """The body as a struct. Raises ApiError."""
+        try:
+            return msgspec.convert(self.body, fields, strict=not self.file)
+        except msgspec.ValidationError as error:
+            param = str(error).rpartition("`$.")[2].rstrip("`") if "`$." in str(error) else None
+            raise ApiError(f"the request is not valid: {error}", param=param) from error
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """What a handler returns."""
+
+    body: dict[str, Any] | str | None = None
+    """JSON or plain text. None: the events were the response."""
+    note: str = ""
+    """A warning for the client, such as that its input was truncated."""
+    prompt_tokens: int = 0
+    completion_tokens: int = 0
+
+
+Steps: TypeAlias = Generator[dict[str, Any] | Wait | None, None, Reply]
+"""It yields an event of a streamed response, WAIT, or None after a part of its computation."""
+Handler: TypeAlias = Callable[[Call], Steps]
+
+
+class ApiError(InvalidArgument):
+    """An error with the status and the fields of the OpenAI API."""
+
+    def __init__(self, message: str, status: int = 400, *, code: str | None = None, param: str | None = None) -> None:
+        super().__init__(message)
+        self.api_code, self.param = code, param
+        self.http_status = status  # type: ignore[misc]
+        if status >= 500:
+            self.code = ModelFailed.code  # type: ignore[misc]
+
+
+def model_not_found(error: NotFound) -> ApiError:
+    return ApiError(str(error), 404, code="model_not_found", param="model")
+
+
+def status_of(error: IdunnoError) -> int:
+    """OpenAI's clients take 422 for their own mistake."""
+    return 500 if isinstance(error, ModelFailed) else error.http_status
+
+
+def error_body(error: IdunnoError) -> dict[str, Any]:
+    status = status_of(error)
+    kind = {401: "authentication_error", 403: "permission_error", 429: "rate_limit_error"}.get(status)
+    code, param = "invalid_api_key" if status == 401 else error.code.replace("-", "_"), None
+    if isinstance(error, ApiError):
+        code, param = error.api_code or code, error.param
+    kind = kind or ("server_error" if status >= 500 else "invalid_request_error")
+    return {"error": {"message": str(error), "type": kind, "param": param, "code": code}}

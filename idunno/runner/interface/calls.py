@@ -1,0 +1,194 @@
+# Runs the open requests of the OpenAI API (*calls*) in a model's process, a step at a time.
+#
+# Rule 1: handlers run only on the thread that makes all calls of the model, in turn. So a long
+#         request delays a short one by one step, and a timeout applies to each step.
+# Rule 2: `advance` returns soon, also while all calls wait for other threads, because the process
+#         takes no other request meanwhile.
+# Rule 3: every handler is closed: at its end, when it is cancelled, or when nobody polls it.
+from __future__ import annotations
+
+import math
+import threading
+import time
+import traceback
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import DecodeError, Exhausted, IdunnoError
+from idunno.base.text import one_line
+from idunno.ipc.calls import NO_JSON, Ending, Failure, Opening, Poll, Progress
+from idunno.ipc.inference import StreamRequest
+from idunno.models.openai import WAIT, ApiError, Call, Handler, Reply, Steps, status_of
+
+CALLS_MAX: Final = 256
+"""The limit of open calls in one process."""
+SLICE_S: Final = 0.02
+"""How long calls run, or wait for other threads, before the process takes the next request."""
+SILENT_S: Final = 600.0
+"""How long a call may wait without being woken: the timeout of OpenAI's clients."""
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class OpenCall:
+    __slots__ = ("dropped", "ending", "events", "expires_s", "stepped_s", "steps", "woken_s")
+
+    steps: Steps
+
+    def __init__(self) -> None:
+        self.events: list[msgspec.Raw] = []  # not yet known to have arrived
+        self.dropped = 0  # the number of earlier events
+        self.ending: Ending | None = None
+        self.stepped_s = self.woken_s = time.monotonic()  # `woken_s` is infinite while it waits
+        self.expires_s = math.inf
+
+
+class Calls:
+    """`on_step` is called before each step."""
+
+    def __init__(self, on_step: Callable[[], None] = lambda: None) -> None:
+        self._open: dict[int, OpenCall] = {}
+        self._woken, self._on_step, self._opened_s = threading.Event(), on_step, 0.0
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def open(self, number: int, handler: Handler, body: object, file: bytes = b"", *, is_live: bool = True) -> OpenCall:
+        """Raises Exhausted."""
+        if number in self._open:  # a retry continues the first attempt
+            return self._open[number]
+        if len(self._open) >= CALLS_MAX:
+            raise Exhausted(f"the model's process has {CALLS_MAX} open requests: try again later")
+        call = self._open[number] = OpenCall()
+        self._opened_s = call.stepped_s
+
+        def wake() -> None:
+            call.woken_s = min(call.woken_s, time.monotonic())
+            self._woken.set()
+
+        def steps() -> Steps:
+            if not isinstance(body, dict):
+                raise ApiError("the body must be a JSON object")
+            given = {name: value for name, value in body.items() if value is not None}
+            return (yield from handler(Call(given, file, wake, is_live)))
+
+        call.steps = steps()
+        return call
+
+    def close(self, number: int) -> None:
+        if (call := self._open.pop(number, None)) is not None:
+            try:
+                call.steps.close()
+            except Exception as error:  # noqa: BLE001 - no client waits for it
+                traceback.print_exception(error)
+
+    def expire(self, now_s: float) -> None:
+        """Close the calls of gateways that have gone."""
+        for number in [number for number, call in self._open.items() if call.expires_s < now_s]:
+            self.close(number)
+
+    def advance(self, calls: Collection[OpenCall], wait_s: float = SLICE_S) -> None:
+        """Run these calls for about SLICE_S, or until they wait. If none has anything to show
+        then, wait until one has, for `wait_s` at most."""
+        began_s = now_s = time.monotonic()
+        while now_s < began_s + SLICE_S:
+            self._woken.clear()
+            running = [one for one in calls if one.ending is None]
+            ready = [one for one in running if one.woken_s < math.inf or now_s - one.stepped_s > SILENT_S]
+            if ready:
+                self._step(min(ready, key=lambda one: one.stepped_s))
+            elif (
+                len(running) < len(calls)
+                or any(one.events for one in calls)
+                or self._has_other_work(now_s)
+                or not self._woken.wait(began_s + wait_s - now_s)
+            ):
+                return
+            now_s = time.monotonic()
+
+    def _has_other_work(self, now_s: float) -> bool:
+        """Whether another gateway's poll would get something. A call that was woken long ago is
+        paused, or has lost its gateway."""
+        return any(now_s - 2 * SLICE_S < one.woken_s < math.inf for one in self._open.values())
+
+    def _step(self, call: OpenCall) -> None:
+        self._on_step()
+        is_silent, call.woken_s = call.woken_s == math.inf, math.inf  # first, so that no `wake` is lost
+        try:
+            if is_silent:
+                call.steps.close()
+                raise ApiError(f"the model has not worked on this request for {SILENT_S:g} s", 504)
+            step = next(call.steps)
+            if step is not WAIT:
+                call.woken_s = 0.0
+                call.events += () if step is None else [msgspec.Raw(_encode(step))]
+        except StopIteration as stop:
+            call.ending = _ending(stop.value)
+        except IdunnoError as error:
+            call.ending = failed(error)
+        except Exception as error:  # noqa: BLE001 - an engine's error must fail only this request
+            traceback.print_exception(error)
+            call.ending = failed(ApiError(f"the model failed: {type(error).__name__}: {error}", 500))
+        call.stepped_s = time.monotonic()
+
+    def serve(self, request: StreamRequest, data: memoryview, handler: Handler) -> bytes:
+        """The response to a gateway (ipc/calls.py). Raises IdunnoError."""
+        try:
+            if request.step == "open":
+                opening = msgspec.msgpack.decode(data, type=Opening)
+                self.open(request.stream, handler, msgspec.json.decode(opening.body), opening.file)
+                poll = Poll({request.stream: 0})
+            else:
+                poll = msgspec.msgpack.decode(data, type=Poll)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise DecodeError(f"the request is not valid JSON: {error}") from error
+        for number in poll.cancelled:
+            self.close(number)
+        wanted = {number: self._open[number] for number in poll.wanted if number in self._open}
+        for number, call in wanted.items():
+            del call.events[: poll.wanted[number] - call.dropped]
+            call.dropped = poll.wanted[number]
+        # Requests come in bursts, and those behind a waiting poll could not be opened.
+        wait_s = 0.0 if request.step == "open" else min(SLICE_S, time.monotonic() - self._opened_s)
+        self.advance(wanted.values(), wait_s if wanted or poll.paused else 0.0)
+        for number in self._open.keys() & {*wanted, *poll.paused}:
+            self._open[number].expires_s = time.monotonic() + request.keep_s
+        progress = [Progress(number, is_lost=True) for number in poll.wanted if number not in wanted]
+        for number, call in wanted.items():
+            if call.events or call.ending is not None:
+                progress.append(Progress(number, call.events, call.ending))
+            if call.ending is not None:
+                self.close(number)
+        return _encode(progress)
+
+
+def handler_of(handlers: Mapping[str, Handler], endpoint: str) -> Handler:
+    """Raises ApiError."""
+    if endpoint not in handlers:
+        raise ApiError(f"this version of the model does not serve /v1/{endpoint}")
+    return handlers[endpoint]
+
+
+def run(handler: Handler, body: dict[str, Any]) -> Ending:
+    """Run one call to its end, and serve nothing else meanwhile."""
+    calls = Calls()
+    call = calls.open(0, handler, body)
+    while call.ending is None:
+        call.events.clear()
+        calls.advance([call])
+    return call.ending
+
+
+def failed(error: IdunnoError) -> Ending:
+    code, param = (error.api_code, error.param) if isinstance(error, ApiError) else (error.code.replace("-", "_"), None)
+    return Ending(failure=Failure(one_line(str(error), characters_max=1000), status_of(error), code, param))
+
+
+def _ending(reply: Reply) -> Ending:
+    body, rest = reply.body, (reply.note, reply.prompt_tokens, reply.completion_tokens)
+    try:
+        json = msgspec.Raw(_encode(body)) if isinstance(body, dict) else NO_JSON
+    except (TypeError, ValueError, RecursionError) as error:
+        return failed(ApiError(f"the model's response cannot be written as JSON: {error}", 500))
+    return Ending(json, body if isinstance(body, str) else None, None, *rest)

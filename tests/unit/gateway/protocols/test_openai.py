@@ -1,0 +1,221 @@
+# The OpenAI API from the socket to the handlers, with the test in the place of the channel.
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections import defaultdict
+
+import msgspec
+import pytest
+
+from idunno.base.errors import IdunnoError, Unavailable
+from idunno.gateway.channels.channel import _stream_request, finish
+from idunno.gateway.inference.core.request import Chunk, RoundTrip
+from idunno.gateway.inference.core.stream import PAUSE_S
+from idunno.gateway.protocols.openai import errors
+from idunno.models import openai, options
+from idunno.models.openai import WAIT, ApiError, Reply
+from idunno.runner.interface import calls
+from tests.support.fake_gateway import World
+from tests.unit.gateway.transport import Client
+
+pytestmark = pytest.mark.virtual_time
+
+
+class Api(World):
+    """The model `words`, whose handler yields what the test feeds it, and returns at a Reply."""
+
+    def __init__(self):
+        super().__init__(holds=True)
+        self.site.below = errors.PREFIX, errors.refusal
+        route = self.predictions.routes["words"]
+        endpoints = openai.CHAT, openai.TRANSCRIPTIONS
+        signature = msgspec.structs.replace(route.signature, endpoints=endpoints, source="hf:Org/Words@abc")
+        self.predictions.routes["words"] = msgspec.structs.replace(route, signature=signature)
+        self.process, self.calls, self.fed, self.closed = calls.Calls(), {}, defaultdict(list), []
+
+    def handler(self, call):
+        user = call.body.get("user", "")
+        self.calls[user] = call
+        try:
+            while not isinstance(step := self.fed[user].pop(0) if self.fed[user] else WAIT, Reply):
+                if isinstance(step, Exception):
+                    raise step
+                yield step
+            return step
+        finally:
+            self.closed.append(user)
+
+    def feed(self, *steps, user=""):
+        self.fed[user] += steps
+        if user in self.calls:
+            self.calls[user].wake()
+
+    def post(self, **body):
+        client, content = Client(self.site), json.dumps({"model": "words", **body}).encode()
+        head = b"POST /v1/chat/completions HTTP/1.1\r\nhost: localhost\r\ncontent-length: %d\r\n\r\n" % len(content)
+        client.send(head + content)
+        return client
+
+    def pending(self):
+        return [step for step in self.predictions.asked if not step.finished]
+
+    def serve(self, *, is_lost=False):
+        for step in self.pending():
+            request, step.trip = _stream_request(1, step.content, step.pin, 30.0), RoundTrip(0.0, process=7)
+            assert options.decode(request.options).api in openai.ENDPOINTS
+            try:
+                outcome = Chunk(3, (self.process.serve(request, memoryview(step.content.content), self.handler),))
+            except IdunnoError as error:
+                outcome = error
+            if not is_lost:
+                finish(step, outcome)
+
+
+@pytest.fixture
+def api(monkeypatch):
+    monkeypatch.setattr(calls, "SLICE_S", 1.0)  # no step is left for the next poll on a busy machine
+    monkeypatch.setattr(calls.threading.Event, "wait", lambda event, seconds: False)
+    return Api()
+
+
+def events(client):
+    lines = bytes(client.transport.written).splitlines()
+    return [line.removeprefix(b"data: ").decode() for line in lines if line.startswith(b"data: ")]
+
+
+def error_of(client):
+    ((status, headers, body),) = client.answers()
+    return status, json.loads(body)["error"]["code"], headers["x-should-retry"]
+
+
+async def test_a_short_request_takes_one_step(api):
+    api.feed(None, Reply({"a": 1}, note="1 text was cut"))
+    client = api.post(seed=None)
+    api.serve()
+    ((status, headers, body),) = client.answers()
+    assert (status, json.loads(body), headers["idunno-note"]) == (200, {"a": 1}, "1 text was cut")
+    assert api.calls[""].body == {"model": "words"}
+    assert not api.pending()
+    assert not api.process
+
+
+async def test_one_poll_carries_all_streams_of_a_process(api):
+    first, second = api.post(user="a"), api.post(user="b")
+    api.serve()
+    assert not first.transport.written
+    api.serve()  # the poll that began before the second was open
+    api.feed({"n": 1}, {"n": 2}, Reply(), user="a")
+    api.feed({"n": 3}, user="b")
+    assert len(api.pending()) == 1
+    api.serve()
+    assert events(first) == ['{"n":1}', '{"n":2}', "[DONE]"]
+    assert events(second) == ['{"n":3}']
+
+
+async def test_a_poll_whose_response_was_lost_is_repeated_without_gaps_or_duplicates(api):
+    api.feed({"n": 1})
+    client = api.post()
+    api.serve()
+    api.feed({"n": 2})
+    api.serve(is_lost=True)
+    api.feed({"n": 3}, Reply())
+    api.serve()
+    assert events(client) == ['{"n":1}', '{"n":2}', '{"n":3}', "[DONE]"]
+
+
+@pytest.mark.parametrize("is_open", [False, True])
+async def test_a_client_that_leaves_closes_its_handler(api, is_open):
+    client = api.post()
+    if is_open:
+        api.serve()
+    else:
+        api.pending()[0].trip = RoundTrip(0.0)  # it is on its way
+    client.connection.connection_lost(None)
+    api.serve()
+    api.serve()
+    assert api.closed == [""]
+    assert not api.pending()
+    assert not api.models.calls.pollers
+    assert not api.models.calls.open
+
+
+async def test_a_lost_process_restarts_requests_without_events_and_ends_streams_with_an_error(api):
+    api.feed({"n": 1}, user="a")
+    streaming, waiting = api.post(user="a"), api.post(user="b")
+    api.serve()
+    api.process = calls.Calls()
+    finish(api.pending()[0], Unavailable("gone"))
+    api.feed(Reply({"a": 1}), user="b")
+    api.serve()
+    assert json.loads(events(streaming)[-1])["error"]["code"] == "unavailable"
+    assert waiting.answers()[0][0] == 200
+
+
+async def test_a_client_that_does_not_read_gets_no_events_and_is_ended_in_time(api):
+    api.feed({"n": 1})
+    client = api.post()
+    client.connection.pause_writing()
+    api.serve()
+    api.feed({"n": 2})
+    api.serve()
+    assert events(client) == ['{"n":1}']
+    api.now += PAUSE_S + 1
+    api.serve()
+    api.serve()
+    assert "error" in json.loads(events(client)[-1])
+    assert api.closed == [""]
+
+
+async def test_a_process_that_does_not_respond_fails_its_requests(api):
+    client = api.post()
+    api.serve()
+    await asyncio.sleep(40)
+    assert error_of(client) == (504, "deadline_exceeded", "false")
+
+
+async def test_the_process_closes_what_nobody_polls(api):
+    api.post()
+    api.serve()
+    api.process.expire(time.monotonic() + 20)
+    assert not api.closed
+    api.process.expire(time.monotonic() + 40)
+    assert api.closed == [""]
+
+
+@pytest.mark.parametrize(
+    ("raised", "expected"),
+    [
+        (ApiError("too long", code="context_length_exceeded"), (400, "context_length_exceeded", "false")),
+        (ApiError("busy", 429), (429, "invalid_argument", "true")),
+        (KeyError("a bug"), (500, "model_failed", "false")),
+    ],
+)
+async def test_a_handlers_error_keeps_its_status_and_code(api, raised, expected):
+    api.feed(raised)
+    client = api.post()
+    api.serve()
+    assert error_of(client) == expected
+
+
+async def test_models_are_found_by_name_or_repository(api):
+    assert error_of(api.post(model="absent")) == (404, "model_not_found", "false")
+    assert error_of(api.post(model=None))[0] == 400
+    assert [one["id"] for one in api.ask("GET", "/v1/models")[1]["data"]] == ["words"]
+    assert api.ask("GET", "/v1/models/org%2Fwords")[1]["id"] == "words"
+    status, body = api.ask("POST", "/v1/embeddings", b'{"model": "words", "input": "a"}')
+    assert (status, body["error"]["param"]) == (400, "model")
+    assert api.ask("GET", "/v1/responses")[1]["error"]["type"] == "invalid_request_error"
+    assert not api.pending()
+
+
+async def test_a_form_reaches_the_handler_with_its_file(api):
+    parts = [(b"model", b"words"), (b"kinds[]", b"word"), (b"kinds[]", b"segment"), (b"file", b"\x00\r\n\xff")]
+    form = b"".join(b'--x\r\ncontent-disposition: form-data; name="%b"\r\n\r\n%b\r\n' % part for part in parts)
+    api.feed(Reply("hello"))
+    api.send("POST", "/v1/audio/transcriptions", form + b"--x--", content_type="multipart/form-data; boundary=x")
+    api.serve()
+    assert api.calls[""].body == {"model": "words", "kinds": ["word", "segment"]}
+    assert api.calls[""].file == b"\x00\r\n\xff"
+    assert api.client.answers()[0][2] == b"hello"
