@@ -9,7 +9,7 @@ import click
 
 from idunno.base.errors import IdunnoError, Incompatible, NotFound
 from idunno.cli.common import render
-from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, Count, Section, command
+from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command
 from idunno.cli.common.running import note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 
@@ -20,6 +20,15 @@ if TYPE_CHECKING:
 
 SLOW_S: Final = 10.0
 """After this long, a deploy reports each worker's failure as soon as it happens."""
+
+
+def _options(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for key, equals, value in (one.partition("=") for one in given):
+        if not key or not equals or key in found:
+            raise click.BadParameter(f"{key} is given twice" if key in found else f"write KEY=VALUE, not {key[:80]!r}")
+        found[key] = value
+    return found
 
 
 @command(
@@ -41,6 +50,17 @@ SLOW_S: Final = 10.0
 @click.option("--min-workers", type=Count(min=0), default=0, metavar="N", help="Keep it loaded on at least N workers.")
 @click.option("--max-workers", type=Count(min=1), metavar="N", help="Use at most N workers.")
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
+@click.option("--task", type=TEXT, metavar="TASK", help="What a Hugging Face model does, if its files do not say.")
+@click.option("--quantize", type=TEXT, metavar="TYPE", help="Smaller weights for it, such as int8 or Q4_K_M.")
+@click.option(
+    "--option",
+    "options",
+    type=TEXT,
+    multiple=True,
+    callback=_options,
+    metavar="KEY=VALUE",
+    help="A setting of its kind. May be repeated.",
+)
 @click.option(
     "--canary",
     type=click.IntRange(1, 99),
@@ -66,6 +86,9 @@ def deploy(
     min_workers: int,
     max_workers: int | None,
     api: str,
+    task: str | None,
+    quantize: str | None,
+    options: dict[str, str],
     canary: int | None,
     shadow: bool,
     strict: bool,
@@ -122,6 +145,9 @@ def deploy(
                 workers_min=min_workers,
                 workers_max=max_workers or 0,
                 api=api,
+                task=task or "",
+                quantize=quantize or "",
+                options=options,
                 canary=canary or 0,
                 shadow=shadow,
                 strict=strict,

@@ -4,7 +4,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -17,6 +17,7 @@ from idunno.client.serving.signatures import deploy_notices
 from idunno.features.replay.core import in_words
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
+from idunno.models.kinds.repositories import Choices
 from idunno.scheduler.api.calls import (
     ASSIGNMENTS,
     BATCH_SIZE,
@@ -68,6 +69,9 @@ class Models(ModelFiles):
         workers_min: int = 0,
         workers_max: int = 0,
         api: str = "",
+        task: str = "",
+        quantize: str = "",
+        options: Mapping[str, object] | None = None,
         canary: int = 0,
         shadow: bool = False,
         strict: bool = False,
@@ -81,6 +85,9 @@ class Models(ModelFiles):
         `path` is a model folder, a model file (sent with the files that it references and the .toml
         file of the same name), or a built-in example: "example:echo", "example:iris" or
         "example:diabetes". `api` names the entry point if the model has several.
+
+        For a Hugging Face model, `task` says what it does if its files do not, `quantize` chooses
+        smaller weights, such as "int8" or "Q4_K_M", and `options` are settings of its kind.
 
         `workers`, `workers_min` and `workers_max` set how many workers serve it, and `batch_size`
         the rows per task; with zero the scheduler chooses. `weight` is its relative share of the
@@ -101,7 +108,8 @@ class Models(ModelFiles):
         check_label("model", model)
         if canary and shadow:
             raise InvalidArgument("a version is either a canary or a shadow: choose one")
-        found = await asyncio.to_thread(find_model, example_or_path(path), api)
+        choices = Choices.of(task, quantize, options or {})
+        found = await asyncio.to_thread(find_model, example_or_path(path), api, choices)
         report = told or log.warning
         for text in found.notes:
             report(text)

@@ -19,9 +19,9 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.version import VERSION
 from idunno.models import model_toml
 from idunno.models.columns import listed
-from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file, toml_files
+from idunno.models.kinds.files import REQUIREMENTS, files_beside, files_in, made_file, model_file, toml_files
 from idunno.models.kinds.interface import Kind, ModelFile
-from idunno.models.kinds.repositories import Choices, Conversion, Repository, Selection
+from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection
 from idunno.models.kinds.unknown import refusal
 
 GROUP: Final = "idunno.kinds"
@@ -98,8 +98,29 @@ def plugins() -> dict[str, str]:
 def find_model(path: Path, api: str = "", choices: Choices | None = None) -> FoundModel:
     """The model in a file or folder. `api`: its entry point. Raises InvalidArgument, OSError."""
     path.stat()  # first, so that a missing file is reported as missing
-    notes: list[str] = []
-    for one in () if choices else _kinds(notes):
+    choices, notes = choices or Choices(), list[str]()
+    if choices and (selected := _selected(path, api, choices)) is not None:
+        return selected
+    try:
+        found = _recognised(path, api, notes)
+    except InvalidArgument:
+        # A checkpoint of transformers also has optimizer.pt and the like, which are no models.
+        is_repository = (path / CONFIG).is_file() and not (path / "model.py").exists()
+        if choices or not is_repository or (selected := _selected(path, api, choices)) is None:
+            raise
+        return selected
+    if found is not None and choices:
+        raise InvalidArgument(f"{path} is a model of kind {found.runtime}, which takes no {choices}: omit that")
+    if found is None and not choices:
+        found = _selected(path, api, choices)
+    if found is None:
+        raise InvalidArgument("; ".join([refusal(path), *notes]))
+    return found
+
+
+def _recognised(path: Path, api: str, notes: list[str]) -> FoundModel | None:
+    """The model of the first kind whose `find` knows the path."""
+    for one in _kinds(notes):
         found = one.find(path, api)
         if found is None:
             continue
@@ -115,12 +136,22 @@ def find_model(path: Path, api: str = "", choices: Choices | None = None) -> Fou
             if found.requirements and REQUIREMENTS not in files:
                 files[REQUIREMENTS] = made_file(REQUIREMENTS, "\n".join([*found.requirements, ""]).encode())
         return FoundModel(one.name, list(files.values()), [*notes, *found.notes])
+    return None
+
+
+def _selected(path: Path, api: str, choices: Choices) -> FoundModel | None:
+    """The model of the first kind whose `select` knows the path, with the user's own settings."""
     local = {file.name: file for file in (files_in(path) if path.is_dir() else [model_file(path, path.name)])}
     folder, sizes = path if path.is_dir() else path.parent, {name: file.size for name, file in local.items()}
-    repository = Repository(str(path), sizes, lambda name: (folder / name).read_bytes())
-    if (selected := select(repository, choices or Choices())) is not None:
-        return assemble(*selected, [local[name] for name in selected[1].files])
-    raise InvalidArgument("; ".join([refusal(path), *notes]))
+    selected = select(Repository(str(path), sizes, lambda name: (folder / name).read_bytes()), choices)
+    if selected is None:
+        return None
+    of, selection = selected
+    if api:
+        raise InvalidArgument(f"{path} is a model of kind {of.name}, which has one entry point: omit --api")
+    own = files_beside(path) if path.is_file() else toml_files(path / model_toml.NAME)
+    own += [local[REQUIREMENTS]] if REQUIREMENTS in local else []
+    return assemble(of, selection, [*(local[name] for name in selection.files), *own])
 
 
 def select(repository: Repository, choices: Choices) -> tuple[Kind, Selection] | None:
@@ -137,7 +168,11 @@ def assemble(of: Kind, selection: Selection, files: Sequence[ModelFile], source:
     made = [made_file(ENTRY, json.dumps(entry).encode())]
     if selection.requirements:
         made.append(made_file(REQUIREMENTS, "\n".join([*selection.requirements, ""]).encode()))
-    return FoundModel(of.name, [*files, *made], list(selection.notes), selection.conversion)
+    named = {file.name: file for file in files}
+    for file in made:
+        if file.name == ENTRY or file.name not in named:  # the user's own requirements.txt wins
+            named[file.name] = file
+    return FoundModel(of.name, list(named.values()), list(selection.notes), selection.conversion)
 
 
 def settings_of(folder: Path) -> tuple[dict[str, Any], str]:

@@ -13,6 +13,7 @@ from typing import Any, Final
 from idunno.base.errors import InvalidArgument
 from idunno.models.columns import listed
 
+CONFIG: Final = "config.json"
 SMALL_BYTES_MAX: Final = 16 * 1024 * 1024
 """The limit on a configuration file. One with 21,000 labels has 2 MB."""
 
@@ -48,8 +49,22 @@ class Choices:
     quantize: str = ""
     options: Mapping[str, str] = field(default_factory=dict)
 
+    @classmethod
+    def of(cls, task: str, quantize: str, options: Mapping[str, object]) -> Choices:
+        """With the options as they are written on the command line. Raises InvalidArgument."""
+        try:
+            texts = {name: one if isinstance(one, str) else json.dumps(one) for name, one in options.items()}
+        except (TypeError, ValueError) as error:
+            raise InvalidArgument(f"an option must be a string, a number or a boolean: {error}") from None
+        return cls(task, quantize, texts)
+
     def __bool__(self) -> bool:
         return bool(self.task or self.quantize or self.options)
+
+    def __str__(self) -> str:
+        """The flags that were given."""
+        given = {"--task": self.task, "--quantize": self.quantize, "--option": self.options}
+        return " or ".join(flag for flag, value in given.items() if value)
 
     def check_options(self, *known: str) -> None:
         """Raises InvalidArgument."""
