@@ -80,6 +80,7 @@ nav:
       - concepts/roles.md
   - Reference:
       - reference/cli.md
+      - reference/hub-models.md
       - reference/json-output.md
       - reference/python-api.md
       - reference/http-api.md

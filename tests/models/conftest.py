@@ -13,9 +13,11 @@ import numpy as np
 import pytest
 
 from tests.cluster.harness import Cluster
+from tests.models import hub_table
 
 CLOSE = 1e-4
 """The largest difference of any value."""
+TABLE_ROW = "hub model"
 
 
 @pytest.fixture(scope="session")
@@ -55,8 +57,23 @@ def compare(record_property: Callable[[str, object], None]):
     return compared
 
 
+@pytest.fixture
+def compared(record_property: Callable[[str, object], None]):
+    """Report a model of the hub for the table in the docs. The test itself compares the labels."""
+
+    def report(model: str, task: str, reference: str, largest_difference: float | None) -> None:
+        """`largest_difference`: None for a model whose output is text."""
+        assert largest_difference is None or largest_difference < CLOSE
+        record_property(TABLE_ROW, (model, task, reference, largest_difference))
+
+    return report
+
+
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     found = [found for report in terminalreporter.getreports("passed") for found in report.user_properties]
+    if rows := [row for what, row in found if what == TABLE_ROW]:
+        terminalreporter.write_line(f"{len(rows)} comparisons are in {hub_table.update(rows)}")
+    found = [(what, difference) for what, difference in found if what != TABLE_ROW]
     if found:
         terminalreporter.section("beside their own libraries")
     for what, difference in found:
