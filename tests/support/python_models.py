@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import sys
 import textwrap
 import time
@@ -14,8 +15,8 @@ import pytest
 from idunno.gateway.channels.channel import _split_response
 from idunno.ipc.control import Count, Load, Refused, Run
 from idunno.ipc.inference import BodyRequest
-from idunno.models.kinds import find_model
-from idunno.models.kinds.repositories import Choices
+from idunno.models.kinds import find_model, import_object, settings_of
+from idunno.models.kinds.repositories import Choices, Conversion
 from idunno.models.openai import ApiError
 from idunno.models.options import Options, encode
 from idunno.runner.interface.calls import Calls
@@ -23,6 +24,16 @@ from idunno.runner.main import ModelRunner
 from idunno.runner.requests import RequestHandler
 
 HEAD = "from __future__ import annotations\nimport numpy as np\n"
+
+
+def convert(conversion: Conversion, folder: Path) -> None:
+    """What a deploy has a worker do to the files of a model, but in this process."""
+    made = folder.with_name(f"{folder.name}-made")
+    made.mkdir()
+    import_object(conversion.function)(folder, made, settings_of(folder)[0])
+    for name in conversion.replaces:
+        (folder / name).unlink(missing_ok=True)
+    shutil.copytree(made, folder, dirs_exist_ok=True, copy_function=os.replace)
 
 
 class Served:
@@ -34,6 +45,8 @@ class Served:
             copy = work / "model" / file.name
             copy.parent.mkdir(parents=True, exist_ok=True)
             copy.write_bytes(file.content if file.path is None else file.path.read_bytes())
+        if found.conversion is not None:
+            convert(found.conversion, work / "model")
         self._handle(Load(str(work / "model"), found.runtime, 1))
 
     @property

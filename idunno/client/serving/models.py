@@ -11,7 +11,7 @@ from typing import Final
 from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, InvalidArgument, ModelFailed
 from idunno.base.ids import check_label
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
-from idunno.client.serving.model_files import ModelFiles
+from idunno.client.serving.conversions import Conversions
 from idunno.client.serving.setup_progress import reporting_setup
 from idunno.client.serving.signatures import deploy_notices
 from idunno.features.replay.core import in_words
@@ -57,7 +57,7 @@ FAILURE_CHARS: Final = 900
 log = logging.getLogger("idunno.client")
 
 
-class Models(ModelFiles):
+class Models(Conversions):
     async def deploy(
         self,
         model: str,
@@ -117,6 +117,9 @@ class Models(ModelFiles):
             (told or log.info)(f"{path} is sent as {found.listed()}")
         request = new_request()
         files = await self._put_model(model, request, found, deadline, sent)
+        if found.conversion is not None:
+            files = await self._convert(model, found.conversion, files, told or log.info)
+            deadline.renew_default()
         try:
             info = await self._call(
                 DEPLOY_STRICTLY if strict else DEPLOY,

@@ -11,6 +11,8 @@ from idunno.wire.calls import Method, Role
 
 PREFIX: Final = "train-"
 """The id of a training is this and 32 hex digits."""
+CONVERSION: Final = "convert-"
+"""The same for a conversion, which keeps the files that it makes and deploys nothing."""
 ENDED: Final = ("success", "failed", "cancelled")
 FILES_MAX: Final = 1_000
 
@@ -18,7 +20,7 @@ FILES_MAX: Final = 1_000
 class Train(msgspec.Struct, frozen=True):
     training: str
     model: str
-    script: str  # the path of one of the files
+    script: str  # the path of one of the files; for a conversion "module:function"
     files: list[FileVersion]
     limit_s: float = 0.0  # 0: none
 
@@ -57,6 +59,7 @@ class GetTraining(msgspec.Struct, frozen=True):
 class TrainingResponse(msgspec.Struct, frozen=True):
     info: TrainingInfo
     printed: Printed = Printed()
+    made: list[FileVersion] = []  # by a conversion that has succeeded
 
 
 class CancelTraining(msgspec.Struct, frozen=True):
@@ -72,6 +75,7 @@ class Trainings(msgspec.Struct, frozen=True):
 
 
 TRAIN: Final = Method("training.submit", Train, TrainingInfo, Role.USER, known_by="training")
+CONVERT: Final = Method("training.convert", Train, TrainingInfo, Role.USER, known_by="training")
 GET_TRAINING: Final = Method("training.get", GetTraining, TrainingResponse, Role.READER)
 TRAININGS: Final = Method("training.ls", ListTrainings, Trainings, Role.READER)
 CANCEL_TRAINING: Final = Method("training.cancel", CancelTraining, TrainingInfo, Role.USER, known_by="training")

@@ -24,17 +24,16 @@ from idunno.features.training.api import (
     CancelTraining,
     GetTraining,
     ListTrainings,
-    Printed,
     Train,
     TrainingInfo,
 )
+from idunno.features.training.core import Lines
 from idunno.models import requirements as requirements_txt
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import files_in, model_file
 from idunno.models.kinds.interface import ModelFile
 from idunno.scheduler.api.calls import JOB_ID_CHARS
 
-LINE_BYTES_MAX: Final = 10_000
 PATIENCE_S: Final = 300.0
 """How long the cluster may be silent while a client follows a training."""
 
@@ -87,7 +86,7 @@ class Trainings(ModelFiles):
         >>> (await cluster.follow_training("train-3f0c2a9e", lines=print)).version
         """
         training = await self._whole_training(training)
-        deadline, reader = self._deadline(PATIENCE_S), _Lines(lines or log.info)
+        deadline, reader = self._deadline(PATIENCE_S), Lines(lines or log.info)
         while True:
             response = await self._poll(
                 GET_TRAINING, lambda wait_s: GetTraining(training, reader.attempt, reader.offset, wait_s), deadline
@@ -132,33 +131,6 @@ class Trainings(ModelFiles):
         known = [one.training.removeprefix(PREFIX) for one in await self.trainings()]
         found = begun_by(training.removeprefix(PREFIX), known, "training")
         return training if found is None else PREFIX + found
-
-
-class _Lines:
-    """Splits the chunks of a training's output into lines."""
-
-    def __init__(self, report: Callable[[str], None]) -> None:
-        self.attempt = self.offset = 0
-        self._report, self._begun, self._waits = report, b"", 0
-
-    def update(self, info: TrainingInfo, printed: Printed) -> None:
-        self._waits = self._waits + 1 if info.state == "waiting" else 0
-        if self._waits == 10:  # some seconds
-            self._report(f"idunno: {info.reason}")
-        if printed.attempt > self.attempt:
-            self.attempt, self.offset, self._begun = printed.attempt, 0, b""
-            if self.attempt > 1:
-                self._report(f"idunno: the training was restarted (attempt {self.attempt})")
-        if printed.attempt == self.attempt:
-            if printed.offset > self.offset:
-                self._report(f"idunno: {printed.offset - self.offset:,} bytes are left out")
-            self.offset = printed.offset + len(printed.text)
-            self._begun += printed.text
-        *whole, begun = self._begun.split(b"\n")
-        self._begun = begun[-LINE_BYTES_MAX:]
-        for line in [*whole, *([begun] if begun and info.state in ENDED else [])]:
-            # Show only the last state of a progress bar.
-            self._report(line.rstrip(b"\r").rpartition(b"\r")[2].decode("utf-8", "replace"))
 
 
 def _given(script: Path, requirements: Path | None, data: list[Path]) -> list[ModelFile]:

@@ -7,8 +7,10 @@ from typing import Final
 from idunno.base.ids import Index, NodeId
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.state_machine.schema.effects import Effect, RosterChanged, VersionMade
+from idunno.features.training.api import CONVERSION, PREFIX
 from idunno.features.training.service.attempt import Attempts
 from idunno.features.training.service.handlers import TrainingService
+from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Records
 from idunno.features.training.service.trainer import Coordinator, Trainer
 from idunno.node.directory.config import NodeConfig, parse_size
@@ -16,7 +18,7 @@ from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.placement.holders import eligible
 from idunno.sdfs.client.file_client import FileClient
-from idunno.sdfs.core.training_names import TRAININGS
+from idunno.sdfs.core.training_names import CONVERSIONS, TRAININGS
 from idunno.wire.calls import Peers, Registrar
 from idunno.worker.environments.environments import Environments
 from idunno.worker.hosting.model_code import ModelCode
@@ -55,36 +57,44 @@ class UserCode:
         machine = cluster.machine
         self._config, self._cluster = config, cluster
         self.of_models = ModelCode()
-        self._trainer: Trainer | None = None
+        self._trainers: list[Trainer] = []
         if sandboxes is not None:
             bytes_max = parse_size("environments_disk", config.environments_disk)
             self.of_models = environments = Environments(sandboxes, files, machine, bytes_max=bytes_max)
             records, attempts = Records(files, machine), Attempts(sandboxes, environments, files, machine, cores=cores)
-            self._trainer = Trainer(
-                me,
-                boot,
-                cluster,
-                peers.to(me),
-                records,
-                attempts,
-                eligible=self._eligible,
-                takes=environments.takes_code_of,
-            )
-            TrainingService(cluster, records, peers, server, self._trainer.output)
+            self._trainers = [
+                Trainer(
+                    me,
+                    boot,
+                    cluster,
+                    peers.to(me),
+                    records,
+                    attempts,
+                    prefix=prefix,
+                    eligible=self._eligible,
+                    takes=environments.takes_code_of,
+                )
+                for prefix in (PREFIX, CONVERSION)
+            ]
+            TrainingService(cluster, records, peers, server, self._output)
             applier.subscribe(self._follow, VersionMade, RosterChanged)
 
     def start(self) -> None:
-        if self._trainer is not None:
-            self._trainer.start()
+        for trainer in self._trainers:
+            trainer.start()
 
     async def stop(self) -> None:
-        if self._trainer is not None:
-            await self._trainer.stop()
+        for trainer in self._trainers:
+            await trainer.stop()
+
+    def _output(self, training: str) -> OutputBuffer | None:
+        return next(filter(None, (trainer.output(training) for trainer in self._trainers)), None)
 
     def _eligible(self) -> list[NodeId]:
         leader = self._cluster.driver.leader or NodeId("")
         return eligible(self._cluster.machine.roster.nodes(), leader, self._config.scheduler_works)
 
     def _follow(self, index: Index, effect: Effect) -> None:
-        if self._trainer is not None and (not isinstance(effect, VersionMade) or effect.name.startswith(TRAININGS)):
-            self._trainer.wake()
+        if not isinstance(effect, VersionMade) or effect.name.startswith((TRAININGS, CONVERSIONS)):
+            for trainer in self._trainers:
+                trainer.wake()

@@ -7,14 +7,21 @@ from typing import Final
 from idunno.coordinator.state_machine.schema.names import SYSTEM, model_directory, model_of
 
 TRAININGS: Final = f"{SYSTEM}trainings/"
+CONVERSIONS: Final = f"{SYSTEM}conversions/"
+"""Apart from trainings, because a node of an older release would run one as a training."""
+
+
+def records_folder(training: str) -> str:
+    """Takes an id, or its prefix."""
+    return CONVERSIONS if training.startswith("convert-") else TRAININGS
 
 
 def record_name(training: str) -> str:
-    return f"{TRAININGS}{training}.json"
+    return f"{records_folder(training)}{training}.json"
 
 
 def printed_name(training: str) -> str:
-    return f"{TRAININGS}{training}.printed"
+    return f"{records_folder(training)}{training}.printed"
 
 
 def given_folder(model: str, training: str) -> str:
@@ -26,5 +33,6 @@ def made_folder(model: str, training: str, attempt: int) -> str:
 
 
 def record_of(name: str) -> str:
-    """The record of the training that would hold this file; "" if none can."""
-    return record_name(name.split("/")[3].partition(".")[0]) if model_of(name) is not None else ""
+    """The record of the training that would hold this file; "" if none can. A conversion holds
+    none, because its deploy follows at once."""
+    return f"{TRAININGS}{name.split('/')[3].partition('.')[0]}.json" if model_of(name) is not None else ""

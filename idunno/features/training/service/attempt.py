@@ -1,13 +1,15 @@
 # One attempt at a training: its packages, its files, its script,
 # and the model that the script has written.
 #
-# Rule 1: the script runs beside the worker's slots, at the lowest priority, with all cores.
+# Rule 1: the script runs beside the worker's slots, at the lowest priority, with all cores. A
+#         conversion keeps the normal priority, because a deploy waits for it.
 # Rule 2: a model that runs code is served with the packages that it was trained with.
 from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -47,9 +49,32 @@ class Attempts:
         self._sandboxes, self._environments, self._files, self._machine = sandboxes, environments, files, machine
         self._threads = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS"), str(cores))
 
-    async def run(self, training: Training, output: OutputBuffer) -> tuple[str, list[FileVersion]]:
+    async def train(self, training: Training, output: OutputBuffer) -> tuple[str, list[FileVersion]]:
         """Returns the kind and the stored files of the model. Raises ModelFailed or InvalidArgument
         for what another attempt would not fix, and other IdunnoErrors."""
+        async with (
+            self._ran(training, output) as (sandbox, environment),
+            finished(
+                self._sandboxes,
+                "idunno.features.training.runner.find_model",
+                [training.model, f"{sandbox.own}/work", sandbox.given, training.script],
+                failure=f"{training.script} left no model",
+                read=[sandbox.own, sandbox.given],
+            ) as own,
+        ):
+            kind = await on_disk(lambda: Path(own, "kind").read_text(encoding="utf-8"))
+            packages = [one for one in training.files if one.path == requirements.NAME or is_wheel(one.path)]
+            return kind, await self._store(own, training, packages if environment and runs_code(kind) else [])
+
+    async def convert(self, training: Training, output: OutputBuffer) -> list[FileVersion]:
+        """Returns the stored files that the function has made. Raises as `train` does."""
+        async with self._ran(training, output) as (sandbox, _):
+            output.say("storing the converted model")
+            return await self._store(sandbox.own, training, [])
+
+    @asynccontextmanager
+    async def _ran(self, training: Training, output: OutputBuffer) -> AsyncIterator[tuple[Sandbox, str]]:
+        """The sandbox of a process that has succeeded, and the folder of its packages."""
         files = [self._stored(file) for file in training.files]
         async with AsyncExitStack() as stack:
             progress = Progress()
@@ -58,52 +83,44 @@ class Attempts:
                 environment = await stack.enter_async_context(self._environments.held(files, progress))
             finally:
                 reporting.cancel()
-            sandbox = await self._start(training.script, environment)
+            sandbox = await self._start(training, environment)
             stack.push_async_callback(sandbox.close)
-            stack.callback(asyncio.create_task(starvation.watch(sandbox.transport.get_pid(), output)).cancel)
+            if not training.is_conversion:
+                _lower_priority(pid := sandbox.transport.get_pid())
+                stack.callback(asyncio.create_task(starvation.watch(pid, output)).cancel)
             for file in files:
                 if not is_wheel(file.path):
                     await stored_files.fetch(self._files, file, f"{sandbox.given}/{file.path}")
             await _run_script(sandbox, training, output)
-            return await self._store(sandbox, training, has_packages=bool(environment))
+            yield sandbox, environment
 
     def _stored(self, file: FileVersion) -> ModelFile:
         stored = self._machine.namespace.version(file.name, file.version)
         return ModelFile(file.path, file.name, file.version, stored.size, stored.blocks)
 
-    async def _start(self, script: str, environment: str) -> Sandbox:
-        module = "idunno.features.training.runner.script"
+    async def _start(self, training: Training, environment: str) -> Sandbox:
+        module = f"idunno.features.training.runner.{'conversion' if training.is_conversion else 'script'}"
         try:
-            sandbox = await self._sandboxes.start(module, [script], environment=environment, variables=self._threads)
+            return await self._sandboxes.start(
+                module, [training.script], environment=environment, variables=self._threads
+            )
         except OSError as error:
             raise Exhausted(f"no process can be started: {reason(error)}") from error
-        pid = sandbox.transport.get_pid()
-        with suppress(OSError):  # it has ended already, or the kernel does not group processes by session
-            os.setpriority(os.PRIO_PROCESS, pid, NICE)
-            Path(f"/proc/{pid}/autogroup").write_text(str(NICE), encoding="ascii")  # noqa: ASYNC240
-        return sandbox
 
-    async def _store(
-        self, sandbox: Sandbox, training: Training, *, has_packages: bool
-    ) -> tuple[str, list[FileVersion]]:
-        async with finished(
-            self._sandboxes,
-            "idunno.features.training.runner.find_model",
-            [training.model, f"{sandbox.own}/work", sandbox.given, training.script],
-            failure=f"{training.script} left no model",
-            read=[sandbox.own, sandbox.given],
-        ) as own:
-            kind, paths = await on_disk(lambda: _found(Path(own)))
-            made: dict[str, FileVersion] = {}
-            if has_packages and runs_code(kind):
-                made = {one.path: one for one in training.files if one.path == requirements.NAME or is_wheel(one.path)}
-            for path in paths:
-                if path not in made:
-                    name = made_folder(training.model, training.training, training.attempt) + path
-                    made[path] = FileVersion(
-                        path, name, await stored_files.put(self._files, f"{own}/model/{path}", name)
-                    )
-        return kind, list(made.values())
+    async def _store(self, own: str, training: Training, kept: Sequence[FileVersion]) -> list[FileVersion]:
+        """`kept`, and the other files in the folder `model` of a process that has ended."""
+        made = {one.path: one for one in kept}
+        for path in await on_disk(lambda: _written(Path(own, "model"))):
+            if path not in made:
+                name = made_folder(training.model, training.training, training.attempt) + path
+                made[path] = FileVersion(path, name, await stored_files.put(self._files, f"{own}/model/{path}", name))
+        return list(made.values())
+
+
+def _lower_priority(pid: int) -> None:
+    with suppress(OSError):  # it has ended already, or the kernel does not group processes by session
+        os.setpriority(os.PRIO_PROCESS, pid, NICE)
+        Path(f"/proc/{pid}/autogroup").write_text(str(NICE), encoding="ascii")
 
 
 async def _run_script(sandbox: Sandbox, training: Training, output: OutputBuffer) -> None:
@@ -111,6 +128,7 @@ async def _run_script(sandbox: Sandbox, training: Training, output: OutputBuffer
     stdin, stderr = sandbox.pipes.stdin, sandbox.pipes.stderr
     assert stdin is not None
     assert stderr is not None
+    what = "its conversion" if training.is_conversion else training.script
     if not stdin.is_closing():
         stdin.write(b"begin\n")
         stdin.close()
@@ -120,10 +138,12 @@ async def _run_script(sandbox: Sandbox, training: Training, output: OutputBuffer
                 output.add(piece)
             await sandbox.pipes.exited.wait()
     except TimeoutError:
-        raise ModelFailed(f"{training.script} did not finish within its limit of {training.limit_s:g} s") from None
+        raise ModelFailed(f"{what} did not finish within its limit of {training.limit_s:g} s") from None
     if status := sandbox.transport.get_returncode():
+        if training.is_conversion and (last := output.last_lines(1)).startswith("ERROR: ") and status == 1:
+            raise ModelFailed(last.removeprefix("ERROR: "))
         said = f"; last lines: {lines}" if (lines := output.last_lines()) else ""
-        raise ModelFailed(f"{training.script} failed: {sandbox.kill_reason or ending(status)}{said}")
+        raise ModelFailed(f"{what} failed: {sandbox.kill_reason or ending(status)}{said}")
 
 
 async def _report_progress(progress: Progress, output: OutputBuffer) -> None:
@@ -134,6 +154,9 @@ async def _report_progress(progress: Progress, output: OutputBuffer) -> None:
             output.say(reported := str(progress))
 
 
-def _found(own: Path) -> tuple[str, list[str]]:
-    paths = [path for path in sorted((own / "model").rglob("*")) if path.is_file()]
-    return (own / "kind").read_text(encoding="utf-8"), [str(path.relative_to(own / "model")) for path in paths]
+def _written(folder: Path) -> list[str]:
+    """Raises ModelFailed. The node could read its own secrets through a link."""
+    paths = [folder] if folder.is_symlink() else sorted(folder.rglob("*"))
+    if link := next(filter(Path.is_symlink, paths), None):
+        raise ModelFailed(f"it has left the symbolic link {link.name}: write the file itself")
+    return [str(path.relative_to(folder)) for path in paths if path.is_file()]

@@ -5,18 +5,25 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import math
 import re
 from collections.abc import Callable
+from functools import partial
 from typing import Final
+
+import msgspec
 
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.times import iso_time
+from idunno.base.version import VERSION
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.permissions import check_read
 from idunno.features.training.api import (
     CANCEL_TRAINING,
+    CONVERSION,
+    CONVERT,
     FILES_MAX,
     GET_TRAINING,
     PREFIX,
@@ -46,7 +53,7 @@ REASON_S: Final = 0.5
 NO_TEXT: Final = 1 << 62
 """An offset beyond all that a script prints."""
 WAITS_FOR: Final = (
-    "it waits for a machine that runs no other training, with a worker that is not paused, and has a sandbox "
+    "it waits for a machine that runs no other {}, with a worker that is not paused, and has a sandbox "
     "unless the owner is an admin"
 )
 
@@ -63,20 +70,21 @@ class TrainingService:
         output: Callable[[str], OutputBuffer | None],
     ) -> None:
         self._cluster, self._records, self._peers, self._output = cluster, records, peers, output
-        server.register(TRAIN, self._train)
+        server.register(TRAIN, partial(self._submit, PREFIX))
+        server.register(CONVERT, partial(self._submit, CONVERSION))
         server.register(GET_TRAINING, self._get)
         server.register(TRAININGS, self._list)
         server.register(CANCEL_TRAINING, self._cancel)
         server.register(PRINTED, self._printed_here)
 
-    async def _train(self, call: Call[Train]) -> TrainingInfo:
+    async def _submit(self, prefix: str, call: Call[Train]) -> TrainingInfo:
         request, actor = call.request, call.actor
-        _check(request)
+        _check(request, prefix)
         machine = await self._cluster.read(left_s(call))
-        others = await self._records.all()
+        others = await self._records.all(prefix)
         if all(one.training != request.training for one in others):
             if sum(not one.has_ended for one in others) >= OPEN_MAX:
-                raise Exhausted(f"{OPEN_MAX} trainings are unfinished, which is the limit: wait, or cancel one")
+                raise Exhausted(f"{OPEN_MAX} {_noun(prefix)}s are unfinished, which is the limit: wait, or cancel one")
             model = machine.registry.find(request.model)
             if model is not None and model.owner != actor.name and not actor.may(Role.ADMIN):
                 raise PermissionDenied(f"model {model.model} belongs to {model.owner}; choose another name")
@@ -93,9 +101,28 @@ class TrainingService:
             submitted_ms=self._cluster.now_ms(),
         )
         try:
+            if new.is_conversion and all(one.training != new.training for one in others):
+                new = msgspec.structs.replace(new, digest=self._digest(new))
+                if (earlier := next((one for one in others if self._has_result(one, new)), None)) is not None:
+                    new = msgspec.structs.replace(new, made=earlier.made)
+                    return self._info(await self._records.end(new, "success", new.submitted_ms))
             return self._info(await self._records.change(new))
         except Conflict:  # this is a retry
             return self._info(await self._read(request.training, actor))
+
+    def _digest(self, one: Training) -> str:
+        namespace = self._cluster.machine.namespace
+        files = sorted(
+            (file.path, [block.block for block in namespace.version(file.name, file.version).blocks])
+            for file in one.files
+        )
+        return hashlib.sha256(msgspec.json.encode([VERSION, one.owner, one.model, one.script, files])).hexdigest()
+
+    def _has_result(self, earlier: Training, wanted: Training) -> bool:
+        """Whether it has made the files of the conversion `wanted`, and they are still stored."""
+        find = self._cluster.machine.namespace.find
+        is_same = earlier.state == "success" and earlier.digest == wanted.digest
+        return is_same and all(find(file.name) is not None for file in earlier.made)
 
     async def _get(self, call: Call[GetTraining]) -> TrainingResponse:
         request = call.request
@@ -104,7 +131,8 @@ class TrainingService:
             return TrainingResponse(await self._present_info(training))
         if training.has_ended:
             printed = await self._records.printed(training.training)
-            return TrainingResponse(self._info(training), rest_of(printed, request.attempt, request.offset))
+            rest = rest_of(printed, request.attempt, request.offset)
+            return TrainingResponse(self._info(training), rest, training.made)
         heard = await self._ask_worker(training, request, 2 * WAIT_S)
         if heard is None:  # the record will show what happened
             await asyncio.sleep(min(AGAIN_S, request.wait_s))
@@ -132,7 +160,7 @@ class TrainingService:
 
     async def _list(self, call: Call[ListTrainings]) -> Trainings:
         await self._cluster.read(left_s(call))
-        seen = [one for one in await self._records.all() if _may_see(call.actor, one)]
+        seen = [one for one in await self._records.all(PREFIX) if _may_see(call.actor, one)]
         wanted = [one for one in seen if one.owner == call.actor.name or not call.request.own]
         return Trainings(list(await asyncio.gather(*map(self._present_info, wanted))))
 
@@ -171,7 +199,7 @@ class TrainingService:
             node=roster.name(one.node) if one.node is not None else "",
             attempt=one.attempt,
             version=one.model_version,
-            reason="; ".join(filter(None, (one.reason, WAITS_FOR if waits else reason))),
+            reason="; ".join(filter(None, (one.reason, WAITS_FOR.format(_noun(one.training)) if waits else reason))),
         )
 
 
@@ -179,18 +207,22 @@ def _may_see(actor: Actor, training: Training) -> bool:
     return actor.role is not Role.USER or actor.name == training.owner
 
 
-def _check_id(training: str) -> str:
-    if not re.fullmatch(f"{PREFIX}[0-9a-f]{{32}}", training):
+def _noun(prefix: str) -> str:
+    return "conversion" if prefix.startswith(CONVERSION) else "training"
+
+
+def _check_id(training: str, prefix: str = f"{PREFIX}|{CONVERSION}") -> str:
+    if not re.fullmatch(f"({prefix})[0-9a-f]{{32}}", training):
         raise InvalidArgument(f"{training[:60]!r} is not the id of a training: see `idunno trainings`")
     return training
 
 
-def _check(request: Train) -> None:
+def _check(request: Train, prefix: str) -> None:
     """Raises InvalidArgument."""
-    _check_id(request.training)
+    _check_id(request.training, prefix)
     check_label("model", request.model)
     paths = [check_file_name(file.path) for file in request.files]
-    if len(paths) > FILES_MAX or len(set(paths)) < len(paths) or request.script not in paths:
+    if len(paths) > FILES_MAX or len(set(paths)) < len(paths) or (prefix == PREFIX and request.script not in paths):
         raise InvalidArgument(f"a training has 1 to {FILES_MAX} files with distinct names, and one is its script")
     if not (math.isfinite(request.limit_s) and request.limit_s >= 0):
         raise InvalidArgument(f"the time limit is {request.limit_s:g} s: use a positive number, or no limit")

@@ -13,10 +13,10 @@ import msgspec
 from idunno.base.errors import Corrupt, IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.features.training.api import ENDED, Printed
+from idunno.features.training.api import CONVERSION, ENDED, Printed
 from idunno.scheduler.api.calls import FileVersion
 from idunno.sdfs.core.api import DeleteResponse
-from idunno.sdfs.core.training_names import TRAININGS, given_folder, printed_name, record_name
+from idunno.sdfs.core.training_names import given_folder, printed_name, record_name, records_folder
 from idunno.worker.storage import stored_files
 
 log = logging.getLogger("idunno.worker")
@@ -47,11 +47,16 @@ class Training(msgspec.Struct, frozen=True, kw_only=True):
     model_version: int = 0
     finished_ms: int = 0
     reason: str = ""
+    digest: str = ""  # of all that determines the result of a conversion
     version: int = 0  # of the file that this was read from
 
     @property
     def has_ended(self) -> bool:
         return self.state in ENDED
+
+    @property
+    def is_conversion(self) -> bool:
+        return self.training.startswith(CONVERSION)
 
 
 class Records:
@@ -59,7 +64,7 @@ class Records:
 
     def __init__(self, files: Files, machine: ClusterStateMachine) -> None:
         self._files, self._machine = files, machine
-        self._known: dict[str, Training] = {}
+        self._known: dict[str, dict[str, Training]] = {}
 
     async def read(self, training: str) -> Training:
         try:
@@ -70,21 +75,23 @@ class Records:
         except msgspec.DecodeError as error:
             raise Corrupt(f"the record of training {training} cannot be read: {error}") from error
 
-    async def all(self) -> list[Training]:
-        """Those that this node's state machine knows, the oldest first."""
+    async def all(self, prefix: str) -> list[Training]:
+        """The trainings or the conversions, by the prefix of an id, that this node's state machine
+        knows, the oldest first."""
+        folder = records_folder(prefix)
         known: dict[str, Training] = {}
-        for name in self._machine.namespace.below(TRAININGS):
+        for name in self._machine.namespace.below(folder):
             current = self._machine.namespace.find(name)
             if current is None or not name.endswith(".json"):
                 continue
-            found = self._known.get(name)
+            found = self._known.get(folder, {}).get(name)
             try:
                 if found is None or found.version < current.version:
-                    found = await self.read(name.removeprefix(TRAININGS).removesuffix(".json"))
+                    found = await self.read(name.removeprefix(folder).removesuffix(".json"))
             except NotFound:  # it was forgotten a moment ago
                 continue
             known[name] = found
-        self._known = known
+        self._known[folder] = known
         return sorted(known.values(), key=lambda one: (one.submitted_ms, one.training))
 
     async def change(self, old: Training, **changes: object) -> Training:
@@ -98,11 +105,12 @@ class Records:
         self, old: Training, state: str, now_ms: int, *, reason: str = "", model_version: int = 0
     ) -> Training:
         """End it, and remove what it was given. Raises Conflict as `change` does."""
+        made = old.made if old.is_conversion else []
         ended = await self.change(
-            old, state=state, finished_ms=now_ms, reason=reason, model_version=model_version, files=[], made=[]
+            old, state=state, finished_ms=now_ms, reason=reason, model_version=model_version, files=[], made=made
         )
         names = {file.name for file in old.files} - {file.name for file in old.made}
-        older = [one.training for one in await self.all() if one.has_ended][:-ENDED_MAX]
+        older = [one.training for one in await self.all(old.training) if one.has_ended][:-ENDED_MAX]
         for name in [
             *sorted(name for name in names if name.startswith(given_folder(old.model, old.training))),
             *(name for one in older for name in (printed_name(one), record_name(one))),

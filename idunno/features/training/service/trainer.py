@@ -5,7 +5,7 @@
 # Rule 2: a script that fails ends the training. If its worker fails, another one restarts it,
 #         up to ATTEMPTS_MAX times in all. A model that is stored is not trained again.
 # Rule 3: the model is deployed on behalf of the training's owner, with the rights that the owner
-#         has then.
+#         has then. A conversion ends with its stored files instead.
 from __future__ import annotations
 
 import asyncio
@@ -48,8 +48,8 @@ class Coordinator(Cluster, Coordination, Protocol):
 
 
 class Trainer:
-    """`here`: calls this node. `eligible`: the worker nodes. `takes`: whether this node runs the
-    code of that owner."""
+    """`here`: calls this node. `prefix`: of the ids that it claims. `eligible`: the worker nodes.
+    `takes`: whether this node runs the code of that owner."""
 
     def __init__(
         self,
@@ -60,11 +60,13 @@ class Trainer:
         records: Records,
         attempts: Attempts,
         *,
+        prefix: str,
         eligible: Callable[[], Sequence[NodeId]],
         takes: Callable[[str], bool],
     ) -> None:
         self._me, self._boot, self._cluster, self._here = me, boot, cluster, here
         self._records, self._attempts, self._eligible, self._takes = records, attempts, eligible, takes
+        self._prefix = prefix
         self._changed = asyncio.Event()
         self._tasks = tasks.Tasks()
         self._work: asyncio.Task[None] | None = None
@@ -99,7 +101,7 @@ class Trainer:
 
     async def _check(self) -> bool:
         """Returns whether all trainings have ended."""
-        unfinished = [one for one in await self._records.all() if not one.has_ended]
+        unfinished = [one for one in await self._records.all(self._prefix) if not one.has_ended]
         if self._work is not None and self._mine is not None and not self._work.done():
             now = await self._records.read(self._mine.training)
             if now.state == "cancelled" or now.attempt != self._mine.attempt:
@@ -114,7 +116,7 @@ class Trainer:
 
     async def _take_one(self) -> None:
         roster, now_ms = self._cluster.machine.roster, self._cluster.now_ms()
-        trainings = [self._as_it_is(one) for one in await self._records.all() if not one.has_ended]
+        trainings = [self._as_it_is(one) for one in await self._records.all(self._prefix) if not one.has_ended]
         for one in trainings:
             if turns.worker_of(one, roster, now_ms) is not None:
                 continue
@@ -158,11 +160,15 @@ class Trainer:
         version, failure = 0, None
         try:
             try:
-                if not training.made:
-                    kind, made = await self._attempts.run(training, self._output)
-                    training = await self._records.change(training, state="deploying", kind=kind, made=made)
-                self._output.say(f"deploying {training.model}")
-                version = await self._deploy(training)
+                if training.is_conversion:
+                    made = await self._attempts.convert(training, self._output)
+                    training = msgspec.structs.replace(training, made=made)
+                else:
+                    if not training.made:
+                        kind, made = await self._attempts.train(training, self._output)
+                        training = await self._records.change(training, state="deploying", kind=kind, made=made)
+                    self._output.say(f"deploying {training.model}")
+                    version = await self._deploy(training)
             except IdunnoError as error:
                 failure = error
             why = one_line(str(failure or ""), characters_max=1000)
