@@ -33,6 +33,7 @@ nav:
           - guides/onnx.md
           - guides/python-models.md
           - guides/images.md
+          - guides/exports.md
           - guides/canary-and-rollback.md
           - guides/pipelines.md
           - guides/model-folder.md

@@ -1,0 +1,95 @@
+# Which files of a repository an export to ONNX needs, and whether it is known to work. This runs
+# where the user deploys, without PyTorch.
+#
+# Rule 1: an architecture is listed only if tests/models exports it and compares the result.
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any, Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.configs import CONFIG
+from idunno.models.kinds.repositories import Conversion, Repository
+
+GRAPH: Final = "model.onnx"
+TOKENIZER: Final = "tokenizer.json"
+REQUIREMENTS: Final = ("torch==2.13.0", "transformers>=5.27,<6", "onnx>=1.20,<2", "onnxruntime>=1.24.1,<2")
+WHY: Final = "exporting it to ONNX with PyTorch"
+WEIGHTS: Final = ("model.safetensors", "pytorch_model.bin")
+"""In order of preference. Each may be split into shards, which NAME.index.json lists."""
+
+TEXT_TYPES: Final = frozenset(
+    {
+        "albert",
+        "bart",
+        "bert",
+        "camembert",
+        "deberta",
+        "deberta-v2",
+        "distilbert",
+        "electra",
+        "mobilebert",
+        "modernbert",
+        "mpnet",
+        "roberta",
+        "xlm-roberta",
+    }
+)
+TOKENIZER_SETTINGS: Final = ("tokenizer_config.json", "special_tokens_map.json", "added_tokens.json")
+VOCABULARIES: Final = (
+    "vocab.txt",
+    "vocab.json",
+    "merges.txt",
+    "spiece.model",
+    "spm.model",
+    "sentencepiece.bpe.model",
+    "tokenizer.model",
+)
+
+
+def text_export(repository: Repository, head: str, model_folder: str = "") -> tuple[list[str], Conversion]:
+    """The files to select, and the conversion that leaves GRAPH and TOKENIZER at the top of the
+    model's folder, whatever `model_folder` is. Raises InvalidArgument.
+
+    `head`: "hidden", "sequence" or "token". `model_folder`: the subfolder with the transformer.
+    """
+    prefix = f"{model_folder.strip('/')}/" if model_folder.strip("/") else ""
+    check_architecture(repository, repository.json(prefix + CONFIG), TEXT_TYPES)
+
+    def present(*names: str) -> list[str]:
+        return [prefix + name for name in names if prefix + name in repository.sizes]
+
+    vocabulary = present(TOKENIZER) or present(*VOCABULARIES)
+    if not vocabulary:
+        raise InvalidArgument(f"{repository.name} has no tokenizer: save it there too, with `save_pretrained`")
+    # SentencePiece's files are read only if there is no tokenizer.json.
+    more = ("sentencepiece", "protobuf") if any(name.endswith(".model") for name in vocabulary) else ()
+    replaced = [*vocabulary, *weight_files(repository, prefix)]
+    conversion = Conversion(f"idunno.runtimes.export.text:{head}", (*REQUIREMENTS, *more), replaced, WHY)
+    return [*present(CONFIG, *TOKENIZER_SETTINGS), *replaced], conversion
+
+
+def check_architecture(repository: Repository, config: Any, known: Collection[str]) -> None:
+    """Raises InvalidArgument."""
+    config = config if isinstance(config, dict) else {}
+    way_out = "export it to ONNX yourself, or serve it with a model.py: see `idunno docs exports`"
+    if config.get("auto_map"):
+        raise InvalidArgument(f"{repository.name} needs code of its own, which is never run: {way_out}")
+    if (model_type := str(config.get("model_type"))) not in known:
+        raise InvalidArgument(f"{repository.name} has the unsupported architecture {model_type[:40]!r}: {way_out}")
+    if config.get("quantization_config"):
+        raise InvalidArgument(f"{repository.name} has quantised weights: deploy the model that it was made from")
+
+
+def weight_files(repository: Repository, prefix: str = "") -> list[str]:
+    """Raises InvalidArgument."""
+    for name in (prefix + name for name in WEIGHTS):
+        if name in repository.sizes:
+            return [name]
+        match repository.json(index := f"{name}.index.json"):
+            case {"weight_map": dict(places)} if places:
+                shards = sorted({f"{prefix}{shard}" for shard in places.values()})
+                if missing := [shard for shard in shards if shard not in repository.sizes]:
+                    raise InvalidArgument(f"{repository.name} lacks {missing[0][:80]}, which {index} names: add it")
+                return [index, *shards]
+    raise InvalidArgument(f"{repository.name} has no weights: it needs {' or '.join(WEIGHTS)}")
