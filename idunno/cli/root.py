@@ -27,6 +27,7 @@ from idunno.cli.commands import (
 from idunno.cli.common.options import Section, command
 from idunno.cli.common.running import USAGE
 from idunno.cli.overview import Root
+from idunno.features.chat import cli as chat
 from idunno.features.dashboard import cli as dashboard
 from idunno.features.doctor import cli as doctor
 from idunno.features.tracing import cli as trace
@@ -65,6 +66,7 @@ def shell(ctx: click.Context, keep_going: bool) -> None:
 for _module in (
     models,
     predictions,
+    chat,
     jobs,
     trainings,
     applications,

@@ -13,7 +13,16 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
+from idunno.base.errors import (
+    DeadlineExceeded,
+    Exhausted,
+    IdunnoError,
+    InvalidArgument,
+    ModelFailed,
+    NotFound,
+    NotReady,
+    TooLarge,
+)
 
 EMBEDDINGS: Final = "embeddings"
 RERANK: Final = "rerank"
@@ -23,6 +32,7 @@ TRANSCRIPTIONS: Final = "audio/transcriptions"
 ENDPOINTS: Final = (EMBEDDINGS, RERANK, CHAT, COMPLETIONS, TRANSCRIPTIONS)
 """Their paths below /v1/."""
 
+_CODES: Final = {one.http_status: one.code for one in (NotFound, TooLarge, Exhausted, NotReady, DeadlineExceeded)}
 T = TypeVar("T")
 
 
@@ -79,8 +89,7 @@ class ApiError(InvalidArgument):
         super().__init__(message)
         self.api_code, self.param = code, param
         self.http_status = status  # type: ignore[misc]
-        if status >= 500:
-            self.code = ModelFailed.code  # type: ignore[misc]
+        self.code = _CODES.get(status, ModelFailed.code if status >= 500 else self.code)  # type: ignore[misc]
 
 
 def model_not_found(error: NotFound) -> ApiError:

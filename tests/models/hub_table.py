@@ -9,7 +9,7 @@ RULE = "| --- | --- | --- | --- |\n"
 
 
 def update(compared):
-    """Replace the rows of these models, and keep the others: a run may have selected a few tests."""
+    """Replace the rows of these models, and keep the others: a run may select a few tests."""
     before, _, rest = PAGE.read_text().partition(RULE)
     table, _, after = f"\n{rest}".partition("\n\n")
     rows = {tuple(line.strip("| ").split(" | ")[:2]): line for line in table.splitlines() if line}

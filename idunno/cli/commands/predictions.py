@@ -3,7 +3,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -11,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.cli.common import render
+from idunno.cli.common.chunks import ChunkPrinter
 from idunno.cli.common.options import MODEL, Section, command, settings
-from idunno.cli.common.running import note, printing, result, seconds_since, usage, work
+from idunno.cli.common.running import note, result, seconds_since, usage, work
 from idunno.cli.common.table_options import (
     STREAM,
     Output,
@@ -55,7 +55,7 @@ def predict(
 
     If the model streams and there is one input, its chunks are printed as they arrive.
     """
-    given, chunks = _given(data), _Chunks()
+    given, chunks = _given(data), ChunkPrinter()
     target = chosen_output(output, format, no_escape_formulas, [one for one in data if os.path.exists(one)])
     if target is not None and target.name == STREAM and not target.is_table:
         target = None  # that is the default
@@ -97,29 +97,6 @@ def _write(found: Prediction, lines: str, output: Output) -> None:
             table.write(file, output.format, escape_formulas=output.escape_formulas)
     for text in table.notes:
         note(text)
-
-
-class _Chunks:
-    """Strings are printed as running text, and other values as lines of JSON."""
-
-    def __init__(self) -> None:
-        self._is_in_line = False
-
-    def print(self, chunk: Any) -> None:
-        if not isinstance(chunk, str):
-            self.end_line()
-            chunk = json.dumps(chunk, ensure_ascii=False) + "\n"
-        elif sys.stdout.isatty():  # a model must not control the terminal
-            chunk = "\n".join(map(render.printable, chunk.split("\n")))
-        if chunk:
-            self._is_in_line = False  # in case it cannot be written
-            with printing():
-                click.echo(chunk, nl=False, color=True)
-            self._is_in_line = not chunk.endswith("\n")
-
-    def end_line(self) -> None:
-        if self._is_in_line:
-            self.print("\n")
 
 
 def _given(data: tuple[str, ...]) -> Any:

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final
@@ -31,6 +31,7 @@ from idunno.client.serving.python_input import index_of, open_path, open_value, 
 from idunno.client.tables.formats import new_table
 from idunno.inputs.common.detection import kind_of_name
 from idunno.models import options
+from idunno.models.openai import CHAT
 from idunno.models.options import Options
 from idunno.models.results import column_labels
 from idunno.models.signature import Signature, takes_files
@@ -53,6 +54,8 @@ if TYPE_CHECKING:
 ROWS_MAX: Final = 4_096
 BYTES_MAX: Final = 64 * 1024 * 1024
 """What a node takes at once. `infer` is made for more."""
+FIRST_TOKEN_S: Final = 600.0
+"""A chat model may read a long prompt for minutes."""
 STREAM_S: Final = 24 * 3600.0
 """For a whole stream. The client's timeout is for each chunk."""
 REPORT_S: Final = 3.0
@@ -210,6 +213,18 @@ class Predictions(Applications):
                     yield response
                 elif response.outputs:
                     raise Incompatible("this node runs an earlier release, which cannot stream: upgrade it")
+
+    async def _chat(
+        self, model: str, messages: Sequence[Mapping[str, Any]], fields: Mapping[str, Any]
+    ) -> AsyncGenerator[dict[str, Any], None]:
+        """The events of a streamed chat completion, over the cluster's own port."""
+        body = {**fields, "model": model, "messages": messages, "stream": True}
+        content = msgspec.json.encode(body | {"stream_options": {"include_usage": True}})
+        request = PredictFile(model, streaming="required", options=options.encode(Options(api=CHAT)))
+        async with aclosing(self._responses(request, content, self._deadline(FIRST_TOKEN_S))) as responses:
+            async for response in responses:
+                if not isinstance(response, Prediction):
+                    yield response
 
     async def _responses(self, request: PredictFile, content: bytes, deadline: Deadline) -> AsyncGenerator[Any, None]:
         """The chunks, if any, and then the Prediction."""

@@ -22,7 +22,7 @@ from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.runs import Applications, Run
 from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache
-from idunno.gateway.inference.core.calls import Calls, OpenCall
+from idunno.gateway.inference.core.calls import Answered, Calls, OpenCall, check_api
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, Entry, History
 from idunno.gateway.inference.core.packing import packer
 from idunno.gateway.inference.core.request import Backend, Body, ModelRoute, Outputs, PackedRows, RoundTrip, deadline_s
@@ -140,9 +140,10 @@ class InferenceService:
 
     def call(self, request: ClientRequest, api: str) -> None:
         """Submit a request for this endpoint of the OpenAI API. It ends with an Answered."""
-        endpoint, version = request.endpoint, 0
+        endpoint, version = request.endpoint, request.version
         try:
-            if endpoint.plan is not None:
+            check_api(endpoint.route, api)
+            if endpoint.plan is not None and not version:
                 version = self.applications.next_version(endpoint.plan, lambda signature: api in signature.endpoints)
             else:
                 endpoint.breaker.check(request.model, request.started)
@@ -150,7 +151,7 @@ class InferenceService:
             request.finished = True
             request.refuse(error)
         else:
-            request.operation = call = self.calls.add(request, version)
+            request.operation = call = self.calls.add(request, version, endpoint.deadline_s)
             call.start()
 
     def resolve(self, name: str) -> ModelEndpoint:
@@ -289,6 +290,8 @@ class ClientRequest(StreamedRequest):
         if not self.number:
             self.number = self.service.history.next_number()
             self.endpoint.breaker.record_success()
+            if type(self.operation) is OpenCall:
+                self.endpoint.stats.add_first_token(self.service.clock() - self.started)
         return self.send_chunk(value)
 
     def done(self, outputs: Outputs) -> None:
@@ -298,6 +301,9 @@ class ClientRequest(StreamedRequest):
         self.number = self.number or order  # a stream got its number at its start
         rows = len(outputs.values) or (content.rows if type(content) is PackedRows else 1)
         endpoint.stats.add(rows, self.started, now, self.trip)
+        if type(outputs) is Answered:
+            endpoint.stats.prompt_tokens += outputs.ending.prompt_tokens
+            endpoint.stats.completion_tokens += outputs.ending.completion_tokens
         endpoint.breaker.record_success()
         endpoint.crowding = CROWDING if self.trip is endpoint.last_trip else endpoint.crowding - 1
         endpoint.last_trip = self.trip

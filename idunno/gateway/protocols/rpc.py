@@ -11,7 +11,9 @@ from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.labels import labels_of
 from idunno.gateway.inference.parameters import attach, joined
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
+from idunno.ipc.calls import Opening, encode
 from idunno.ipc.packets import Bytes
+from idunno.models import options
 from idunno.scheduler.api.calls import Prediction
 
 
@@ -36,6 +38,12 @@ class RpcRequests:
     def _predict(self, message: RpcRequest, body: Body) -> None:
         service, name = self.service, message.name
         endpoint = service.endpoint(name, message.version) if message.version else service.resolve(name)
+        if body.options and (api := options.decode(body.options).api):
+            body = Body(encode(Opening(body.content)), "", body.options)
+            call = self.open[message.id] = _RpcPrediction(self, endpoint, message, body)
+            call.note = ""
+            service.call(call, api)
+            return
         body, note = (body, "") if message.is_replay else attach(service, endpoint, body, {})
         kind = _Replay if message.is_replay else _RpcPrediction
         request = self.open[message.id] = kind(self, endpoint, message, body)

@@ -42,7 +42,7 @@ class GatewayRpcs:
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway, self.numbers = gateway, itertools.count()
-        # Each holds at most a chunk and an error: the gateway waits for credit after each chunk.
+        # Each holds the chunks of one step, and an error: then the gateway waits for credit.
         self._waiting: dict[int, asyncio.Queue[tuple[RpcResponse, bytes]]] = {}
 
     async def call(

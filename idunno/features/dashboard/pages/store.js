@@ -48,6 +48,24 @@ async function content(response, reviver) {
 export const call = async (path, args, options) => content(await send(url(path, args), options))
 export const callExactly = async (path, options) => content(await send(path, options), exact)
 
+// The events of a streamed completion. It throws unless the stream is complete.
+export async function* events(path, options) {
+  const response = await send(path, options)
+  if (!response.ok) await content(response)
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader()
+  for (let rest = '', read; !(read = await reader.read()).done;) {
+    const lines = (rest + read.value).split('\n')
+    rest = lines.pop()
+    for (const data of lines.filter(line => line.startsWith('data: ')).map(line => line.slice(6))) {
+      if (data === '[DONE]') return
+      const event = JSON.parse(data)
+      if (event.error) throw new Error(event.error.message)
+      yield event
+    }
+  }
+  throw new Error('the connection ended before the answer was complete')
+}
+
 // A link cannot send the proof, so the page fetches the file and hands it to the browser.
 export async function download(path, args, name) {
   const response = await send(url(path, args))

@@ -25,6 +25,8 @@ from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import Action, HttpRoute
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.native.routes import NativeRoutes
+from idunno.gateway.protocols.openai import routes as openai
+from idunno.models.openai import CHAT
 from idunno.wire.calls import Role
 
 SNAPSHOT_S: Final = 10.0
@@ -59,6 +61,7 @@ class Dashboard:
         yield HttpRoute("GET", "/api/trainings", action(self._trainings))
         yield HttpRoute("GET", "/api/logs", action(self._logs), early=True)
         yield HttpRoute("POST", "/api/try/{model}", action(self._predict))
+        yield HttpRoute("POST", "/api/chat", action(self._chat))
         yield HttpRoute("POST", "/api/deploy/{model}", action(self._deploy))
         yield from Tables(self._clients, self._viewers).routes()
 
@@ -138,7 +141,7 @@ class Dashboard:
         viewer, body = await self._viewers.viewer(request), dict[str, Any](inputs=None, labels=())
         if (signature := self._service.route(model).signature) is not None:
             body |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
-            body["schema"] = signature.schema
+            body |= {"schema": signature.schema, "chat": CHAT in signature.endpoints, "source": signature.source}
         async with self._clients.cluster_of(viewer.name) as cluster:
             with suppress(PermissionDenied):
                 body["quality"] = await cluster.drift(model)
@@ -176,12 +179,20 @@ class Dashboard:
         return respond_json(request, {"matches": await asyncio.to_thread(newest, found.matches), **body})
 
     async def _predict(self, request: Request, model: str) -> None:
+        if await self._may_predict(request):
+            NativeRoutes(self._service).predict(request, model)
+
+    async def _chat(self, request: Request) -> None:
+        if await self._may_predict(request):
+            openai.serve(request, self._service, CHAT)
+
+    async def _may_predict(self, request: Request) -> bool:
+        """False: the browser has left. Raises PermissionDenied, Unauthenticated."""
         if self._viewers.is_open:
             request.user = (await self._viewers.user(request, Role.USER)).name
         else:
             request.user = (await self._viewers.viewer(request)).name
-        if not request.is_over:
-            NativeRoutes(self._service).predict(request, model)
+        return not request.is_over
 
     async def _deploy(self, request: Request, model: str) -> None:
         """The body is a file, or a form with the files of a folder."""

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
-from idunno.gateway.inference.core.request import Backend, Body, InferenceRequest, Outputs, Pin, StreamStep
+from idunno.gateway.inference.core.request import Backend, Body, InferenceRequest, ModelRoute, Outputs, Pin, StreamStep
 from idunno.gateway.inference.core.stream import GRACE_S, PAUSE_S, StepRequest, StreamedRequest, Timer
 from idunno.ipc.calls import Ending, Poll, Progress, decode_progress, encode
 from idunno.models.openai import ApiError
@@ -48,8 +48,8 @@ class Calls:
         self._last_id += 1
         return self._last_id
 
-    def add(self, request: StreamedRequest, version: int) -> OpenCall:
-        call = OpenCall(self, request, version)
+    def add(self, request: StreamedRequest, version: int, timeout_s: float) -> OpenCall:
+        call = OpenCall(self, request, version, timeout_s)
         self.open.add(call)
         return call
 
@@ -59,10 +59,10 @@ class Calls:
 
 
 class OpenCall:
-    def __init__(self, calls: Calls, request: StreamedRequest, version: int) -> None:
+    def __init__(self, calls: Calls, request: StreamedRequest, version: int, timeout_s: float) -> None:
         assert isinstance(request.content, Body)
         self._calls, self.request, self.body, self._version = calls, request, request.content, version
-        self.timeout_s = request.deadline - calls.clock()
+        self.timeout_s = timeout_s
         self.id = self.events = self._attempts = 0
         self.paused_at: float | None = None
         self._opening: StepRequest | None = None
@@ -198,6 +198,16 @@ class Poller:
         (step, timer), self._pending = self._pending, None
         step.finished = True
         timer.cancel()
+
+
+def check_api(route: ModelRoute, api: str) -> None:
+    """Raises IdunnoError unless the model serves this endpoint."""
+    name, signature = route.model, route.signature
+    if not route.version:
+        raise ApiError(f"{name} is an application, which is served at /models/{name}: name a model", param="model")
+    if signature is not None and api not in signature.endpoints:  # without one, the model's process decides
+        paths = [*(f"/v1/{one}" for one in signature.endpoints), f"/models/{name}"]
+        raise ApiError(f"model {name} does not serve /v1/{api[:40]}: use {' or '.join(paths)}", param="model")
 
 
 def _progress_in(outputs: Outputs) -> dict[int, Progress]:

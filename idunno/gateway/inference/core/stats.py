@@ -31,6 +31,12 @@ class RequestStats(msgspec.Struct):
     rows: int = 0
     last: float = 0.0
     """When the last request succeeded, by the loop's clock."""
+    # Of requests of the OpenAI API.
+    prompt_tokens: int = 0
+    completion_tokens: int = 0
+    first_token_s: float = 0.0
+    first_token_classes: list[int] = []
+    """The histogram of the time to a stream's first event; empty until there is one."""
 
     @property
     def failed(self) -> int:
@@ -47,6 +53,11 @@ class RequestStats(msgspec.Struct):
         self.classes[bisect_left(BOUNDS_S, seconds)] += count
         self.rows += rows
         self.last = now
+
+    def add_first_token(self, seconds: float) -> None:
+        self.first_token_classes = self.first_token_classes or [0] * (len(BOUNDS_S) + 1)
+        self.first_token_classes[bisect_left(BOUNDS_S, seconds)] += 1
+        self.first_token_s += seconds
 
     def add_failure(self, seconds: float, code: str) -> None:
         self.failures[code] = self.failures.get(code, 0) + 1

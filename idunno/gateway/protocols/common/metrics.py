@@ -18,6 +18,7 @@ from idunno.gateway.inference.core.stats import BOUNDS_S, RequestStats
 KIND: Final = b"text/plain; version=0.0.4; charset=utf-8"
 SHOWN_BOUNDS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 30.0)
 """Each is a series for each model."""
+FIRST_TOKEN_BOUNDS_S: Final = (0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0)
 
 
 class ModelMetrics(NamedTuple):
@@ -38,6 +39,17 @@ class _Family:
         inside = ",".join(f'{name}="{_escaped(text)}"' for name, text in labels.items())
         self.lines.append(f"{self._name}{suffix}{inside and f'{{{inside}}}'} {value}")
 
+    def add_histogram(
+        self, counts: list[int], total_s: float, labels: Mapping[str, str], bounds: tuple[float, ...] = SHOWN_BOUNDS_S
+    ) -> None:
+        """`counts`: by BOUNDS_S."""
+        for bound, number in zip(BOUNDS_S, accumulate(counts), strict=False):
+            if bound in bounds:
+                self.add(number, {**labels, "le": str(bound)}, "_bucket")
+        self.add(sum(counts), {**labels, "le": "+Inf"}, "_bucket")
+        self.add(total_s, labels, "_sum")
+        self.add(sum(counts), labels, "_count")
+
 
 def render(models: Iterable[ModelMetrics], of_node: Iterable[Metric] = ()) -> bytes:
     requests = _Family("idunno_requests_total", "counter", "Requests by outcome: ok, or the error code.")
@@ -47,6 +59,9 @@ def render(models: Iterable[ModelMetrics], of_node: Iterable[Metric] = ()) -> by
     rows = _Family("idunno_rows_total", "counter", "Rows predicted.")
     batches = _Family("idunno_batches_total", "counter", "Batches sent to the model's processes.")
     waiting = _Family("idunno_queue_requests", "gauge", "Requests that wait for a process of the model.")
+    prompt = _Family("idunno_prompt_tokens_total", "counter", "Input tokens of successful requests.")
+    completion = _Family("idunno_completion_tokens_total", "counter", "Tokens generated for successful requests.")
+    first_token = _Family("idunno_first_token_seconds", "histogram", "Time to the first token of a streamed response.")
     success = _Family("nv_inference_request_success", "counter", "Requests that succeeded.")
     failure = _Family("nv_inference_request_failure", "counter", "Requests that failed.")
     count = _Family("nv_inference_count", "counter", "Rows predicted.")
@@ -64,12 +79,12 @@ def render(models: Iterable[ModelMetrics], of_node: Iterable[Metric] = ()) -> by
         requests.add(stats.answered, {**ours, "code": "ok"})
         for code, failed in sorted(stats.failures.items()):
             requests.add(failed, {**ours, "code": code})
-        for bound, number in zip(BOUNDS_S, accumulate(stats.classes), strict=False):
-            if bound in SHOWN_BOUNDS_S:
-                seconds.add(number, {**ours, "le": str(bound)}, "_bucket")
-        seconds.add(stats.answered, {**ours, "le": "+Inf"}, "_bucket")
-        seconds.add(stats.answered_s, ours, "_sum")
-        seconds.add(stats.answered, ours, "_count")
+        seconds.add_histogram(stats.classes, stats.answered_s, ours)
+        if stats.prompt_tokens or stats.completion_tokens:
+            prompt.add(stats.prompt_tokens, ours)
+            completion.add(stats.completion_tokens, ours)
+        if stats.first_token_classes:
+            first_token.add_histogram(stats.first_token_classes, stats.first_token_s, ours, FIRST_TOKEN_BOUNDS_S)
         for family, labels, value in (
             (rows, ours, stats.rows),
             (batches, ours, load.batches),
@@ -84,7 +99,7 @@ def render(models: Iterable[ModelMetrics], of_node: Iterable[Metric] = ()) -> by
         ):
             family.add(value, labels)
     families = (
-        *(requests, seconds, rows, batches, waiting),
+        *(requests, seconds, rows, batches, waiting, prompt, completion, first_token),
         *(success, failure, count, executions, pending, duration, queued),
         left_out,
         *map(_family, of_node),

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound, NotReady
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound
 from idunno.base.text import NOTE_CHARACTERS_MAX
 from idunno.gateway.http import forms
 from idunno.gateway.http.request import JSON, TEXT, Request
@@ -21,7 +21,7 @@ from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core.calls import Answered
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.common.predictions import HttpPrediction, check_serves, wait_for_signature
+from idunno.gateway.protocols.common.predictions import HttpPrediction, wait_for_signature
 from idunno.gateway.protocols.native.routes import EVENT_STREAM, UNBUFFERED
 from idunno.ipc.calls import Opening, encode
 from idunno.models import options
@@ -42,8 +42,8 @@ def routes(service: InferenceService) -> Iterator[HttpRoute]:
     yield HttpRoute("GET", "/v1/models", partial(_list, service=service))
     yield HttpRoute("GET", "/v1/models/{model}", partial(_show, service=service))
     for api in ENDPOINTS:
-        yield HttpRoute("POST", f"/v1/{api}", partial(_call, service=service, api=api), Role.USER)
-    yield HttpRoute("POST", "/v2/rerank", partial(_call, service=service, api=RERANK), Role.USER)  # Cohere's
+        yield HttpRoute("POST", f"/v1/{api}", partial(serve, service=service, api=api), Role.USER)
+    yield HttpRoute("POST", "/v2/rerank", partial(serve, service=service, api=RERANK), Role.USER)  # Cohere's
 
 
 def resolve(service: InferenceService, name: str) -> ModelEndpoint:
@@ -57,19 +57,7 @@ def resolve(service: InferenceService, name: str) -> ModelEndpoint:
         endpoint = service.resolve(name)
     except NotFound as error:
         raise model_not_found(error) from error
-    if not endpoint.route.version:
-        raise ApiError(f"{name} is an application, which is served at /models/{name}: name a model", param="model")
     return endpoint
-
-
-def check_api(route: ModelRoute, api: str) -> None:
-    """Raises IdunnoError unless the model serves this endpoint."""
-    if route.signature is None:
-        check_serves(route)
-        raise NotReady(f"this node does not know the signature of {route.model} yet: try again")
-    if api not in route.signature.endpoints:
-        paths = [*(f"/v1/{one}" for one in route.signature.endpoints), f"/models/{route.model}"]
-        raise ApiError(f"model {route.model} does not serve /v1/{api}: use {' or '.join(paths)}", param="model")
 
 
 def _repository(route: ModelRoute) -> str:
@@ -110,7 +98,7 @@ def _described(route: ModelRoute) -> dict[str, Any]:
     }
 
 
-def _call(request: Request, service: InferenceService, api: str) -> None:
+def serve(request: Request, service: InferenceService, api: str) -> None:
     opening = _form(request) if api == TRANSCRIPTIONS else Opening(request.body.removeprefix(b"\xef\xbb\xbf"))
     try:
         name = _read_name(opening.body).model
@@ -120,8 +108,7 @@ def _call(request: Request, service: InferenceService, api: str) -> None:
         raise ApiError(f"the body is not valid JSON: {error}") from error
     endpoint = resolve(service, name)
     if endpoint.route.signature_pending:
-        return wait_for_signature(request, partial(_call, service=service, api=api))
-    check_api(endpoint.route, api)
+        return wait_for_signature(request, partial(serve, service=service, api=api))
     call = _Call(service, request, endpoint, Body(encode(opening), "", _OPTIONS[api]))
     call.is_streaming, request.on_disconnect, request.on_drain = False, call.cancel, call.resume
     return service.call(call, api)

@@ -188,7 +188,7 @@ async def test_the_process_closes_what_nobody_polls(api):
     ("raised", "expected"),
     [
         (ApiError("too long", code="context_length_exceeded"), (400, "context_length_exceeded", "false")),
-        (ApiError("busy", 429), (429, "invalid_argument", "true")),
+        (ApiError("busy", 429), (429, "exhausted", "true")),
         (KeyError("a bug"), (500, "model_failed", "false")),
     ],
 )

@@ -5,6 +5,7 @@ import { State, Command, Empty, following, many, rate, took, count, span } from 
 import { Choose } from '../drop.js'
 import { call } from '../store.js'
 import { Try } from './try.js'
+import { Chat } from './chat.js'
 import { Drift } from './drift.js'
 
 const COLUMNS = [['model', 'Model', ''], ['state', 'State', 'word'], ['rate', 'Queries/s', 'n'], ['median', 'p50', 'n extra'], ['p99', 'p99', 'n'], ['waiting', 'Waiting', 'n extra']]
@@ -32,8 +33,8 @@ const Details = part((redraw, signal) => {
     const response = await call(`/api/models/${encodeURIComponent(m.model)}`, {}, { signal }).catch(error => ({ error: error.message }))
     if (wanted !== fetchedFor) return
     // The form keeps its values as long as the inputs are the same.
-    const form = JSON.stringify([response.inputs, response.schema, response.labels])
-    about = response.error && about ? about : form === about?.form ? { ...about, quality: response.quality } : { ...response, form }
+    const form = JSON.stringify([response.inputs, response.schema, response.labels, response.chat])
+    about = response.error && about ? about : form === about?.form ? { ...about, quality: response.quality, source: response.source } : { ...response, form }
     redraw()
   }
   return ({ m, machines, now }) => {
@@ -44,10 +45,11 @@ const Details = part((redraw, signal) => {
         <div><h2>${m.model}</h2><p>${State(m.state)} version ${m.version}</p></div><a class="close" href="#/models" aria-label="Close ${m.model}">✕</a></div>
       <p class="why ${m.state}">${/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why}.</p>
       ${about?.error && html`<p class="bad">✕ ${about.error}</p>`}
-      ${list(m.state === 'deployed' && about?.inputs ? [about] : [], a => a.form, a => Try({ model: m.model, inputs: a.inputs, schema: a.schema, images: a.pictures, labels: a.labels }))}
+      ${list(m.state === 'deployed' && about?.inputs ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, images: a.pictures, labels: a.labels }))}
       ${about?.quality && Drift(about.quality)}
       <dl><dt>Workers</dt><dd>${Machines(m.workers)}</dd><dt>Loaded on</dt><dd>${Machines(m.loaded)}</dd>
         ${about?.inputs && html`<dt>Inputs</dt><dd>${about.inputs.slice(0, 6).map(specOf).join('; ')}${about.inputs.length > 6 && ` and ${about.inputs.length - 6} more`}</dd>`}
+        ${about?.source && html`<dt>Source</dt><dd>${about.source.replace(/(@[0-9a-f]{8})[0-9a-f]{32}$/, '$1')}</dd>`}
         <dt>Kind, weight</dt><dd>${m.runtime}, ${m.weight}</dd><dt>Served</dt><dd>${many(m.queries_done, 'row')}${m.batch_size > 0 && `, ${count(m.batch_size)} per task`}</dd></dl>
       <h3>Versions</h3><ul class="versions">${m.versions.slice(0, 6).map(v => html`<li><b>${v.version}</b> ${State(v.state, v.state === 'deployed' ? 'serving' : v.state)} <span class="quiet">${span(now - v.created)} ago</span></li>`)}</ul>
       ${m.versions.some(v => v.version < m.version && v.state === 'kept') && Command({ text: `idunno rollback ${m.model}` })}</aside>`
