@@ -59,9 +59,18 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self):
         self.server.posted.append(self.rfile.read(int(self.headers["Content-Length"])))
+        if self.path == "/api/chat":
+            return self.chat(b"break" in self.server.posted[-1])
         best = [{"label": f"cat{self.server.scene.mark}", "score": 0.9}, {"label": "dog", "score": 0.1}]
         output = [2**53 + 1] if self.path.endswith("/iris") else best
-        self.answer({"model": "m", "version": 2, "outputs": [output], "workers": ["n1"], "seconds": 0.1})
+        return self.answer({"model": "m", "version": 2, "outputs": [output], "workers": ["n1"], "seconds": 0.1})
+
+    def chat(self, breaks):
+        self.head("text/event-stream")
+        events = [{"choices": [{"delta": {"content": text}}]} for text in ("<b>Hé", "llo</b>")]
+        for event in [*events, {"choices": [], "usage": {"completion_tokens": 2}}]:
+            self.wfile.write(b"data: %b\n\n" % msgspec.json.encode(event))
+        self.wfile.write(b"" if breaks else b"data: [DONE]\n\n")
 
     def events(self, scene):
         self.head("text/event-stream")
@@ -101,6 +110,7 @@ def about(model, mark):
         "inputs": [msgspec.structs.asdict(port)],
         "pictures": model.startswith("digits"),
         "labels": [],
+        "chat": model == "model-3",
         "quality": quality,
     }
 

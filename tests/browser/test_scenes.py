@@ -100,6 +100,19 @@ def test_a_row_is_checked_and_sent_as_it_was_typed_while_stats_move(page, node):
     assert (row["sepal length"], text) == (12345678901234567891, ['say "hi"'])
 
 
+def test_a_chat_keeps_its_turns_shows_text_as_text_and_reports_a_broken_stream(page, node):
+    show(page, node, "calm", "models/model-3")
+    page.fill(".chat textarea", "hi")
+    page.click(".chat .main")
+    assert "2 tokens" in page.text(".chat .assistant .quiet")
+    assert page.text(".chat .assistant p") == "<b>Héllo</b>"
+    page.text(".chat .more")
+    page.fill(".chat textarea", "break")
+    page.click(".chat .main")
+    assert page.text(".chat .bad")
+    assert [one["content"] for one in json.loads(node.posted[-1])["messages"]] == ["hi", "<b>Héllo</b>", "break"]
+
+
 def test_the_keyboard_changes_views_and_reads_a_chart(page, node):
     show(page, node, "calm", "requests")
     page.key("/", 191)

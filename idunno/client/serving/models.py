@@ -13,7 +13,7 @@ from idunno.base.ids import check_label
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
 from idunno.client.serving.conversions import Conversions
 from idunno.client.serving.setup_progress import reporting_setup
-from idunno.client.serving.signatures import deploy_notices
+from idunno.client.serving.signatures import deploy_notices, vectors_notice
 from idunno.features.replay.core import in_words
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
@@ -147,21 +147,27 @@ class Models(Conversions):
         signature = await self._stored_signature(info, deadline)
         for text in deploy_notices(model, signature) if signature is not None else ():
             report(text)
+        before = info.replay.against if info.replay is not None else await self._predecessor(info, deadline)
+        if before and signature is not None and signature.endpoints:
+            old = await self._signature_of(model, before, deadline)
+            if old is not None and (text := vectors_notice(model, before, old, info.version, signature)):
+                report(text)
         if info.replay is not None and info.replay.passed:
             (told or log.info)(f"version {info.version} {in_words(info.replay)}")
         elif info.replay is not None:
             back = f"`idunno rollback {model}` goes back to version {info.replay.against}"
             report(f"warning: version {info.version} {in_words(info.replay)}; {back}")
-        elif await self._has_predecessor(info, deadline):
+        elif before:
             report(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
         return info
 
-    async def _has_predecessor(self, info: ModelInfo, deadline: Deadline) -> bool:
+    async def _predecessor(self, info: ModelInfo, deadline: Deadline) -> int:
+        """The newest earlier version that is kept; 0: there is none."""
         with suppress(IdunnoError):  # the model is deployed all the same
             if info.version > 1:
                 versions = (await self._call(VERSIONS, ByModel(info.model), deadline)).versions
-                return any(version < info.version for version in versions)
-        return False
+                return max((version for version in versions if version < info.version), default=0)
+        return 0
 
     async def _deployed(
         self, info: ModelInfo, deadline: Deadline, progress: Callable[[ModelInfo], None] | None

@@ -14,6 +14,8 @@ from idunno.client.connection.base import Deadline
 from idunno.client.files.folders import Folders
 from idunno.client.files.transfer import sink_of
 from idunno.features.drift.api import QUALITY, Drift
+from idunno.models import vectors
+from idunno.models.openai import EMBEDDINGS
 from idunno.models.signature import (
     DEFAULT,
     IMAGE,
@@ -102,6 +104,19 @@ class Signatures(Folders):
 def could_merge(signature: Signature) -> bool:
     """Whether the model has passed the batch-invariance check, and only needs `batch = true`."""
     return bool(signature.batched) and signature.merged is False and not (signature.batch or signature.missing_apart)
+
+
+def vectors_notice(model: str, before: int, old: Signature, version: int, new: Signature) -> str:
+    """For the user who has replaced an embedding model: whether stored vectors stay usable."""
+    if not old.probes or EMBEDDINGS not in new.endpoints:
+        return ""
+    fits, how = vectors.comparison(old.probes, new.probes)
+    if fits:
+        return how and f"the vectors of version {version} differ slightly from those of version {before}: {how}"
+    return (
+        f"warning: do not mix the vectors of version {version} with those of version {before}: {how}; embed stored "
+        f"texts again, or go back with `idunno rollback {model}`"
+    )
 
 
 def deploy_notices(model: str, signature: Signature) -> Iterator[str]:

@@ -5,17 +5,14 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
-from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from idunno.models.openai import EMBEDDINGS, Handler
 from idunno.models.signature import Signature
+from idunno.models.vectors import PROBES
 from idunno.runner.interface import calls
-
-PROBES: Final = ("The cat sleeps on the sofa.", "Quarterly revenue rose by 4 percent, and the shares followed.")
-"""The versions of a model are compared by their vectors of these texts, so they never change."""
 
 
 class _Vector(msgspec.Struct):

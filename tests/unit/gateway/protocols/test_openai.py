@@ -8,6 +8,7 @@ from collections import defaultdict
 
 import msgspec
 import pytest
+from prometheus_client.parser import text_string_to_metric_families
 
 from idunno.base.errors import IdunnoError, Unavailable
 from idunno.gateway.channels.channel import _stream_request, finish
@@ -112,6 +113,19 @@ async def test_one_poll_carries_all_streams_of_a_process(api):
     api.serve()
     assert events(first) == ['{"n":1}', '{"n":2}', "[DONE]"]
     assert events(second) == ['{"n":3}']
+
+
+async def test_metrics_count_tokens_and_the_time_to_the_first_one(api):
+    api.post()
+    api.serve()
+    api.now += 0.3
+    api.feed({"n": 1}, {"n": 2}, Reply(prompt_tokens=7, completion_tokens=2))
+    api.serve()
+    api.send("GET", "/metrics")
+    families = text_string_to_metric_families(api.client.answers()[0][2].decode())
+    found = {(one.name, one.labels.get("le")): one.value for family in families for one in family.samples}
+    assert (found["idunno_prompt_tokens_total", None], found["idunno_completion_tokens_total", None]) == (7, 2)
+    assert [found["idunno_first_token_seconds_bucket", bound] for bound in ("0.25", "0.5", "+Inf")] == [0, 1, 1]
 
 
 async def test_a_poll_whose_response_was_lost_is_repeated_without_gaps_or_duplicates(api):
