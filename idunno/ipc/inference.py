@@ -18,6 +18,7 @@ ROWS_MAX: Final = 4_096
 AXES_MAX: Final = 64
 """As in numpy."""
 OUTPUTS_MAX: Final = 10_000
+Seconds: TypeAlias = Annotated[float, msgspec.Meta(ge=0, le=1e6)]
 
 
 class RowsRequest(msgspec.Struct, frozen=True, gc=False, tag="rows"):
@@ -100,6 +101,15 @@ class Output(msgspec.Struct, frozen=True, gc=False):
     """In bytes."""
 
 
+class CallLoad(msgspec.Struct, frozen=True, gc=False):
+    """What a step of calls (calls.py) adds to a model's load. Its row is no unit of work."""
+
+    ended: Annotated[list[Seconds], msgspec.Meta(max_length=ROWS_MAX)]  # the duration of each
+    busy_s: Seconds
+    waited_s: Seconds
+    """Calls do not queue, but share their process. So all but one count as waiting."""
+
+
 class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The data has a line of JSON for each row, or the `outputs` one after another."""
 
@@ -121,6 +131,7 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The one row is a chunk of a stream. Without a row, the stream is complete."""
     open_streams: int = 0
     """The number of streams open in the process after this response."""
+    calls: CallLoad | None = None
 
 
 BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | RowsWithOptions | BodiesWithOptions

@@ -36,6 +36,7 @@ from idunno.ipc.inference import (
     BatchRequest,
     BatchResponse,
     BodyRequest,
+    CallLoad,
     Output,
     Refusal,
     RowsRequest,
@@ -152,9 +153,7 @@ class RequestHandler:
         model, notes, chunk = self._model(), dict[int, str](), None
         try:
             if request.options and (api := options.decode(request.options).api):
-                handlers = model.handlers if isinstance(model, PredictorModel) else {}
-                line = self._calls.serve(request, data, handler_of(handlers, api))
-                return BatchResponse(request.id, [1], time.monotonic() - began_s, streamed=True), [line, b"\n"]
+                return self._serve_calls(request, data, api, began_s)
             if request.step in ("open", "try"):
                 batch = self._read_batch(request, data, model)
                 if batch.errors:
@@ -177,6 +176,18 @@ class RequestHandler:
             return BatchResponse(request.id, [0], time.monotonic() - began_s, [refusal]), ()
         rows, lines = ([0], []) if chunk is None else ([1], [chunk, b"\n"])
         return BatchResponse(request.id, rows, time.monotonic() - began_s, notes=notes, streamed=True), lines
+
+    def _serve_calls(
+        self, request: StreamRequest, data: memoryview, api: str, began_s: float
+    ) -> tuple[BatchResponse, Sequence[Bytes]]:
+        """Raises IdunnoError."""
+        model, cpu_s = self._model(), time.process_time()
+        handler = handler_of(model.handlers if isinstance(model, PredictorModel) else {}, api)
+        line, ended = self._calls.serve(request, data, handler)
+        took_s = time.monotonic() - began_s
+        busy_s = min(took_s, time.process_time() - cpu_s)  # waiting for another server is no load
+        load = CallLoad(ended, busy_s, busy_s * max(0, len(self._calls) - 1))
+        return BatchResponse(request.id, [1], took_s, streamed=True, calls=load), [line, b"\n"]
 
     def _record_verdict(self, stored: Signature, checked: Signature, took_s: float) -> None:
         """A request's few rows may pass by chance, so a pass is kept only after PASSES_NEEDED."""

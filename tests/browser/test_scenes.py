@@ -101,7 +101,7 @@ def test_a_row_is_checked_and_sent_as_it_was_typed_while_stats_move(page, node):
 
 
 def test_a_chat_keeps_its_turns_shows_text_as_text_and_reports_a_broken_stream(page, node):
-    show(page, node, "calm", "models/model-3")
+    show(page, node, "hundred", "models/model-3")
     page.fill(".chat textarea", "hi")
     page.click(".chat .main")
     assert "2 tokens" in page.text(".chat .assistant .quiet")

@@ -98,7 +98,7 @@ class ChannelOwner(Protocol):
     rng: random.Random
 
     def on_idle(self, channel: Channel) -> None: ...
-    def on_computed(self, channel: LocalChannel, rows: int, took_s: float) -> None: ...
+    def on_computed(self, channel: LocalChannel, response: BatchResponse) -> None: ...
 
     def on_round_trip(self, channel: Channel, trip: RoundTrip) -> None:
         """Records how long the model can take."""
@@ -225,7 +225,8 @@ class LocalChannel(Channel):
         self._packets = packets
         self._has_responded = False  # to the last batch
         self.steps: deque[InferenceRequest] = deque()  # stream steps that wait for this process
-        self.was_step = False  # the last request sent was a stream step
+        self.step_sent: float | None = None  # when the last request was sent, if it was a stream step
+        self.queue_until = 0.0  # until then, queued requests go before steps
         self.has_streams = False
 
     def fileno(self) -> int:
@@ -244,7 +245,7 @@ class LocalChannel(Channel):
                 self.crash_reason = response.died[:1000]
                 if response.id == self._batch_id and self.in_flight:  # else it is for a gateway that has ended
                     self._has_responded, self.has_streams = True, response.open_streams > 0
-                    self._owner.on_computed(self, sum(response.rows), response.took_s)
+                    self._owner.on_computed(self, response)
                     self._on_response(response, packet.head, packet.data)
         except Ended:
             self._owner.on_death(self, self._clear_batch())

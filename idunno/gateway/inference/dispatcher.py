@@ -26,10 +26,12 @@ from idunno.gateway.channels.node_link import NodeLink, RelayChannel
 from idunno.gateway.channels.outbound import OutboundPeers
 from idunno.gateway.inference.core.demand import Meter
 from idunno.gateway.inference.core.parts import RequestPart
+from idunno.gateway.inference.core.queue import BATCH_S
 from idunno.gateway.inference.core.request import InferenceRequest, Load, ModelRoute, Pin, Relayed, RoundTrip, digest
 from idunno.gateway.inference.core.routing import PeakLatency
 from idunno.gateway.inference.core.stream import StepRequest
 from idunno.gateway.inference.pool import BYPASS_AFTER, ReplicaPool
+from idunno.ipc.inference import BatchResponse
 from idunno.ipc.packets import Packets
 from idunno.models.timeouts import TIMED_OUT
 from idunno.scheduler.state.printed_lines import redact_with_hint
@@ -167,16 +169,16 @@ class Dispatcher:
             pool.idle.append(channel)
             if pool.reported_stuck:
                 self._announce_processes()
-            if channel.steps:
-                if channel.was_step and pool.queue:
-                    channel.was_step = False
-                    self._flush(pool, has_waited=True)
-                pool.send_step(channel, self._loop.time())
+            if channel.steps or channel.step_sent is not None:
+                self._take_turns(pool, channel)
         if pool.queue:
             self._flush(pool, has_waited=True)
 
-    def on_computed(self, channel: LocalChannel, rows: int, took_s: float) -> None:
-        self._meter.add_computed(channel.key, rows, took_s)
+    def on_computed(self, channel: LocalChannel, response: BatchResponse) -> None:
+        if response.calls is None:
+            self._meter.add_computed(channel.key, sum(response.rows), response.took_s)
+        else:
+            self._meter.add_calls(channel.key, response.calls)
 
     def on_round_trip(self, channel: Channel, trip: RoundTrip) -> None:
         self._peaks[channel.key].record(trip.compute_s, trip.returned)
@@ -211,6 +213,16 @@ class Dispatcher:
                 self.submit(request)
 
     # -- inside ------------------------------------------------------------------------------------
+
+    def _take_turns(self, pool: ReplicaPool, channel: LocalChannel) -> None:
+        """After a step, the queue gets the process for as long, and for one batch at least."""
+        now = self._loop.time()
+        is_queues_turn = channel.step_sent is not None or now < channel.queue_until
+        if channel.step_sent is not None:
+            channel.queue_until, channel.step_sent = now + min(now - channel.step_sent, BATCH_S), None
+        if is_queues_turn and pool.queue:
+            self._flush(pool, has_waited=True)
+        pool.send_step(channel, now)
 
     def _submit_step(self, step: InferenceRequest, pin: Pin) -> None:
         pool = self._pool((step.model, step.version))

@@ -91,7 +91,7 @@ class ReplicaPool:
             if not step.finished:
                 if channel in self.idle:
                     self.idle.remove(channel)
-                channel.was_step = True
+                channel.step_sent = now
                 channel.send([step], None, now)
 
     def send_unqueued(self, request: InferenceRequest, now: float) -> bool:

@@ -151,6 +151,7 @@ class InferenceService:
             request.finished = True
             request.refuse(error)
         else:
+            request.version = version
             request.operation = call = self.calls.add(request, version, endpoint.deadline_s)
             call.start()
 
@@ -304,6 +305,8 @@ class ClientRequest(StreamedRequest):
         if type(outputs) is Answered:
             endpoint.stats.prompt_tokens += outputs.ending.prompt_tokens
             endpoint.stats.completion_tokens += outputs.ending.completion_tokens
+            if endpoint.plan is not None:
+                service.applications.record(endpoint.plan, self.version, now - self.started)
         endpoint.breaker.record_success()
         endpoint.crowding = CROWDING if self.trip is endpoint.last_trip else endpoint.crowding - 1
         endpoint.last_trip = self.trip
@@ -311,6 +314,8 @@ class ClientRequest(StreamedRequest):
         self._add_to_history(history.succeeded, order, outputs.version, 200, "", rows, now)
 
     def failed(self, error: IdunnoError) -> None:
+        if type(self.operation) is OpenCall and self.endpoint.plan is not None:
+            self.service.applications.record(self.endpoint.plan, self.version, None)
         self.operation = None
         try:
             if isinstance(error, Conflict) and self._resubmit():

@@ -32,7 +32,7 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class OpenCall:
-    __slots__ = ("dropped", "ending", "events", "expires_s", "stepped_s", "steps", "woken_s")
+    __slots__ = ("dropped", "ending", "events", "expires_s", "opened_s", "stepped_s", "steps", "woken_s")
 
     steps: Steps
 
@@ -40,7 +40,7 @@ class OpenCall:
         self.events: list[msgspec.Raw] = []  # not yet known to have arrived
         self.dropped = 0  # the number of earlier events
         self.ending: Ending | None = None
-        self.stepped_s = self.woken_s = time.monotonic()  # `woken_s` is infinite while it waits
+        self.opened_s = self.stepped_s = self.woken_s = time.monotonic()  # `woken_s` is infinite while it waits
         self.expires_s = math.inf
 
 
@@ -132,8 +132,9 @@ class Calls:
             call.ending = failed(ApiError(f"the model failed: {type(error).__name__}: {error}", 500))
         call.stepped_s = time.monotonic()
 
-    def serve(self, request: StreamRequest, data: memoryview, handler: Handler) -> bytes:
-        """The response to a gateway (ipc/calls.py). Raises IdunnoError."""
+    def serve(self, request: StreamRequest, data: memoryview, handler: Handler) -> tuple[bytes, list[float]]:
+        """The response to a gateway (ipc/calls.py), and the durations of the calls that it ends.
+        Raises IdunnoError."""
         try:
             if request.step == "open":
                 opening = msgspec.msgpack.decode(data, type=Opening)
@@ -145,7 +146,9 @@ class Calls:
             raise DecodeError(f"the request is not valid JSON: {error}") from error
         for number in poll.cancelled:
             self.close(number)
-        wanted = {number: self._open[number] for number in poll.wanted if number in self._open}
+        progress = [Progress(number, is_lost=True) for number in poll.wanted if number not in self._open]
+        found = {number: self._open[number] for number in poll.wanted if number in self._open}
+        wanted = {number: call for number, call in found.items() if poll.wanted[number] >= call.dropped}  # else late
         for number, call in wanted.items():
             del call.events[: poll.wanted[number] - call.dropped]
             call.dropped = poll.wanted[number]
@@ -154,13 +157,12 @@ class Calls:
         self.advance(wanted.values(), wait_s if wanted or poll.paused else 0.0)
         for number in self._open.keys() & {*wanted, *poll.paused}:
             self._open[number].expires_s = time.monotonic() + request.keep_s
-        progress = [Progress(number, is_lost=True) for number in poll.wanted if number not in wanted]
         for number, call in wanted.items():
             if call.events or call.ending is not None:
                 progress.append(Progress(number, call.events, call.ending))
-            if call.ending is not None:
+            if call.ending is not None and request.step == "open":  # else it stays until its end has arrived
                 self.close(number)
-        return _encode(progress)
+        return _encode(progress), [one.stepped_s - one.opened_s for one in wanted.values() if one.ending is not None]
 
 
 def handler_of(handlers: Mapping[str, Handler], endpoint: str) -> Handler:

@@ -29,7 +29,8 @@ class RequestCounts:
 
     def record(self, demands: Iterable[Demand]) -> None:
         for one in demands:
-            for each_us, rows in one.computed if self._cluster.machine.registry.find(one.model) is not None else ():
+            is_known = self._cluster.machine.registry.find(one.model) is not None
+            for each_us, rows in (*one.computed, *one.calls) if is_known else ():
                 self._unwritten.setdefault(one.model, TimingTotal()).measure(each_us, rows)
 
     def drop_model(self, model: str) -> None:

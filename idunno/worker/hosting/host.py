@@ -285,7 +285,7 @@ class ModelHost:
         """End an idle process, unless it is the only one. Returns whether one was ended."""
         if self._processes < 2 or not self._idle_runners:
             return False
-        runner = min(self._idle_runners, key=lambda one: one is self._main_runner)
+        runner = min(self._idle_runners, key=lambda one: (one is self._main_runner, one.last_request_s))
         self._idle_runners.remove(runner)
         await asyncio.shield(self._start_reaper(self._reap(runner, crashed=False)))
         return True

@@ -123,6 +123,15 @@ class Applications:
         signature = route.signature if route is not None and route.state == "deployed" else None
         return variant.version if signature is not None and can_serve(signature) else 0
 
+    def record(self, rollout: Plan, version: int, seconds: float | None) -> None:
+        """Count a request for which `next_version` has chosen. `seconds`: None if it has failed."""
+        serving = rollout.stages[0].serving
+        stats = next((one for one in serving if one.variant.version == version), serving[0]).stats
+        for one in (stats, rollout.stats):
+            one.answered += seconds is not None
+            one.failed += seconds is None
+        stats.seconds += seconds or 0.0
+
     def submit(self, request: InferenceRequest, plan: Plan, max_age_s: int = 0) -> Run:
         """The request ends with an ApplicationResponse. `max_age_s`: the client's limit on the age
         of cached outputs, which applies if it exceeds the application's."""

@@ -47,7 +47,7 @@ class Breaker:
 
     def record_failure(self, error: IdunnoError, took_s: float, now: float) -> bool:
         """Returns whether the breaker is open."""
-        if isinstance(error, ModelFailed) and not (self._has_worked and took_s < QUICK_S):
+        if error.code == ModelFailed.code and not (self._has_worked and took_s < QUICK_S):
             # The error's text may contain the client's data.
             self._reason = "it fails on its inputs; admins see the errors in the dashboard, under Requests"
         elif isinstance(error, DeadlineExceeded) and took_s >= SLOW_S:

@@ -9,13 +9,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
 from idunno.gateway.inference.core.request import Backend, Body, InferenceRequest, ModelRoute, Outputs, Pin, StreamStep
-from idunno.gateway.inference.core.stream import GRACE_S, PAUSE_S, StepRequest, StreamedRequest, Timer
+from idunno.gateway.inference.core.stream import GRACE_S, PAUSE_S, StepRequest, StepSender, StreamedRequest, Timer
 from idunno.ipc.calls import Ending, Poll, Progress, decode_progress, encode
 from idunno.models.openai import ApiError
 
@@ -85,7 +85,7 @@ class OpenCall:
         self.paused_at = None
 
     def cancel(self) -> None:
-        """The next poll closes its handler."""
+        """The next poll closes it in its process, also if it has ended."""
         self.request.finished = True
         self._calls.open.discard(self)
         if self._opening is not None and self._opening.trip is None:  # it is still queued
@@ -142,6 +142,7 @@ class Poller:
         self.request: InferenceRequest = first.request  # its steps count as this client's
         self._options, self._timeout_s, self._keep_s = first.body.options, first.timeout_s, first.keep_s
         self._pending: tuple[StepRequest, Timer] | None = None
+        self._cancelled: list[int] = []  # by that poll
         calls.pollers[key] = self
 
     def add(self, call: OpenCall) -> None:
@@ -163,12 +164,15 @@ class Poller:
                 poll.wanted[number] = call.events
             else:
                 poll.paused.append(number)
-        model, version, pin = self._key
-        content = StreamStep(encode(poll), "", self._options, stream=0, step="next", sequence=0, keep_s=self._keep_s)
-        step = StepRequest(self, content, now + self._timeout_s, version, pin)
-        late = DeadlineExceeded(f"the process of model {model} has not responded for {self._timeout_s:.0f} s")
+        step, self._cancelled = self._step(poll, self), poll.cancelled
+        late = DeadlineExceeded(f"the process of model {step.model} has not responded for {self._timeout_s:.0f} s")
         self._pending = step, self._calls.later(self._timeout_s + GRACE_S, lambda: self.on_step_failed(late))
         self._calls.backend.submit(step)
+
+    def _step(self, poll: Poll, sender: StepSender) -> StepRequest:
+        _, version, pin = self._key
+        content = StreamStep(encode(poll), "", self._options, stream=0, step="next", sequence=0, keep_s=self._keep_s)
+        return StepRequest(sender, content, self._calls.clock() + self._timeout_s, version, pin)
 
     def on_step_done(self, step: StepRequest, outputs: Outputs) -> None:
         try:
@@ -177,9 +181,8 @@ class Poller:
             return self.on_step_failed(error)
         for number in self._open.keys() & found.keys():
             call, progress = self._open[number], found[number]
-            if progress.is_lost or progress.ending is not None:
-                del self._open[number]
             if progress.is_lost:
+                del self._open[number]
                 call.on_lost(Unavailable(f"the process of model {step.model} has lost this request: send it again"))
             else:
                 call.on_progress(progress, outputs.version)
@@ -189,6 +192,10 @@ class Poller:
     def on_step_failed(self, error: IdunnoError) -> None:
         self._end_poll()
         del self._calls.pollers[self._key]
+        # The process may be alive, and go on working for these calls.
+        self._calls.backend.submit(self._step(Poll({}, [], [*self._open, *self._cancelled]), _Unheard(self.request)))
+        if isinstance(error, ModelFailed) and len(self._open) > 1:  # most of them have not killed the process
+            error = Unavailable(f"the process of model {self._key[0]} died during this request: send it again")
         for call in self._open.values():
             # A process that does not respond may still be computing it.
             (call.fail if isinstance(error, DeadlineExceeded) else call.on_lost)(error)
@@ -198,6 +205,15 @@ class Poller:
         (step, timer), self._pending = self._pending, None
         step.finished = True
         timer.cancel()
+
+
+class _Unheard(NamedTuple):
+    """Sends a step whose outcome changes nothing: calls that it fails to close expire."""
+
+    request: InferenceRequest
+
+    def on_step_done(self, step: StepRequest, outputs: Outputs) -> None: ...
+    def on_step_failed(self, error: IdunnoError) -> None: ...
 
 
 def check_api(route: ModelRoute, api: str) -> None:

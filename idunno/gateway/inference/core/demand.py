@@ -4,6 +4,9 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
+from idunno.ipc.inference import CallLoad
 from idunno.scheduler.core.common.messages import Demand
 
 DURATION_BITS: Final = 6
@@ -13,12 +16,13 @@ Key: TypeAlias = tuple[str, int]  # model, version
 
 
 class _Counts:
-    __slots__ = ("computed", "forwarded", "since", "waited_s", "waiting")
+    __slots__ = ("calls", "calls_s", "computed", "forwarded", "since", "waited_s", "waiting")
 
     def __init__(self) -> None:
         self.computed: defaultdict[int, int] = defaultdict(int)  # rows, by the microseconds that each took
+        self.calls: defaultdict[int, int] = defaultdict(int)  # the same for calls
         self.forwarded = self.waiting = 0
-        self.waited_s = self.since = 0.0
+        self.waited_s = self.calls_s = self.since = 0.0
 
 
 class Meter:
@@ -30,9 +34,14 @@ class Meter:
     def add_computed(self, key: Key, rows: int, took_s: float) -> None:
         """A process of this node has run a batch of this many rows."""
         if rows > 0 and 0 <= took_s < 1e6:  # the process reports both, and is not trusted
-            each_us = round(took_s * 1e6 / rows)
-            dropped = max(0, each_us.bit_length() - DURATION_BITS)
-            self._counts[key].computed[each_us >> dropped << dropped] += rows
+            self._counts[key].computed[_rounded_us(took_s / rows)] += rows
+
+    def add_calls(self, key: Key, load: CallLoad) -> None:
+        counts = self._counts[key]
+        for seconds in load.ended:
+            counts.calls[_rounded_us(seconds)] += 1
+        counts.calls_s += load.busy_s
+        counts.waited_s += load.waited_s
 
     def add_forwarded(self, key: Key, rows: int) -> None:
         self._counts[key].forwarded += rows
@@ -49,7 +58,14 @@ class Meter:
         before, self._counts = self._counts, defaultdict(_Counts)
         for key, counts in before.items():
             waited_us = round((counts.waited_s + counts.waiting * (now - counts.since)) * 1e6)
-            demands.append(Demand(*key, list(counts.computed.items()), waited_us, counts.waiting, counts.forwarded))
+            demand = Demand(*key, list(counts.computed.items()), waited_us, counts.waiting, counts.forwarded)
+            demands.append(replace(demand, calls=list(counts.calls.items()), calls_us=round(counts.calls_s * 1e6)))
             if counts.waiting:
                 self.set_waiting(key, counts.waiting, now)
         return demands
+
+
+def _rounded_us(seconds: float) -> int:
+    microseconds = round(seconds * 1e6)
+    dropped = max(0, microseconds.bit_length() - DURATION_BITS)
+    return microseconds >> dropped << dropped

@@ -173,6 +173,8 @@ class Demand(msgspec.Struct, frozen=True):
     waiting: int = 0  # rows that are in its queue now
     passed: int = 0  # rows that it forwarded to other nodes
     processes_max: int = 1  # that would fill the cores of its node; the worker there adds this
+    calls: list[tuple[int, int]] = []  # as `computed`, of requests of the OpenAI API, whose times overlap
+    calls_us: int = 0  # how long processes there have computed for such requests
 
 
 class Demands(msgspec.Struct, frozen=True):

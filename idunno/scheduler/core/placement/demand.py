@@ -50,7 +50,8 @@ class RecentDemand:
 
     def record(self, node: NodeId, demands: Iterable[Demand], now_ms: int) -> None:
         for one in demands:
-            rows, busy_us = sum(rows for _, rows in one.computed), sum(us * rows for us, rows in one.computed)
+            rows = sum(rows for _, rows in (*one.computed, *one.calls))
+            busy_us = one.calls_us + sum(us * rows for us, rows in one.computed)
             reports = self._reports.setdefault(((one.model, one.version), node), deque(maxlen=2 * HISTORY_MS // 1000))
             reports.append(_Report(now_ms, rows, busy_us, one.waited_us, one.waiting, one.passed, one.processes_max))
 

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from idunno.base.errors import IdunnoError, Unavailable
+from idunno.base.errors import IdunnoError, ModelFailed, Unavailable
 from idunno.gateway.channels.channel import _stream_request, finish
 from idunno.gateway.inference.core.request import Chunk, RoundTrip
 from idunno.gateway.inference.core.stream import PAUSE_S
@@ -64,14 +64,17 @@ class Api(World):
 
     def serve(self, *, is_lost=False):
         for step in self.pending():
-            request, step.trip = _stream_request(1, step.content, step.pin, 30.0), RoundTrip(0.0, process=7)
-            assert options.decode(request.options).api in openai.ENDPOINTS
-            try:
-                outcome = Chunk(3, (self.process.serve(request, memoryview(step.content.content), self.handler),))
-            except IdunnoError as error:
-                outcome = error
+            outcome = self.serve_step(step)
             if not is_lost:
                 finish(step, outcome)
+
+    def serve_step(self, step):
+        request, step.trip = _stream_request(1, step.content, step.pin, 30.0), RoundTrip(0.0, process=7)
+        assert options.decode(request.options).api in openai.ENDPOINTS
+        try:
+            return Chunk(3, self.process.serve(request, memoryview(step.content.content), self.handler)[:1])
+        except IdunnoError as error:
+            return error
 
 
 @pytest.fixture
@@ -128,15 +131,24 @@ async def test_metrics_count_tokens_and_the_time_to_the_first_one(api):
     assert [found["idunno_first_token_seconds_bucket", bound] for bound in ("0.25", "0.5", "+Inf")] == [0, 1, 1]
 
 
-async def test_a_poll_whose_response_was_lost_is_repeated_without_gaps_or_duplicates(api):
+async def test_a_poll_that_is_lost_or_late_causes_no_gap_or_duplicate(api):
     api.feed({"n": 1})
     client = api.post()
     api.serve()
     api.feed({"n": 2})
     api.serve(is_lost=True)
-    api.feed({"n": 3}, Reply())
+    late = api.pending()[0]
     api.serve()
-    assert events(client) == ['{"n":1}', '{"n":2}', '{"n":3}', "[DONE]"]
+    api.serve()
+    api.feed({"n": 3})
+    api.serve_step(late)
+    api.feed({"n": 4}, Reply())
+    api.serve(is_lost=True)
+    api.serve()
+    assert events(client) == ['{"n":1}', '{"n":2}', '{"n":3}', '{"n":4}', "[DONE]"]
+    api.serve()
+    assert not api.process
+    assert not api.pending()
 
 
 @pytest.mark.parametrize("is_open", [False, True])
@@ -167,6 +179,15 @@ async def test_a_lost_process_restarts_requests_without_events_and_ends_streams_
     assert waiting.answers()[0][0] == 200
 
 
+async def test_requests_that_shared_a_crashing_process_may_be_sent_again(api):
+    clients = api.post(user="a"), api.post(user="b")
+    for _ in range(2):
+        api.serve()
+        api.serve()
+        finish(api.pending()[0], ModelFailed("it died"))
+    assert [error_of(client) for client in clients] == [(503, "unavailable", "true")] * 2
+
+
 async def test_a_client_that_does_not_read_gets_no_events_and_is_ended_in_time(api):
     api.feed({"n": 1})
     client = api.post()
@@ -187,6 +208,8 @@ async def test_a_process_that_does_not_respond_fails_its_requests(api):
     api.serve()
     await asyncio.sleep(40)
     assert error_of(client) == (504, "deadline_exceeded", "false")
+    api.serve()
+    assert api.closed == [""]
 
 
 async def test_the_process_closes_what_nobody_polls(api):
