@@ -46,6 +46,7 @@ DEFINE_ALIASES = {
     "idunno/models/kinds/interface.py": "contract",
     "idunno/models/signature.py": "picture made-up",
     "idunno/runner/interface/signature.py": "picture",
+    "idunno/runtimes/encoder/tokens.py": "processors",  # a module of tokenizers
     "idunno/sdfs/core/api.py": "rotten",
     "docs/reference/python-api.md": "mend",
 }

@@ -101,7 +101,7 @@ class Predictor:
     """The names of an output's values, for `top_k` in model.toml."""
     one_at_a_time: str = ""
     """Why rows cannot be batched; "": the batch-invariance check decides."""
-    note: Callable[[Any], str] | None = None
+    note: Callable[..., str] | None = None
     """Takes a batch, and returns a warning for the user, such as about an unseen category."""
     stated_version: str = ""
     """The version according to the model's file. TorchServe clients address the model by it."""
@@ -136,6 +136,10 @@ class Predictor:
     """What the model does, by the name of the Hugging Face Hub, such as "text-classification"."""
     handlers: Mapping[str, Handler] = field(default_factory=dict)
     """By endpoint: what answers requests of the OpenAI API."""
+    outputs: Sequence[TensorSpec] = ()
+    """(): they are inferred from synthetic rows. With `independent`, no such rows are run."""
+    note_takes_parameters: bool = False
+    """`note` gets the caller's parameters as keywords. It may raise InvalidArgument for them."""
 
 
 @dataclass(frozen=True, slots=True)

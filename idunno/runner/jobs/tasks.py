@@ -74,7 +74,11 @@ class Tasks:
         if not rules or not count:  # the first release's readers give other rows
             return Counted(count, rules)
         plan: Plan = self._in_thread(source.plan) if isinstance(source, Planned) else Plan()
-        warning = model.note(lambda: self._in_thread(lambda: source.read(0, self._head_rows(count), Budget())))
+
+        def head() -> Chunk:
+            chunk: Chunk = self._in_thread(lambda: source.read(0, self._head_rows(count), Budget()))
+            model.params = params  # requests that were served meanwhile had their own
+            return chunk
 
         def read(spans: Sequence[range]) -> list[Chunk]:
             chunks: list[Chunk] = self._in_thread(
@@ -83,6 +87,7 @@ class Tasks:
             model.params = params
             return chunks
 
+        warning = model.note(head)
         found = verdicts.check_job(model, count, read)
         is_shared = verdicts.applies_to_version(stored, found) or (not request.may_plan and stored.batched is None)
         if is_shared and found.batched is not None:

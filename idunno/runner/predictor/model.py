@@ -127,7 +127,8 @@ class PredictorModel(BatchedModel):
             signature = replace(signature, streams=predictor.stream is not None, task=predictor.task)
             signature = with_endpoints(replace(signature, source=setup.source), predictor.handlers, setup.watchdog)
             may_try = setup.prove and not predictor.stream_only and not any(p.required for p in predictor.parameters)
-            if may_try and not takes_raw(signature):
+            is_known = predictor.outputs and predictor.independent
+            if may_try and not is_known and not takes_raw(signature):
                 signature = self._check_synthetic(signature)
             elif signature.batched is None:
                 signature = invariance.without_check(signature) if setup.prove else invariance.after_crash(signature)
@@ -188,7 +189,9 @@ class PredictorModel(BatchedModel):
             return ""
         batch = by_column if self._predictor.note_takes_columns else partial(batch_of, form)
         groups, _ = feeds(read(), self.signature)
-        return next(filter(None, (note(batch(inputs, group.rows | group.shared)) for group in groups)), "")
+        params = deepcopy(self.params) if self._predictor.note_takes_parameters else {}
+        notes = (note(batch(inputs, group.rows | group.shared), **params) for group in groups)
+        return next(filter(None, notes), "")
 
     def free_memory(self) -> None:
         """A function manages its own memory."""

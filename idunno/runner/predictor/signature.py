@@ -2,8 +2,8 @@
 #
 # Rule 1: inputs that the library declares are treated like those of an ONNX model. Otherwise
 #         model.toml specifies types and shapes. If neither does, any rows are accepted.
-# Rule 2: outputs are inferred from synthetic rows. Without them there is one output of any value,
-#         unless model.toml names several.
+# Rule 2: outputs that the Predictor does not declare are inferred from synthetic rows. Without them
+#         there is one output of any value, unless model.toml names several.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
@@ -73,7 +73,8 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
     sources |= {key: model_toml.NAME for key in ("parameters", "dates") if getattr(settings, key)}
     if whole:
         sources[IMAGE] = "the model gets them whole, upright and in RGB"
-    outputs = tuple(replace(ANY_OUTPUT, name=part.name) for part in settings.outputs) or (ANY_OUTPUT,)
+    outputs = tuple(replace(ANY_OUTPUT, name=part.name) for part in settings.outputs)
+    outputs = tuple(predictor.outputs) or outputs or (ANY_OUTPUT,)
     made = replace(made, inputs=tuple(specs if whole else inputs), outputs=outputs, sources=sources)
     made = replace(made, execution=predictor.execution)
     made = replace(made, schema=_schema(predictor, made, settings))

@@ -1,0 +1,154 @@
+# The graph of a model of the BERT family, written from its weights.
+#
+# Rule 1: a missing weight is an error. transformers would make up a random one.
+# Rule 2: int8 weights have a scale for each column, and use 7 bits: without VNNI, x86 CPUs saturate
+#         sums of full bytes, so workers would give different outputs.
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from idunno.base.errors import ModelFailed
+from idunno.runtimes.encoder.graph import INT32, INT64, Graph
+from idunno.runtimes.encoder.settings import Bert
+from idunno.runtimes.encoder.transformer import COUNTS_FROM_PAD
+from idunno.runtimes.encoder.weights import Stored
+
+INPUTS: Final = ("input_ids", "attention_mask", "token_type_ids")
+INT8_MAX: Final = 63
+_DISTANCE_MAX: Final = 128
+"""MPNet gives all tokens that are further apart the same bias."""
+
+
+class _Names(NamedTuple):
+    """Those of the weights of a layer."""
+
+    layer: str = "encoder.layer"
+    attention: tuple[str, ...] = ("attention.self.query", "attention.self.key", "attention.self.value")
+    after_attention: tuple[str, str] = ("attention.output.dense", "attention.output.LayerNorm")
+    inner: str = "intermediate.dense"
+    after_inner: tuple[str, str] = ("output.dense", "output.LayerNorm")
+
+
+_NAMES: Final = {
+    "distilbert": _Names(
+        "transformer.layer",
+        ("attention.q_lin", "attention.k_lin", "attention.v_lin"),
+        ("attention.out_lin", "sa_layer_norm"),
+        "ffn.lin1",
+        ("ffn.lin2", "output_layer_norm"),
+    ),
+    "mpnet": _Names(
+        attention=("attention.attn.q", "attention.attn.k", "attention.attn.v"),
+        after_attention=("attention.attn.o", "attention.LayerNorm"),
+    ),
+}
+_CLASSIFIERS: Final = {
+    "bert": ("pooler.dense", "Tanh", "classifier"),
+    "distilbert": ("pre_classifier", "Relu", "classifier"),
+    "electra": ("classifier.dense", "com.microsoft.Gelu", "classifier.out_proj"),
+}
+_ROBERTA_CLASSIFIER: Final = ("classifier.dense", "Tanh", "classifier.out_proj")
+
+
+def write(bert: Bert, tensors: Mapping[str, Stored], head: str, *, is_int8: bool) -> bytes:
+    """An ONNX model. `head`: a value of HEADS. Raises ModelFailed."""
+    writer = _Writer(bert, {_current_name(name): tensor for name, tensor in tensors.items()}, is_int8)
+    graph, output = writer.graph, writer.encoder()
+    if head == "sequence":
+        first, activation, last = _CLASSIFIERS.get(bert.model_type, _ROBERTA_CLASSIFIER)
+        output = graph.op("Gather", output, np.int64(0), axis=1)
+        output = writer.linear(graph.op(activation, writer.linear(output, first)), last)
+    elif head == "token":
+        output = writer.linear(output, "classifier")
+    return graph.model(INPUTS, output)
+
+
+def _current_name(name: str) -> str:
+    """Without the prefix that it has below a head, and without the names of TensorFlow's BERT."""
+    name = re.sub(r"^(bert|distilbert|roberta|electra|mpnet)\.", "", name)
+    return name.replace("LayerNorm.gamma", "LayerNorm.weight").replace("LayerNorm.beta", "LayerNorm.bias")
+
+
+class _Writer:
+    def __init__(self, bert: Bert, tensors: Mapping[str, Stored], is_int8: bool) -> None:
+        self.graph, self._bert, self._tensors, self._is_int8 = Graph(), bert, tensors, is_int8
+        self._op = self.graph.op
+
+    def encoder(self) -> str:
+        op, bert, names = self._op, self._bert, _NAMES.get(self._bert.model_type, _Names())
+        hidden, mask = self._embeddings(), op("Cast", "attention_mask", to=INT32)
+        bias = self._position_bias() if bert.model_type == "mpnet" else ""
+        for number in range(bert.num_hidden_layers):
+            at = f"{names.layer}.{number}."
+            parts = [self._product(hidden, at + name) for name in names.attention]
+            biases = np.concatenate([self._tensor(f"{at}{name}.bias").read() for name in names.attention])
+            heads = op(
+                "com.microsoft.MultiHeadAttention", *parts, biases, mask, bias, num_heads=bert.num_attention_heads
+            )
+            hidden = self._add_and_norm(heads, hidden, *(at + name for name in names.after_attention))
+            inner = self._activate(self._product(hidden, at + names.inner), self._tensor(f"{at}{names.inner}.bias"))
+            hidden = self._add_and_norm(inner, hidden, *(at + name for name in names.after_inner))
+        return hidden
+
+    def linear(self, values: str, name: str) -> str:
+        """Always of floats: outside the layers, int8 would save nothing."""
+        product = self._op("com.microsoft.FusedMatMul", values, self._tensor(f"{name}.weight"), transB=1)
+        return self._op("Add", product, self._tensor(f"{name}.bias"))
+
+    def _embeddings(self) -> str:
+        op, rows, bert, one = self._op, self.graph.rows, self._bert, np.int64(1)
+        if bert.model_type in COUNTS_FROM_PAD:
+            pad = np.int64(bert.pad_token_id)
+            is_counted = op("Mul", op("Cast", op("Not", op("Equal", "input_ids", pad)), to=INT64), "attention_mask")
+            positions = op("Add", op("Mul", op("CumSum", is_counted, one), is_counted), pad)
+        else:
+            positions = op("CumSum", "attention_mask", one, exclusive=1)
+        total = rows(self._tensor("embeddings.word_embeddings.weight"), "input_ids")
+        if (types := self._tensors.get("embeddings.token_type_embeddings.weight")) is not None:
+            total = op("Add", total, rows(types, "token_type_ids" if types.shape[0] > 1 else np.int64(0)))
+        total = op("Add", total, rows(self._tensor("embeddings.position_embeddings.weight"), positions))
+        total = op("LayerNormalization", total, *self._norm("embeddings.LayerNorm"), epsilon=bert.layer_norm_eps)
+        return self.linear(total, "embeddings_project") if "embeddings_project.weight" in self._tensors else total
+
+    def _position_bias(self) -> str:
+        """By head, and for each two tokens. Distances from 8 on share logarithmic buckets."""
+        op, distances = self._op, np.arange(-_DISTANCE_MAX, _DISTANCE_MAX + 1)
+        far = np.minimum(15, 8 + 2 * np.log2(np.maximum(abs(distances), 8) / 8)).astype(np.int64)
+        buckets = np.where(abs(distances) < 8, abs(distances), far) + 16 * (distances > 0)
+        biases = self._tensor("encoder.relative_attention_bias.weight").read()[buckets].T
+        places = op("Range", np.int64(0), op("Gather", op("Shape", "input_ids"), np.int64(1)), np.int64(1))
+        apart = op("Sub", op("Add", places, np.int64(_DISTANCE_MAX)), op("Unsqueeze", places, np.array([1])))
+        return op("Gather", biases[None], op("Clip", apart, np.int64(0), np.int64(2 * _DISTANCE_MAX)), axis=2)
+
+    def _product(self, values: str, name: str) -> str:
+        weight = self._tensor(f"{name}.weight")
+        if not self._is_int8:
+            return self._op("com.microsoft.FusedMatMul", values, weight, transB=1)
+        columns = weight.read().T
+        scales = np.maximum(abs(columns).max(axis=0) / INT8_MAX, 1e-30, dtype=np.float32)
+        return self._op(
+            "com.microsoft.DynamicQuantizeMatMul", values, np.rint(columns / scales).astype(np.int8), scales
+        )
+
+    def _activate(self, values: str, bias: Stored) -> str:
+        if self._bert.hidden_act == "relu":
+            return self._op("Relu", self._op("Add", values, bias))
+        return self._op(
+            "com.microsoft.BiasGelu" if self._bert.hidden_act == "gelu" else "com.microsoft.FastGelu", values, bias
+        )
+
+    def _add_and_norm(self, values: str, skipped: str, dense: str, norm: str) -> str:
+        inputs = self._product(values, dense), skipped, *self._norm(norm), self._tensor(f"{dense}.bias")
+        return self._op("com.microsoft.SkipLayerNormalization", *inputs, epsilon=self._bert.layer_norm_eps)
+
+    def _norm(self, name: str) -> tuple[Stored, Stored]:
+        return self._tensor(f"{name}.weight"), self._tensor(f"{name}.bias")
+
+    def _tensor(self, name: str) -> Stored:
+        if name not in self._tensors:
+            raise ModelFailed(f"the weights lack {name}: they are not those of the model that config.json describes")
+        return self._tensors[name]

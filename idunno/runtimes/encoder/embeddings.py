@@ -1,0 +1,147 @@
+# Serves an embedding model: its predictions, and /v1/embeddings.
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable, Generator, Sequence
+from pathlib import Path
+from typing import Annotated, Any, Final, Literal, TypeVar
+
+import msgspec
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+from idunno.models import openai
+from idunno.models.columns import listed
+from idunno.models.kinds.interface import Predictor
+from idunno.models.openai import ApiError, Call, Reply, Steps
+from idunno.models.signature import Parameter, TensorSpec
+from idunno.runtimes.encoder.engine import Encoded, Engine, finish
+from idunno.runtimes.encoder.functions import ACTIVATIONS, POOLINGS, normalize
+from idunno.runtimes.encoder.settings import Layer, Settings
+from idunno.runtimes.encoder.weights import tensors_in
+
+INPUTS_MAX: Final = 2_048
+"""OpenAI's limit for one request."""
+_INPUT_TYPES: Final = {
+    **dict.fromkeys(("query", "search_query"), ("query",)),
+    **dict.fromkeys(("document", "search_document", "passage"), ("document", "passage", "corpus")),
+}
+"""The values of `input_type` in the APIs of Cohere, Voyage and NVIDIA, and the prompts for them."""
+
+T = TypeVar("T")
+
+
+class _Request(msgspec.Struct):
+    input: str | list[Any]
+    model: str = ""
+    encoding_format: Literal["float", "base64"] = "float"
+    dimensions: Annotated[int, msgspec.Meta(ge=1)] | None = None
+    prompt_name: str | None = None
+    input_type: str | None = None
+
+
+class Embedder:
+    def __init__(self, engine: Engine, settings: Settings, folder: Path) -> None:
+        self._engine, self._settings, self._embedding = engine, settings, settings.embedding
+        self._layers = [_layer(one, folder) for one in settings.embedding.layers]
+        self._width = len(self._vector(np.ones((1, engine.width), np.float32), 0))
+
+    def predictor(self) -> Predictor:
+        parameters = [Parameter(name, "str", nullable=True) for name in ("prompt_name", "prompt")]
+        return Predictor(
+            self._predict,
+            "texts",
+            outputs=[TensorSpec("embedding", "float32", (None, self._width), 0)],
+            note=self._note,
+            parameters=parameters if self._settings.prompts else parameters[1:],
+            handlers={openai.EMBEDDINGS: self._handle},
+        )
+
+    def _predict(self, texts: list[str], prompt_name: str | None = None, prompt: str | None = None) -> Array:
+        return np.stack(finish(self._encode(texts, self._prompt(prompt_name, prompt), lambda vector: vector)).outputs)
+
+    def _note(self, texts: list[str], prompt_name: str | None = None, prompt: str | None = None) -> str:
+        prompt = self._prompt(prompt_name, prompt)
+        return self._engine.note([(prompt + text,) for text in texts])
+
+    def _handle(self, call: Call) -> Steps:
+        request = call.read(_Request)
+        texts, dimensions = _texts(request.input), request.dimensions or self._width
+        if dimensions > self._width:
+            raise ApiError(f"dimensions can be at most {self._width} for this model", param="dimensions")
+
+        def written(vector: Array) -> object:
+            vector = vector if dimensions == self._width else normalize(vector[:dimensions])
+            if request.encoding_format == "base64":
+                return base64.b64encode(vector.astype("<f4").tobytes()).decode()
+            return msgspec.Raw(msgspec.json.encode(vector.tolist()))  # now, so that the last step is short
+
+        found = yield from self._encode(texts, self._prompt_of(request), written)
+        body = {
+            "object": "list",
+            "model": request.model,
+            "data": [{"object": "embedding", "index": at, "embedding": one} for at, one in enumerate(found.outputs)],
+            "usage": {"prompt_tokens": found.tokens, "total_tokens": found.tokens},
+            "truncated": found.truncated,
+        }
+        return Reply(body, self._engine.truncation_note(len(found.truncated), len(texts)), found.tokens)
+
+    def _encode(
+        self, texts: Sequence[str], prompt: str, then: Callable[[Array], T]
+    ) -> Generator[None, None, Encoded[T]]:
+        first = 0 if self._embedding.include_prompt else self._engine.tokenizer.prompt_length(prompt)
+        return self._engine.encode(
+            [(prompt + text,) for text in texts], lambda tokens: then(self._vector(tokens, first))
+        )
+
+    def _vector(self, tokens: Array, first: int) -> Array:
+        vector = np.concatenate(
+            [POOLINGS[mode](tokens, min(first, len(tokens) - 1)) for mode in self._embedding.pooling]
+        )
+        for layer in self._layers:
+            vector = layer(vector)
+        return vector[: self._embedding.dimensions]
+
+    def _prompt_of(self, request: _Request) -> str:
+        if request.prompt_name is not None or request.input_type is None:
+            return self._prompt(request.prompt_name, None)
+        if request.input_type not in _INPUT_TYPES:
+            raise ApiError(f"input_type is one of {', '.join(_INPUT_TYPES)}", param="input_type")
+        return next(filter(None, map(self._settings.prompts.get, _INPUT_TYPES[request.input_type])), "")
+
+    def _prompt(self, name: str | None, given: str | None) -> str:
+        """Raises ApiError."""
+        prompts = self._settings.prompts
+        if name is not None and name not in prompts:
+            has = listed(list(prompts), 20) or "none"
+            raise ApiError(f"the model has no prompt {name[:40]!r}: it has {has}", param="prompt_name")
+        return given if given is not None else self._settings.default_prompt if name is None else prompts[name]
+
+
+def _texts(given: str | list[Any]) -> list[str]:
+    """Raises ApiError."""
+    texts = [given] if isinstance(given, str) else given
+    if texts and all(type(one) in (int, list) for one in texts):
+        raise ApiError(
+            "input has token ids, which mean other words to this model: send texts. In LangChain, use "
+            "OpenAIEmbeddings(check_embedding_ctx_length=False)",
+            param="input",
+        )
+    if not 1 <= len(texts) <= INPUTS_MAX:
+        raise ApiError(f"input must have 1 to {INPUTS_MAX:,} texts, not {len(texts):,}", param="input")
+    if not all(isinstance(one, str) for one in texts):
+        raise ApiError("input must be a string or a list of strings", param="input")
+    return texts
+
+
+def _layer(layer: Layer, folder: Path) -> Callable[[Array], Array]:
+    if not layer.weights:
+        return normalize
+    tensors = {name: one.read() for name, one in tensors_in(folder, [layer.weights]).items()}
+    weight, bias, residual = tensors["linear.weight"], tensors.get("linear.bias", 0), tensors.get("residual.weight")
+
+    def dense(vector: Array) -> Array:
+        result = ACTIVATIONS[layer.activation](weight @ vector + bias)
+        return result + (vector if residual is None else residual @ vector) if layer.has_residual else result
+
+    return dense

@@ -1,0 +1,140 @@
+# Runs texts through an encoder's graph.
+#
+# Rule 1: texts are sorted by length, and a run has few tokens. So there is little padding, the
+#         intermediate values stay in the CPU's cache, and a step is short.
+# Rule 2: an output does not depend on the other texts. Dynamic int8 scales by the largest value of
+#         a run, so with it each text runs alone.
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, Generic, TypeVar
+
+import numpy as np
+import onnxruntime as ort
+
+from idunno.base.errors import ModelFailed
+from idunno.inputs.common.rows import Array
+from idunno.models.kinds.interface import Setup
+from idunno.runtimes.encoder import bert
+from idunno.runtimes.encoder.settings import HEADS, Settings
+from idunno.runtimes.encoder.tokens import Row, TextTokenizer, Tokens
+from idunno.runtimes.encoder.weights import tensors_in
+from idunno.runtimes.onnx.errors import reason
+
+RUN_TOKENS: Final = 256
+"""The limit of padded tokens in one run of several texts, for each thread (bench/RESULTS.md)."""
+_PROBES: Final = [("A short text.",), ("A longer text, so that the first one is padded when both are in one run.",)]
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Encoded(Generic[T]):
+    outputs: list[T]
+    """For each row."""
+    tokens: int
+    truncated: list[int]
+    """The positions of the rows that were."""
+
+
+class Engine:
+    """Raises ModelFailed."""
+
+    def __init__(self, setup: Setup, settings: Settings) -> None:
+        self.tokenizer = TextTokenizer(setup.folder, settings.tokenization)
+        self._session, self._pad_id = _session(setup, settings), settings.tokenization.pad_id
+        self._inputs = [one.name for one in self._session.get_inputs()]
+        self._output = self._session.get_outputs()[0].name
+        self._is_by_token = HEADS[settings.task] != "sequence"
+        if unknown := [name for name in self._inputs if name not in bert.INPUTS]:
+            raise ModelFailed(
+                f"{settings.weights[0]} needs the input {unknown[0]}: deploy it with --option export=true"
+            )
+        probes = finish(self.tokenizer.encode(_PROBES))
+        with setup.watchdog():
+            alone, together = self._run(probes[:1])[0], self._run(probes)[0]
+        if alone.ndim != 1 + self._is_by_token or (settings.labels and alone.shape[-1] != len(settings.labels)):
+            raise ModelFailed(f"the model's output has the shape {alone.shape}, which does not fit {settings.task}")
+        self.width: int = alone.shape[-1]
+        # A graph from elsewhere may be quantised too, or see its padding.
+        may_share = not settings.is_int8 and np.allclose(alone, together, rtol=1e-4, atol=1e-4)
+        self._run_tokens = RUN_TOKENS * setup.threads if may_share else 0
+
+    def encode(
+        self, rows: Sequence[Row], reduce: Callable[[Array], T], *, keeps_second: bool = False
+    ) -> Generator[None, None, Encoded[T]]:
+        """`reduce` gets the graph's output for one row, without padding. It yields between parts of
+        the work."""
+        tokens = yield from self.tokenizer.encode(rows, keeps_second=keeps_second)
+        outputs: dict[int, T] = {}
+        for run in runs([len(one.ids) for one in tokens], self._run_tokens):
+            if outputs:
+                yield
+            outputs.update(zip(run, map(reduce, self._run([tokens[at] for at in run])), strict=True))
+        truncated = [at for at, one in enumerate(tokens) if one.is_truncated]
+        return Encoded([outputs[at] for at in range(len(rows))], sum(len(one.ids) for one in tokens), truncated)
+
+    def note(self, rows: Sequence[Row]) -> str:
+        tokens = finish(self.tokenizer.encode(rows))
+        return self.truncation_note(sum(one.is_truncated for one in tokens), len(rows))
+
+    def truncation_note(self, truncated: int, count: int) -> str:
+        which = (
+            "the input was"
+            if count == 1
+            else f"{truncated:,} of {count:,} inputs {'was' if truncated == 1 else 'were'}"
+        )
+        return f"{which} truncated to the model's limit of {self.tokenizer.tokens_max:,} tokens" if truncated else ""
+
+    def _run(self, rows: Sequence[Tokens]) -> list[Array]:
+        ids, mask, types = np.zeros((3, len(rows), max(1, *(len(row.ids) for row in rows))), np.int64)
+        ids[:] = self._pad_id
+        for at, row in enumerate(rows):
+            ids[at, : len(row.ids)], mask[at, : len(row.ids)], types[at, : len(row.ids)] = row.ids, 1, row.types
+        feeds = dict(zip(bert.INPUTS, (ids, mask, types), strict=True))
+        (output,) = self._session.run([self._output], {name: feeds[name] for name in self._inputs})
+        output = output.astype(np.float32, copy=False)
+        return [
+            one[: max(1, len(row.ids))] if self._is_by_token else one for one, row in zip(output, rows, strict=True)
+        ]
+
+
+def runs(lengths: Sequence[int], tokens_max: int) -> Iterator[list[int]]:
+    """The positions of the rows of each run, shortest first. A long row runs alone."""
+    run: list[int] = []
+    for at in sorted(range(len(lengths)), key=lengths.__getitem__):
+        if run and (len(run) + 1) * max(1, lengths[at]) > tokens_max:
+            yield run
+            run = []
+        run.append(at)
+    if run:
+        yield run
+
+
+def finish(steps: Generator[None, None, T]) -> T:
+    """Take all steps at once."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+
+
+def _session(setup: Setup, settings: Settings) -> ort.InferenceSession:
+    options = ort.SessionOptions()
+    options.intra_op_num_threads, options.inter_op_num_threads = setup.threads, 1
+    options.log_severity_level = 3
+    options.enable_mem_pattern = False  # it would keep a plan for each shape
+    # Threads that spin after a run would take the cores from the other models of this machine.
+    options.add_session_config_entry("session.force_spinning_stop", "1")
+    model: str | bytes = str(setup.folder / settings.weights[0])
+    if settings.bert is not None:
+        tensors = tensors_in(setup.folder, settings.weights)
+        model = bert.write(settings.bert, tensors, HEADS[settings.task], is_int8=settings.is_int8)
+        options.add_session_config_entry("session.model_external_initializers_file_folder_path", str(setup.folder))
+    try:
+        return ort.InferenceSession(model, options, providers=["CPUExecutionProvider"])
+    except Exception as error:
+        raise ModelFailed(f"{settings.weights[0]} cannot be loaded: {reason(error, str(setup.folder))}") from error

@@ -1,0 +1,48 @@
+# Loads a text encoder, for the task that `select` has decided.
+from __future__ import annotations
+
+import dataclasses
+import os
+from typing import Final
+
+import msgspec
+
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.runtimes.encoder import classifiers
+from idunno.runtimes.encoder.embeddings import Embedder
+from idunno.runtimes.encoder.engine import Engine
+from idunno.runtimes.encoder.ranking import Reranker
+from idunno.runtimes.encoder.settings import CLASSIFICATION, EMBEDDINGS, ENTITIES, RANKING, ZERO_SHOT, Settings
+
+_CLASSIFIERS: Final = {
+    CLASSIFICATION: classifiers.classifier,
+    ZERO_SHOT: classifiers.zero_shot,
+    ENTITIES: classifiers.entities,
+}
+
+
+def load(setup: Setup) -> Predictor:
+    os.environ["TOKENIZERS_PARALLELISM"] = "false"  # it would start a thread for each core of the machine
+    settings = msgspec.convert(setup.settings, Settings)
+    engine = Engine(setup, settings)
+    if settings.task == EMBEDDINGS:
+        predictor = Embedder(engine, settings, setup.folder).predictor()
+    elif settings.task == RANKING:
+        predictor = Reranker(engine, settings).predictor()
+    else:
+        predictor = _CLASSIFIERS[settings.task](engine, settings)
+    return dataclasses.replace(
+        predictor,
+        task=settings.task,
+        independent="an encoder reads each text by itself",
+        execution=_described(settings),
+        note_takes_parameters=True,
+    )
+
+
+def _described(settings: Settings) -> str:
+    embedding = settings.embedding
+    steps = [f"{'+'.join(embedding.pooling)} pooling"] if embedding.pooling else []
+    steps += ["dense layer" if layer.weights else "normalised" for layer in embedding.layers]
+    engine = "onnxruntime with int8" if settings.is_int8 else "onnxruntime"
+    return ", ".join([engine, f"up to {settings.tokenization.tokens_max:,} tokens", *steps])

@@ -1,0 +1,83 @@
+# Serves a reranker: its predictions, and /v1/rerank in the forms of Cohere and Jina.
+#
+# Rule 1: a prediction has the repository's activation, as CrossEncoder applies it. /v1/rerank has
+#         the sigmoid of the logit whatever that is, because its clients expect 0 to 1.
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Mapping
+from typing import Annotated, Any, Final
+
+import msgspec
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+from idunno.models import openai
+from idunno.models.kinds.interface import Predictor
+from idunno.models.openai import ApiError, Call, Reply, Steps
+from idunno.models.signature import TEXT, TensorSpec
+from idunno.runtimes.encoder.engine import Engine, finish
+from idunno.runtimes.encoder.functions import ACTIVATIONS, sigmoid
+from idunno.runtimes.encoder.settings import Settings
+from idunno.runtimes.encoder.tokens import Row
+
+DOCUMENTS_MAX: Final = 2_048
+_NOT_IMPLEMENTED: Final = {"rank_fields": ["text"], "max_chunks_per_doc": 1, "max_tokens_per_doc": None}
+"""Fields of Cohere's that would change the scores, and the value with which they do not."""
+
+
+class _Document(msgspec.Struct):
+    text: str
+
+
+class _Request(msgspec.Struct):
+    query: str
+    documents: Annotated[list[str | _Document], msgspec.Meta(max_length=DOCUMENTS_MAX)]
+    model: str = ""
+    top_n: Annotated[int, msgspec.Meta(ge=1)] | None = None
+    return_documents: bool = True
+
+
+class Reranker:
+    def __init__(self, engine: Engine, settings: Settings) -> None:
+        self._engine, self._activation, self._prompt = engine, ACTIVATIONS[settings.activation], settings.default_prompt
+
+    def predictor(self) -> Predictor:
+        return Predictor(
+            self._predict,
+            "arrays",
+            [TensorSpec(name, TEXT, (None,), 0, "text") for name in ("query", "document")],
+            outputs=[TensorSpec("score", "float32", (None,), 0)],
+            note=lambda batch: self._engine.note(self._rows(batch["query"], batch["document"])),
+            handlers={openai.RERANK: self._handle},
+        )
+
+    def _rows(self, queries: Iterable[str], documents: Iterable[str]) -> list[Row]:
+        return [(self._prompt + query, document) for query, document in zip(queries, documents, strict=True)]
+
+    def _predict(self, batch: Mapping[str, Any]) -> Array:
+        rows = self._rows(batch["query"], batch["document"])
+        return np.concatenate(finish(self._engine.encode(rows, self._activation)).outputs)
+
+    def _handle(self, call: Call) -> Steps:
+        request = call.read(_Request)
+        for name, harmless in _NOT_IMPLEMENTED.items():
+            if call.body.get(name, harmless) != harmless:
+                raise ApiError(f"{name} is not supported: omit it, and send the texts to rank", param=name)
+        query = self._prompt + request.query
+        texts = [one if isinstance(one, str) else one.text for one in request.documents]
+        found = yield from self._engine.encode([(query, text) for text in texts], lambda logits: float(logits[0]))
+        scores = sigmoid(np.array(found.outputs)).tolist()
+        results = [
+            {"index": at, "relevance_score": scores[at]}
+            | ({"document": {"text": texts[at]}} if request.return_documents else {})
+            for at in sorted(range(len(texts)), key=lambda at: -found.outputs[at])[: request.top_n]
+        ]
+        body = {
+            "id": str(uuid.uuid4()),
+            "model": request.model,
+            "results": results,
+            "usage": {"prompt_tokens": found.tokens, "total_tokens": found.tokens},
+            "truncated": found.truncated,
+        }
+        return Reply(body, self._engine.truncation_note(len(found.truncated), len(texts)), found.tokens)
