@@ -31,6 +31,8 @@ COMPLETIONS: Final = "completions"
 TRANSCRIPTIONS: Final = "audio/transcriptions"
 ENDPOINTS: Final = (EMBEDDINGS, RERANK, CHAT, COMPLETIONS, TRANSCRIPTIONS)
 """Their paths below /v1/."""
+GENERATING: Final = (CHAT, COMPLETIONS)
+"""Such a request may take minutes, and several run faster together than one after another."""
 
 _CODES: Final = {one.http_status: one.code for one in (NotFound, TooLarge, Exhausted, NotReady, DeadlineExceeded)}
 T = TypeVar("T")

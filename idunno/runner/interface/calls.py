@@ -88,11 +88,11 @@ class Calls:
         for number in [number for number, call in self._open.items() if call.expires_s < now_s]:
             self.close(number)
 
-    def advance(self, calls: Collection[OpenCall], wait_s: float = SLICE_S) -> None:
-        """Run these calls for about SLICE_S, or until they wait. If none has anything to show
-        then, wait until one has, for `wait_s` at most."""
+    def advance(self, calls: Collection[OpenCall], wait_s: float = SLICE_S, slice_s: float = 0.0) -> None:
+        """Run these calls for about `slice_s` or SLICE_S, or until they wait. If none has anything
+        to show then, wait until one has, for `wait_s` at most."""
         began_s = now_s = time.monotonic()
-        while now_s < began_s + SLICE_S:
+        while now_s < began_s + (slice_s or SLICE_S):
             self._woken.clear()
             running = [one for one in calls if one.ending is None]
             ready = [one for one in running if one.woken_s < math.inf or now_s - one.stepped_s > SILENT_S]
@@ -106,6 +106,10 @@ class Calls:
             ):
                 return
             now_s = time.monotonic()
+
+    def wait(self, timeout_s: float) -> None:
+        """Return once a call was woken since the last `advance`. Any thread may call it."""
+        self._woken.wait(timeout_s)
 
     def _has_other_work(self, now_s: float) -> bool:
         """Whether another gateway's poll would get something. A call that was woken long ago is

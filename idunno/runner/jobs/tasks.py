@@ -18,16 +18,19 @@ from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.control import SOURCES_MAX, Count, Counted, Ran, Run
 from idunno.models import options, parameters, plans, results
+from idunno.models.openai import Handler
 from idunno.models.plans import FOUND_LATE, Plan
-from idunno.models.signature import Signature, batching_note, row_size, rules_of
+from idunno.models.signature import Signature, batching_note, call_timeout_s, row_size, rules_of
 from idunno.runner.batching import merging
 from idunno.runner.batching.invariance import SORTED
 from idunno.runner.batching.rejections import ALONE_MAX, is_oom
+from idunno.runner.interface.calls import handler_of
 from idunno.runner.interface.model import BatchRejected, Model, Rejected, Resized, Results
-from idunno.runner.jobs import encoding, verdicts
+from idunno.runner.jobs import api_lines, encoding, verdicts
 from idunno.runner.jobs.tally import Tally
 from idunno.runner.jobs.task_output import TaskOutput
 from idunno.runner.jobs.time_slicer import TimeSlicer
+from idunno.runner.predictor.model import PredictorModel
 
 
 class Tasks:
@@ -63,10 +66,18 @@ class Tasks:
         self._sources[key] = source  # least recently used first
         return source
 
+    def _handler(self, api: str) -> Handler:
+        """Raises InvalidArgument."""
+        return handler_of(self._model.handlers if isinstance(self._model, PredictorModel) else {}, api)
+
     # -- planning ----------------------------------------------------------------------------------
 
     def plan(self, request: Count) -> Counted:
         model, stored = self._model, self._model.signature
+        if api := options.decode(request.options).api:
+            self._handler(api)
+            counted: Counted = self._in_thread(lambda: api_lines.plan(request.path, request.rules))
+            return counted
         params = parameters.bind(stored.parameters, options.decode(request.options).params)
         rules = rules_of(stored) if request.rules else ""
         source = self._open(request, rules, Plan())
@@ -122,6 +133,9 @@ class Tasks:
 
     def _run(self, task: Run) -> Ran:
         stored, plan, chosen = self._model.signature, plans.decode(task.plan), options.decode(task.options)
+        if chosen.api:
+            handler, step_s = self._handler(chosen.api), call_timeout_s(stored)
+            return api_lines.LineRunner(handler, step_s, self._pause, self._slicer, self._in_thread).run(task)
         if task.rules and task.rules != rules_of(stored):
             raise InvalidArgument("the model's input signature changed while the job was running: submit the job again")
         if not 0 <= task.first < task.last:

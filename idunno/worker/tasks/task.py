@@ -28,7 +28,8 @@ from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
 from idunno.ipc.control import Counted, Ran
-from idunno.models import plans
+from idunno.models import options, plans
+from idunno.models.openai import GENERATING
 from idunno.scheduler.core.common.messages import (
     ATTEMPT_FAILED,
     PLAN_DONE,
@@ -60,6 +61,9 @@ STORE_S: Final = 300.0
 """Timeout for storing an output: long enough to wait out elections and node restarts."""
 ONE_CALL_S: Final = 3600.0
 """The timeout of a job that is a single call of the model."""
+CALLS_S: Final = 86_400.0
+"""The timeout of a task of the OpenAI API: a batch's window. The model's timeout applies to each of
+its steps (runner/jobs/api_lines.py)."""
 ERROR_CHARACTERS_MAX: Final = 1_000
 """The length of an attempt's error that the ledger keeps."""
 INLINE_BYTES_MAX: Final = 96 * 1024
@@ -230,12 +234,19 @@ class RunningTask:
         """Raises InvalidArgument."""
         return plans.decode(self.lease.plan)
 
+    @cached_property
+    def _api(self) -> str:
+        """Raises InvalidArgument."""
+        return options.decode(self.lease.options).api
+
     def _host(self) -> ModelHost | None:
         host = self._context.host(self.model)
         return host if host is not None and host.is_serving else None
 
     def _limit_s(self, host: ModelHost) -> float:
         """A task's timeout allows for at least one model call of the maximum duration."""
+        if self._api and self.lease.task != PLAN:
+            return CALLS_S
         limit_s = max(self._context.task_limit_s, ONE_CALL_S if self._plan.one_call else 0)
         return limit_s + (0 if host.signature is None else host.signature.timeout_s)
 
@@ -277,7 +288,7 @@ class RunningTask:
                 )
                 if counted.signature is not None:
                     await host.store_batching(counted.signature, runner)
-                if not counted.whole_rows:
+                if not counted.whole_rows and self._api not in GENERATING:
                     await self._time_rows(host, runner, path, counted)
                 outcome: Ran | Counted = counted
             else:
