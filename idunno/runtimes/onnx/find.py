@@ -15,6 +15,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models import configs, model_toml
 from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.interface import Found, Kind, ModelFile
+from idunno.runtimes.export.plans import image_classifier
 from idunno.runtimes.onnx.files import data_files
 
 
@@ -92,4 +93,4 @@ def _with_what_it_names(model: Path, toml: Path) -> list[ModelFile]:
     return list({file.name: file for file in files}.values())
 
 
-KIND: Final = Kind("onnx", find, "idunno.runtimes.onnx.load:load", runs_code=False)
+KIND: Final = Kind("onnx", find, "idunno.runtimes.onnx.load:load", runs_code=False, select=image_classifier)

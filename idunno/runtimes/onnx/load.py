@@ -43,7 +43,10 @@ _QUIET_OPTIONS.log_severity_level = 4
 
 
 def load(setup: Setup) -> OnnxModel:
-    return OnnxModel(str(setup.folder), setup.threads, setup.signature, prove=setup.prove, watchdog=setup.watchdog)
+    model = OnnxModel(str(setup.folder), setup.threads, setup.signature, prove=setup.prove, watchdog=setup.watchdog)
+    if task := setup.settings.get("task"):  # it was exported from a repository
+        model.settle(msgspec.structs.replace(model.signature, task=task, source=setup.source))
+    return model
 
 
 class OnnxModel(BatchedModel):
