@@ -177,13 +177,13 @@ IMAGE_CONFIGS = {
 }
 
 
-def calibrated(model):
+def calibrated(model, steps):
     """Without fitting batch statistics, a deep model's outputs do not depend on the image."""
     for layer in model.modules():
         if isinstance(layer, torch.nn.modules.batchnorm._BatchNorm):
             layer.reset_parameters()
             layer.train().momentum = 1.0
-    model(torch.from_numpy(np.stack([np.asarray(one.resize((64, 64))).T / 128 - 1 for one in images(16)])).float())
+    model(torch.stack([steps(image) for image in images(8)]))
     return model.eval()
 
 
@@ -202,7 +202,8 @@ def image_model(folder, model_type, **more):
     processor.save_pretrained(folder)
     config = transformers.AutoConfig.for_model(model_type, id2label=dict(enumerate("abcdefg")), **settings, **more)
     config.architectures = []
-    model = calibrated(randomised(transformers.AutoModelForImageClassification.from_config(config)))
+    model = randomised(transformers.AutoModelForImageClassification.from_config(config))
+    calibrated(model, lambda image: processor(image, return_tensors="pt")["pixel_values"][0])
     model.save_pretrained(folder)
     return transformers.pipeline("image-classification", model, image_processor=processor)
 
@@ -237,11 +238,10 @@ def test_a_classifier_of_timm_gives_what_timm_gives(family, name, tmp_path):
     assert name.startswith(family)
     timm = pytest.importorskip("timm")
     model = randomised(timm.create_model(name, num_classes=7))
-    if not model.pretrained_cfg["fixed_input_size"]:
-        calibrated(model)
+    steps = timm.data.create_transform(**timm.data.resolve_data_config(model=model))
+    calibrated(model, steps)
     labels = {"label_names": list("abcdefg")}
     timm.models._hub.save_for_hf(model, tmp_path / "given", model_config=labels, safe_serialization=True)
-    steps = timm.data.create_transform(**timm.data.resolve_data_config(model=model))
 
     def pipeline(image):
         scores, numbers = model.eval()(steps(image)[None])[0].softmax(0).topk(5)

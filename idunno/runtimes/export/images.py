@@ -79,17 +79,15 @@ def _checked_pixels(given: Path) -> Any:
     found = configs.read_configs(
         {name: (given / name).read_bytes() for name in configs.FILES if (given / name).exists()}
     )
-    image_processor = transformers.AutoImageProcessor.from_pretrained(given, backend="pil", **graphs.LOCAL)
+    library = transformers.AutoImageProcessor.from_pretrained(given, backend="pil", **graphs.LOCAL)
     rng, rows = np.random.default_rng(0), []
     for height, width in SIZES:
         image = Image.fromarray(rng.integers(0, 256, (9, 11, 3), np.uint8)).resize((width, height))
         image.save(file := io.BytesIO(), "PNG")
         ours = preprocess(file.getvalue(), INPUT, ImagePreprocessing(**found.image))
-        theirs = image_processor(image, return_tensors="pt")[INPUT.name][0].numpy()
+        theirs = library(image, return_tensors="pt")[INPUT.name][0].numpy()
         if ours.shape != theirs.shape or not np.abs(ours - theirs).max() <= PIXELS_TOLERANCE:
-            raise ModelFailed(
-                f"idunno cannot preprocess images as its {type(image_processor).__name__} does: {WAY_OUT}"
-            )
+            raise ModelFailed(f"idunno cannot preprocess images as its {type(library).__name__} does: {WAY_OUT}")
         rows.append(ours)
     return np.stack(rows)
 
