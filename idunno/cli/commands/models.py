@@ -100,6 +100,9 @@ def deploy(
     or TorchServe. A .toml file of the same name adds settings. example:echo, example:iris and
     example:diabetes are built in.
 
+    PATH may also be hf:ORG/NAME[@REVISION], a model on the Hugging Face Hub, or a folder that
+    save_pretrained has written.
+
     Before a new version serves, it answers a sample of the serving version's recent rows.
     """
     if max_workers and max(workers or 0, min_workers) > max_workers:
@@ -135,7 +138,7 @@ def deploy(
                 note(
                     f"the serving version has {dropped}: a new one does not inherit options, so repeat them to keep them"
                 )
-        with render.bar(f"{name}: sending", in_bytes=True) as sent:
+        with render.bar(name, in_bytes=True) as bar:
             info = await cluster.deploy(
                 name,
                 path,
@@ -151,7 +154,8 @@ def deploy(
                 canary=canary or 0,
                 shadow=shadow,
                 strict=strict,
-                sent=sent,
+                downloaded=bar.phase(f"{name}: downloading") if bar else None,
+                sent=bar.phase(f"{name}: sending") if bar else None,
                 progress=progress,
                 told=told,
             )

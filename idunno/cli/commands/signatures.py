@@ -64,6 +64,10 @@ def _page(found: ModelSignature, days: Drift | None, mismatched: Sequence[str] =
     yield f"{found.model} version {found.version} ({found.kind}) is {render.model_state(found)}"
     if others := [str(version) for version in found.versions if version != found.version]:
         yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"
+    for what, text in (("source", found.source), ("task", found.task)):
+        yield from (what, f"  {text}") if text else ()
+    if found.endpoints:
+        yield from ("endpoints", *(f"  /v1/{endpoint}" for endpoint in found.endpoints))
     unknown = found.sources.get("missing")
     for what, specs in (("inputs", found.inputs), ("outputs", found.outputs)):
         yield f"{what}{_source(found, what)}"

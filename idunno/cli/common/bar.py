@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from rich.console import Console, RenderableType
 from rich.progress import (
@@ -29,6 +29,14 @@ class _Bar(Progress):
 
     def __call__(self, done: int, total: int) -> None:
         self.update(self.task_ids[0], completed=done, total=total or None)
+
+    def phase(self, what: str) -> Callable[[int, int], None]:
+        def show(done: int, total: int) -> None:
+            if self.tasks[0].description != what:
+                self.reset(self.task_ids[0], description=what)
+            self(done, total)
+
+        return show
 
     def below(self, text: str) -> None:
         self.line = text

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import re
 import sys
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import click
@@ -186,6 +186,10 @@ class Bar(Protocol):
 
     def __call__(self, done: int, total: int) -> None:
         """`total` is 0 when it is unknown."""
+        ...
+
+    def phase(self, what: str) -> Callable[[int, int], None]:
+        """The progress of one part of the work. Its first call restarts the bar under this name."""
         ...
 
     def below(self, text: str) -> None:

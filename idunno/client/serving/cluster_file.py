@@ -31,13 +31,16 @@ class ModelEntry(msgspec.Struct, frozen=True):
     """The keys are the options of `idunno deploy`."""
 
     path: str = ""
-    """Relative to the file. "": the model is deployed already, and keeps its files."""
+    """Relative to the file, or "hf:ORG/NAME". "": it is deployed already, and keeps its files."""
     api: str = ""
     workers: _Count = 0
     batch_size: _Count = 0
     weight: Annotated[float, msgspec.Meta(gt=0)] = 1.0
     min_workers: _Count = 0
     max_workers: _Count = 0
+    task: str = ""
+    quantize: str = ""
+    options: dict[str, str | int | float | bool] = {}
 
 
 class ClusterFile(msgspec.Struct, frozen=True):

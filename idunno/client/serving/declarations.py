@@ -11,22 +11,30 @@ import io
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, NotFound
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.structs import AsDataclass
 from idunno.base.toml_writer import toml_value
+from idunno.client.connection.base import log
 from idunno.client.files.local_files import in_thread, replacing_aside
+from idunno.client.files.transfer import sink_of
+from idunno.client.hub.downloads import STALL_S, pin
+from idunno.client.hub.sources import PREFIX, source_of
 from idunno.client.serving import cluster_file
 from idunno.client.serving.applications import Applications
 from idunno.client.serving.cluster_file import ClusterFile, ModelEntry
 from idunno.models.examples import example_or_path
-from idunno.models.kinds import FoundModel, entry_of, find_model, kind
+from idunno.models.kinds import FoundModel, Origin, entry_of, find_model, kind, origin_of
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.repositories import Choices
 from idunno.scheduler.api.applications import (
     APPLICATIONS,
     STORED_MODEL,
@@ -106,6 +114,8 @@ class Declarations(Applications):
                     _as_deployed, folder, stored, info.runtime, Path(path or "").parent
                 )
             entries[info.model] = _entry(stored.settings, place, api)
+            if models is None and (origin := await self._origin(stored)).source.startswith(PREFIX):
+                entries[info.model] = replace(entries[info.model], path=origin.source, **asdict(origin.choices))
             if stored.settings.version == 1:
                 at_first_version.add(info.model)
         applications = {one.name: one for one in await self.applications() if not one.trial}
@@ -168,8 +178,13 @@ class Declarations(Applications):
         """`state` is the model's state; "" if it is not deployed."""
         if not state and not entry.path:
             raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
-        path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
-        found = await asyncio.to_thread(find_model, path, entry.api) if entry.path else None
+        choices = Choices.of(entry.task, entry.quantize, entry.options)
+        if (source := source_of(entry.path)) is not None:
+            choices = source.added_to(choices)
+        if choices and not entry.path:
+            raise InvalidArgument(f"models.{name} has a task, quantize or options, so it also needs its path")
+        stored = await self._call(STORED_MODEL, ByVersion(name)) if state else None
+        path, is_stored = await self._compared(entry, choices, folder, stored) if entry.path else ("", True)
         settings: dict[str, Any] = {
             "workers": entry.workers,
             "batch_size": entry.batch_size,
@@ -177,16 +192,38 @@ class Declarations(Applications):
             "workers_min": entry.min_workers,
             "workers_max": entry.max_workers,
         }
-        deploy = partial(self.deploy, name, path, api=entry.api, **settings)
-        if not state:
+        deploy = partial(self.deploy, name, path, api=entry.api, **asdict(choices), **settings)
+        if stored is None:
             return _Step(Change("add", "model", name, entry.path), deploy)
-        stored = await self._call(STORED_MODEL, ByVersion(name))
-        if found is not None and (state == "failed" or not await asyncio.to_thread(_is_stored, found, stored)):
+        if entry.path and (state == "failed" or not is_stored):
             what = f"a new version from {entry.path}" + (", which ends the rollout" if in_rollout else "")
             return _Step(Change("change", "model", name, what), deploy)
         wanted = ModelSettings(name, stored.settings.version, **settings)
         what = _differences(*(cluster_file.given_fields(_entry(one)) for one in (stored.settings, wanted)))
         return _Step(Change("change", "model", name, what), partial(self.configure, wanted)) if what else None
+
+    async def _compared(
+        self, entry: ModelEntry, choices: Choices, folder: Path, stored: StoredModel | None
+    ) -> tuple[str | Path, bool]:
+        """What to deploy for an entry, and whether the stored version is that model."""
+        if (source := source_of(entry.path)) is not None:
+            before = await self._origin(stored)
+            if (before.source, before.choices) != (str(source), choices):  # else the hub is not needed
+                source = await pin(source, choices, self._deadline(STALL_S).total_s, log.warning)
+            return str(source), (before.source, before.choices) == (str(source), choices)
+        path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
+        found = await asyncio.to_thread(find_model, path, entry.api, choices)
+        if found.conversion is not None:
+            return path, await self._origin(stored) == found.origin()
+        return path, stored is not None and await asyncio.to_thread(_is_stored, found, stored)
+
+    async def _origin(self, stored: StoredModel | None) -> Origin:
+        for file in stored.files if stored is not None else ():
+            if file.path == ENTRY:
+                content = io.BytesIO()
+                await self._get_file(file.name, sink_of(content), deadline=self._deadline(), version=file.version)
+                return origin_of(content.getvalue())
+        return Origin()
 
 
 def _entry(settings: ModelSettings, path: str = "", api: str = "") -> ModelEntry:

@@ -11,12 +11,14 @@ from typing import Final
 from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, InvalidArgument, ModelFailed
 from idunno.base.ids import check_label
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
+from idunno.client.hub.downloads import STALL_S, download
+from idunno.client.hub.sources import source_of, suggestion
 from idunno.client.serving.conversions import Conversions
 from idunno.client.serving.setup_progress import reporting_setup
 from idunno.client.serving.signatures import deploy_notices, vectors_notice
 from idunno.features.replay.core import in_words
 from idunno.models.examples import example_or_path
-from idunno.models.kinds import find_model
+from idunno.models.kinds import FoundModel, find_model
 from idunno.models.kinds.repositories import Choices
 from idunno.scheduler.api.calls import (
     ASSIGNMENTS,
@@ -75,19 +77,22 @@ class Models(Conversions):
         canary: int = 0,
         shadow: bool = False,
         strict: bool = False,
+        downloaded: Callable[[int, int], None] | None = None,
         sent: Callable[[int, int], None] | None = None,
         progress: Callable[[ModelInfo], None] | None = None,
         told: Callable[[str], None] | None = None,
     ) -> ModelInfo:
-        """Deploy the local model at `path` under the name `model`, and wait until it is ready.
+        """Deploy the model at `path` under the name `model`, and wait until it is ready.
 
         The previous version serves until then, and keeps serving if the new one fails to load.
         `path` is a model folder, a model file (sent with the files that it references and the .toml
         file of the same name), or a built-in example: "example:echo", "example:iris" or
         "example:diabetes". `api` names the entry point if the model has several.
 
-        For a Hugging Face model, `task` says what it does if its files do not, `quantize` chooses
-        smaller weights, such as "int8" or "Q4_K_M", and `options` are settings of its kind.
+        The string "hf:ORG/NAME[@REVISION]" names a model on the Hugging Face Hub, which this
+        machine downloads first. For such a model or its folder, `task` says what it does if its
+        files do not, `quantize` chooses smaller weights, such as "int8" or "Q4_K_M", and `options`
+        are settings of its kind.
 
         `workers`, `workers_min` and `workers_max` set how many workers serve it, and `batch_size`
         the rows per task; with zero the scheduler chooses. `weight` is its relative share of the
@@ -98,19 +103,20 @@ class Models(Conversions):
         result. With `strict`, it is refused if it fails any, if its inputs differ, or if the rows
         cannot be tried.
 
-        `sent(done, total)` is called with the bytes uploaded, `progress` on every state change, and
-        `told` with notices about the model, which are logged by default. Raises InvalidArgument,
-        OSError, ModelFailed (with each worker's reason), DeadlineExceeded (it may still succeed).
+        `downloaded(done, total)` and `sent(done, total)` are called with bytes, `progress` on every
+        state change, and `told` with notices about the model, which are logged by default. Raises
+        InvalidArgument, OSError, ModelFailed (with each worker's reason), DeadlineExceeded (it may
+        still succeed); for the hub also NotFound, PermissionDenied, Unavailable and Exhausted.
 
         >>> await cluster.deploy("digits", "digits.onnx")
         """
-        deadline = self._deadline(DEPLOY_S)
         check_label("model", model)
         if canary and shadow:
             raise InvalidArgument("a version is either a canary or a shadow: choose one")
         choices = Choices.of(task, quantize, options or {})
-        found = await asyncio.to_thread(find_model, example_or_path(path), api, choices)
         report = told or log.warning
+        found = await self._find(path, api, choices, report, downloaded)
+        deadline = self._deadline(DEPLOY_S)
         for text in found.notes:
             report(text)
         if len(found.local) > 1:
@@ -168,6 +174,26 @@ class Models(Conversions):
                 versions = (await self._call(VERSIONS, ByModel(info.model), deadline)).versions
                 return max((version for version in versions if version < info.version), default=0)
         return 0
+
+    async def _find(
+        self,
+        path: str | os.PathLike[str],
+        api: str,
+        choices: Choices,
+        report: Callable[[str], None],
+        downloaded: Callable[[int, int], None] | None,
+    ) -> FoundModel:
+        if (source := source_of(path)) is None:
+            try:
+                return await asyncio.to_thread(find_model, example_or_path(path), api, choices)
+            except FileNotFoundError as error:
+                if hint := suggestion(path):
+                    error.strerror = f"{error.strerror} ({hint})"
+                raise
+        if api:
+            raise InvalidArgument(f"{source} has one entry point: name none")
+        stall_s = self._deadline(STALL_S).total_s
+        return await download(source, source.added_to(choices), stall_s, report, downloaded)
 
     async def _deployed(
         self, info: ModelInfo, deadline: Deadline, progress: Callable[[ModelInfo], None] | None

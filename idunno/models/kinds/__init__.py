@@ -9,20 +9,23 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from idunno.base.errors import InvalidArgument
 from idunno.base.version import VERSION
 from idunno.models import model_toml
 from idunno.models.columns import listed
-from idunno.models.kinds.files import REQUIREMENTS, files_beside, files_in, made_file, model_file, toml_files
+from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, toml_files
+from idunno.models.kinds.folders import ENTRY, repository_at, whole, with_own_files
 from idunno.models.kinds.interface import Kind, ModelFile
 from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection
-from idunno.models.kinds.unknown import refusal
+from idunno.models.kinds.unknown import incomplete, refusal, unsupported
 
 GROUP: Final = "idunno.kinds"
 BUILT_IN: Final = {
@@ -41,7 +44,6 @@ BUILT_IN: Final = {
     "encoder": "idunno.runtimes.encoder.find:KIND",
 }
 """The first kind that recognises a path wins. Kinds that wrap other models come first."""
-ENTRY: Final = "idunno-entry.json"
 FILES_SHOWN: Final = 8
 
 
@@ -58,11 +60,29 @@ class FoundModel:
         """The user's own files, without generated ones."""
         return [file for file in self.files if file.path is not None]
 
+    def origin(self) -> Origin:
+        """Only for a model that `assemble` has made."""
+        return origin_of(next(file.content for file in self.files if file.name == ENTRY))
+
     def listed(self) -> str:
         """The user's files with their sizes."""
-        shown = [f"{file.name} ({_size(file.size)})" for file in self.local[:FILES_SHOWN]]
+        shown = [f"{file.name} ({size_text(file.size)})" for file in self.local[:FILES_SHOWN]]
         more = self.local[FILES_SHOWN:]
-        return ", ".join([*shown, f"{len(more)} more ({_size(sum(file.size for file in more))})"] if more else shown)
+        return ", ".join(
+            [*shown, f"{len(more)} more ({size_text(sum(file.size for file in more))})"] if more else shown
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """What ENTRY records of a model from a repository, so that a cluster file can be compared with
+    it. Empty for any other model."""
+
+    kind: str = ""
+    source: str = ""
+    choices: Choices = field(default_factory=Choices)
+    digest: str = ""
+    """Of local files, if a conversion has replaced some."""
 
 
 def kind(name: str) -> Kind:
@@ -100,22 +120,27 @@ def find_model(path: Path, api: str = "", choices: Choices | None = None) -> Fou
     """The model in a file or folder. `api`: its entry point. Raises InvalidArgument, OSError."""
     path.stat()  # first, so that a missing file is reported as missing
     choices, notes = choices or Choices(), list[str]()
-    if choices and (selected := _selected(path, api, choices)) is not None:
-        return selected
+    if (found := _selected(path, api, choices) if choices else _exported(path)) is not None:
+        return found
     try:
-        found = _recognised(path, api, notes)
-    except InvalidArgument:
+        found = _recognised(whole(path), api, notes)
+    except InvalidArgument as error:
         # A checkpoint of transformers also has optimizer.pt and the like, which are no models.
-        is_repository = (path / CONFIG).is_file() and not (path / "model.py").exists()
-        if choices or not is_repository or (selected := _selected(path, api, choices)) is None:
+        if choices or not (path / CONFIG).is_file() or (path / "model.py").exists():
             raise
-        return selected
+        try:
+            found = _selected(path, api, choices)
+        except InvalidArgument as other:
+            raise InvalidArgument(f"{error}; as a Hugging Face model: {other}") from None
+        if found is None:
+            raise
     if found is not None and choices:
         raise InvalidArgument(f"{path} is a model of kind {found.runtime}, which takes no {choices}: omit that")
     if found is None and not choices:
         found = _selected(path, api, choices)
     if found is None:
-        raise InvalidArgument("; ".join([refusal(path), *notes]))
+        why = unsupported(repository_at(path), choices)
+        raise InvalidArgument("; ".join([f"{path} cannot be served as it is: {why}" if why else refusal(path), *notes]))
     return found
 
 
@@ -132,6 +157,8 @@ def _recognised(path: Path, api: str, notes: list[str]) -> FoundModel | None:
             toml_files(toml.path)  # report errors before anything is uploaded
         if path.is_dir() and one.runs_code and (links := _links_out(path, found.files)):
             notes.append(f"symbolic links point outside {path}, and their targets are uploaded: {listed(links)}")
+        if one.name == "onnx" and (path / CONFIG).is_file() and (path / "tokenizer.json").is_file():
+            notes.append(f"{path} is served as ONNX, which takes token ids: with `--task`, it takes texts")
         if one.runs_code:
             files[ENTRY] = made_file(ENTRY, json.dumps({"entry": found.entry, "api": found.api}).encode())
             if found.requirements and REQUIREMENTS not in files:
@@ -141,39 +168,67 @@ def _recognised(path: Path, api: str, notes: list[str]) -> FoundModel | None:
 
 
 def _selected(path: Path, api: str, choices: Choices) -> FoundModel | None:
-    """The model of the first kind whose `select` knows the path, with the user's own settings."""
-    local = {file.name: file for file in (files_in(path) if path.is_dir() else [model_file(path, path.name)])}
-    folder, sizes = path if path.is_dir() else path.parent, {name: file.size for name, file in local.items()}
-    selected = select(Repository(str(path), sizes, lambda name: (folder / name).read_bytes()), choices)
-    if selected is None:
+    """The model of the first kind whose `select` knows the path."""
+    if (selected := select(repository_at(path), choices)) is None:
         return None
     of, selection = selected
     if api:
         raise InvalidArgument(f"{path} is a model of kind {of.name}, which has one entry point: omit --api")
-    own = files_beside(path) if path.is_file() else toml_files(path / model_toml.NAME)
-    own += [local[REQUIREMENTS]] if REQUIREMENTS in local else []
-    return assemble(of, selection, [*(local[name] for name in selection.files), *own])
+    return assemble(of, selection, with_own_files(path, selection.files), choices=choices)
+
+
+def _exported(path: Path) -> FoundModel | None:
+    """The files of a deployed version, as `idunno export` fetches them. They have been selected and
+    converted already."""
+    name = origin_of((path / ENTRY).read_bytes()).kind if (path / ENTRY).is_file() else ""
+    return FoundModel(name, files_in(path)) if name and kind(name).select is not None else None
 
 
 def select(repository: Repository, choices: Choices) -> tuple[Kind, Selection] | None:
     """The kind that serves a repository, and what it needs of it. Raises InvalidArgument."""
+    if incomplete(repository):  # its weights alone would answer as another model; a GGUF file is whole
+        whole_files = {name: size for name, size in repository.sizes.items() if name.lower().endswith(".gguf")}
+        repository = replace(repository, sizes=whole_files)
     for one in _kinds([]):
         if one.select is not None and (selection := one.select(repository, choices)) is not None:
             return one, selection
     return None
 
 
-def assemble(of: Kind, selection: Selection, files: Sequence[ModelFile], source: str = "") -> FoundModel:
-    """The model with the selected `files`, which are on this machine."""
-    entry = {"entry": "", "api": "", "settings": dict(selection.settings), "source": source}
-    made = [made_file(ENTRY, json.dumps(entry).encode())]
-    if selection.requirements:
-        made.append(made_file(REQUIREMENTS, "\n".join([*selection.requirements, ""]).encode()))
+def assemble(
+    of: Kind,
+    selection: Selection,
+    files: Sequence[ModelFile],
+    source: str = "",
+    choices: Choices | None = None,
+) -> FoundModel:
+    """The model with the selected `files`, which are on this machine. Raises OSError."""
     named = {file.name: file for file in files}
-    for file in made:
-        if file.name == ENTRY or file.name not in named:  # the user's own requirements.txt wins
-            named[file.name] = file
+    if selection.requirements and REQUIREMENTS not in named:
+        named[REQUIREMENTS] = made_file(REQUIREMENTS, "\n".join([*selection.requirements, ""]).encode())
+    digest = _digest(named.values()) if selection.conversion is not None and not source else ""
+    origin = msgspec.to_builtins(Origin(of.name, source, choices or Choices(), digest))
+    entry = {"entry": "", "api": "", "settings": dict(selection.settings), **origin}
+    named[ENTRY] = made_file(ENTRY, json.dumps(entry).encode())
     return FoundModel(of.name, list(named.values()), list(selection.notes), selection.conversion)
+
+
+def origin_of(entry: bytes) -> Origin:
+    """From the content of ENTRY. Raises InvalidArgument."""
+    try:
+        return msgspec.convert(json.loads(entry), Origin)
+    except (ValueError, RecursionError, msgspec.ValidationError) as error:
+        raise InvalidArgument(f"{ENTRY} is damaged ({error}): delete it") from None
+
+
+def _digest(files: Iterable[ModelFile]) -> str:
+    from blake3 import blake3
+
+    parts = [
+        (file.name, (blake3(file.content) if file.path is None else blake3().update_mmap(file.path)).hexdigest())
+        for file in files
+    ]
+    return str(blake3(json.dumps(parts).encode()).hexdigest())
 
 
 def settings_of(folder: Path) -> tuple[dict[str, Any], str]:
@@ -210,5 +265,5 @@ def _kinds(notes: list[str]) -> Iterator[Kind]:
     yield from map(kind, BUILT_IN)
 
 
-def _size(count: int) -> str:
+def size_text(count: int) -> str:
     return f"{count / 1e6:,.1f} MB" if count >= 100_000 else f"{max(1, round(count / 1000))} kB"

@@ -56,7 +56,7 @@ class Choices:
             texts = {name: one if isinstance(one, str) else json.dumps(one) for name, one in options.items()}
         except (TypeError, ValueError) as error:
             raise InvalidArgument(f"an option must be a string, a number or a boolean: {error}") from None
-        return cls(task, quantize, texts)
+        return cls(task, quantize, dict(sorted(texts.items())))
 
     def __bool__(self) -> bool:
         return bool(self.task or self.quantize or self.options)

@@ -1,12 +1,17 @@
-# Workarounds for a file that no kind recognises.
+# Workarounds for a file or a repository that no kind recognises.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+
+from idunno.models.kinds.repositories import CONFIG, Choices, Repository
 
 BY_CODE: Final = "put a model.py with load(folder) and predict(batch) beside it, and deploy the folder"
 _WEIGHTS: Final = f"it holds weights but no model code: {BY_CODE}"
-_HUGGING_FACE: Final = f"{_WEIGHTS}; or export it with `optimum-cli export onnx --model FOLDER OUTPUT`"
+_HUGGING_FACE: Final = f"deploy the whole folder that save_pretrained has written, with its {CONFIG}; or {BY_CODE}"
+_OWN_CODE: Final = "serve it with a model.py that loads it (`idunno docs python-models`)"
+_OWN_SERVER: Final = "run it in a server of your own, such as vLLM (`idunno docs own-servers`)"
+_LANGUAGE_MODELS: Final = ("ForCausalLM", "LMHeadModel")
 WORKAROUNDS: Final = {
     ".py": "a model's module is called model.py, and has a function predict(batch)",
     ".safetensors": _HUGGING_FACE,
@@ -25,9 +30,55 @@ def refusal(path: Path) -> str:
     if not path.is_dir():
         how = WORKAROUNDS.get(path.suffix.lower(), f"use a format that `idunno docs models` lists, or {BY_CODE}")
         return f"{path} is not a model of a known kind: {how}"
+    if path.name.startswith("models--") and (path / "snapshots").is_dir():
+        name = path.name.removeprefix("models--").replace("--", "/")
+        return f"{path} is the hub's cache of a model: deploy hf:{name}, or a folder in its snapshots/"
     names = sorted(one.name for one in path.iterdir() if not one.name.startswith("."))
     for suffix, how in WORKAROUNDS.items():
         for name in names:
             if name.lower().endswith(suffix):
                 return f"{path} has no model of a known kind, only {name}: {how}"
     return f"{path} has no model of a known kind: give a folder with a model.onnx or a model.py, or the model's file"
+
+
+def incomplete(repository: Repository) -> str:
+    """Why its configuration and weights are not the whole model, with the way out; "" if they are.
+    Raises InvalidArgument."""
+    if "adapter_config.json" in repository.sizes:
+        return (
+            "it is an adapter, such as LoRA: merge it into its base model with PEFT's merge_and_unload(), and deploy "
+            "the folder that save_pretrained then writes"
+        )
+    if any(_config(repository, name).get("auto_map") for name in (CONFIG, "tokenizer_config.json")):
+        return (
+            f"it needs the repository's own code (auto_map), which idunno never runs: read that code, and {_OWN_CODE}"
+        )
+    return ""
+
+
+def unsupported(repository: Repository, choices: Choices) -> str:
+    """Why no kind has selected it, with the way out; "" if it does not look like a model of the
+    hub. Raises InvalidArgument."""
+    if "model_index.json" in repository.sizes:
+        return f"it is a pipeline of diffusers, and image generation is not built in: {_OWN_CODE}"
+    config, task = _config(repository), choices.task or repository.task
+    names = config.get("architectures")
+    architecture = str((names[0] if isinstance(names, list) and names else "") or config.get("model_type", ""))[:80]
+    if architecture.endswith(_LANGUAGE_MODELS) and "adapter_config.json" not in repository.sizes:
+        return (
+            f"language models are served from GGUF files, and it has none ({architecture}): name a GGUF repository of "
+            f"it, as in hf:ORG/NAME-GGUF:Q4_K_M (its page on the hub lists them as quantizations), or {_OWN_SERVER}"
+        )
+    if why := incomplete(repository):
+        return why
+    if not architecture:
+        return ""
+    return (
+        f"{architecture}{task and f' for {task[:80]}'} is not among the models that `idunno docs hugging-face` lists: "
+        f"{_OWN_CODE}"
+    )
+
+
+def _config(repository: Repository, name: str = CONFIG) -> dict[str, Any]:
+    config = repository.json(name)
+    return config if isinstance(config, dict) else {}

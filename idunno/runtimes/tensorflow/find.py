@@ -10,6 +10,7 @@ from idunno.models import model_toml
 from idunno.models.kinds.contents import first, members, pieces
 from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_file, toml_files
 from idunno.models.kinds.interface import Found, Kind
+from idunno.models.kinds.repositories import CONFIG
 from idunno.models.kinds.requirements import pinned, without_gpu
 from idunno.models.kinds.unknown import BY_CODE
 
@@ -34,7 +35,7 @@ def find_saved_model(path: Path, api: str) -> Found | None:
 
 def find_keras(path: Path, api: str) -> Found | None:
     model = only_file(path, lambda one: one.suffix.lower() in (".keras", ".h5", ".hdf5"))
-    if model is None:
+    if model is None or (model.name == "tf_model.h5" and (path / CONFIG).is_file()):  # weights of transformers
         return None
     if model.name.endswith(".weights.h5"):
         raise InvalidArgument(f"{model} holds weights without their model: use model.save('model.keras'), or {BY_CODE}")

@@ -26,6 +26,11 @@ def main() -> None:
     model, work, given = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
     try:
         found = written_model(model, work, given)
+        if found.conversion is not None:
+            raise InvalidArgument(
+                f"{model} is served only after {found.conversion.why}, which a training cannot do: have the script "
+                "write an ONNX file or a model.py, or run it yourself and deploy its folder"
+            )
         for file in [*own_modules(found, given, sys.argv[4]), *found.files]:
             target = Path(FOLDER, file.name)
             target.parent.mkdir(parents=True, exist_ok=True)
@@ -69,7 +74,8 @@ def written_model(model: str, work: Path, given: Path) -> FoundModel:
 def own_modules(found: FoundModel, given: Path, script: str) -> list[ModelFile]:
     """The modules that the script was given. A pickle only names the steps that they define."""
     paths = [path for path in sorted(given.rglob("*.py")) if path != given / script and path.is_file()]
-    return [model_file(path, str(path.relative_to(given))) for path in paths if kind(found.runtime).runs_code]
+    of = kind(found.runtime)
+    return [model_file(path, str(path.relative_to(given))) for path in paths if of.runs_code and of.select is None]
 
 
 def _is_written(path: Path, original: Path) -> bool:

@@ -21,7 +21,7 @@ from idunno.features.training.service import starvation
 from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Training
 from idunno.ipc.spawn import ending
-from idunno.models import requirements
+from idunno.models import kinds, requirements
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.api.calls import FileVersion
@@ -64,7 +64,9 @@ class Attempts:
         ):
             kind = await on_disk(lambda: Path(own, "kind").read_text(encoding="utf-8"))
             packages = [one for one in training.files if one.path == requirements.NAME or is_wheel(one.path)]
-            return kind, await self._store(own, training, packages if environment and runs_code(kind) else [])
+            # A model from a repository is served by an engine, not by the packages that trained it.
+            is_shared = environment and runs_code(kind) and kinds.kind(kind).select is None
+            return kind, await self._store(own, training, packages if is_shared else [])
 
     async def convert(self, training: Training, output: OutputBuffer) -> list[FileVersion]:
         """Returns the stored files that the function has made. Raises as `train` does."""

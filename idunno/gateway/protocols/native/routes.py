@@ -78,6 +78,9 @@ class NativeRoutes:
                 "merged": signature.merged,
                 "streams": signature.streams,
                 "timeout_s": call_timeout_s(signature),
+                "source": signature.source,
+                "task": signature.task,
+                "endpoints": [f"/v1/{endpoint}" for endpoint in signature.endpoints],
             }
         return _respond(request, _summary(route) | details)
 
