@@ -33,6 +33,7 @@ nav:
           - guides/onnx.md
           - guides/python-models.md
           - guides/images.md
+          - guides/speech.md
           - guides/exports.md
           - guides/canary-and-rollback.md
           - guides/pipelines.md

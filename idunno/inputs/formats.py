@@ -19,6 +19,7 @@ from idunno.inputs.common.detection import HEAD_BYTES, is_text, kind_of_bytes
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import Reader
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
+from idunno.inputs.images.members import RECORDINGS
 from idunno.inputs.legacy import readers
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
@@ -32,7 +33,7 @@ from idunno.inputs.tensors.columns import Tensors
 from idunno.models.columns import MISSING_MARKERS
 from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.plans import Plan
-from idunno.models.signature import IMAGE, JSON, Signature, takes_files, takes_frame
+from idunno.models.signature import IMAGE, JSON, SPEECH, Signature, takes_files, takes_frame
 
 _LEGACY_READERS: Final[dict[str, Callable[[str], Reader]]] = {
     "image": OneImage,
@@ -130,12 +131,22 @@ def _open_reader(source: _Input) -> Reader:
     if source.depth > NESTING_MAX:
         raise InvalidArgument(f"the input is compressed more than {NESTING_MAX} times: decompress it")
     if takes_files(source.signature) and source.kind not in ("json", "jsonl"):
+        if source.signature.task == SPEECH:
+            return _open_recordings(source)
         source.file.close()
         kind = source.kind if source.kind in ("zip", "tar") else "image"
         return _LEGACY_READERS[kind](_path_of(source))  # these skip no files
     head = source.file.read(HEAD_BYTES)
     source.file.seek(0)
     return READERS[_format_of(head, source.kind)](source)
+
+
+def _open_recordings(source: _Input) -> Reader:
+    with source.file:
+        kind = kind_of_bytes(source.file.read(HEAD_BYTES)) or source.kind
+    if kind in ("zip", "tar"):
+        return (ZipArchive if kind == "zip" else TarArchive)(_path_of(source), filtered=True, media=RECORDINGS)
+    return OneImage(_path_of(source), media=RECORDINGS)
 
 
 def _format_of(head: bytes, hint: str) -> str:

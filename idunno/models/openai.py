@@ -33,6 +33,8 @@ ENDPOINTS: Final = (EMBEDDINGS, RERANK, CHAT, COMPLETIONS, TRANSCRIPTIONS)
 """Their paths below /v1/."""
 GENERATING: Final = (CHAT, COMPLETIONS)
 """Such a request may take minutes, and several run faster together than one after another."""
+PREDICT: Final = "predict"
+"""In place of an endpoint: an ordinary request to a stepwise model, which runs like theirs."""
 
 _CODES: Final = {one.http_status: one.code for one in (NotFound, TooLarge, Exhausted, NotReady, DeadlineExceeded)}
 T = TypeVar("T")

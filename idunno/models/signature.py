@@ -32,6 +32,8 @@ BYTES: Final = "bytes"
 DATETIME: Final = "datetime"
 BY_CLASS: Final = "seq(map("
 """The type prefix of an output with a number per class, such as scikit-learn's probabilities."""
+SPEECH: Final = "automatic-speech-recognition"
+"""The `task` of a model whose files are recordings."""
 TOKENS: Final = "input_ids"
 """The input of a language model that takes a tokenizer's output."""
 
@@ -167,6 +169,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     endpoints: tuple[str, ...] = ()  # those of the OpenAI API that it serves (openai.py)
     created_s: int = 0  # of a model with endpoints: the Unix time of its first load
     probes: tuple[tuple[float, ...], ...] = ()  # an embedding model's vectors of a few fixed texts
+    stepwise: bool = False  # a row may take hours, and runs in short steps
 
     @property
     def image(self) -> ImagePreprocessing | None:

@@ -70,7 +70,7 @@ class BodyReader:
                     if reader and (frame := reader.frame(body, kind)):
                         groups, note = [frame[0]], _note(frame[1], _warning(model, frame[0]))
                     else:
-                        groups, note = _parse_body(body, kind, model, chosen)
+                        groups, note = parse_body(body, kind, model, chosen)
                     batch.notes.update({request: note} if note else {})
                 except Exception as error:  # noqa: BLE001 - a bug in a reader must not end the others' requests
                     groups, batch.errors[request] = [], _client_error(error)
@@ -129,7 +129,7 @@ def _open_body(content: Bytes, kind: str, signature: Signature, chosen: Options 
         os.close(file)
 
 
-def _parse_body(content: memoryview, kind: str, model: Model, chosen: Options) -> tuple[list[Group], str]:
+def parse_body(content: memoryview, kind: str, model: Model, chosen: Options) -> tuple[list[Group], str]:
     """The rows, and a warning for the client. Raises IdunnoError, OSError."""
     if model.signature.parameters:
         envelopes.check_none_left(bytes(content), model.signature, model.params)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -46,17 +47,18 @@ from idunno.ipc.inference import (
 )
 from idunno.ipc.packets import Bytes, Packets, close_all
 from idunno.models import options, parameters
+from idunno.models.openai import PREDICT, ApiError, Call, Handler, Reply, Steps
 from idunno.models.signature import TEXT, Signature, batching_note, rules_of
 from idunno.runner import invocations, tensors
 from idunno.runner.batching import merging
 from idunno.runner.batching.merging import Groups
-from idunno.runner.bodies import BodyReader
+from idunno.runner.bodies import BodyReader, parse_body
 from idunno.runner.interface.calls import Calls, handler_of
 from idunno.runner.interface.model import Model, Resized, RowOutput
 from idunno.runner.interface.outputs import json_rows
 from idunno.runner.jobs.time_slicer import CHUNK_S
 from idunno.runner.predictor.model import PredictorModel
-from idunno.runner.request_batch import SIZE_HINT, Batch
+from idunno.runner.request_batch import SIZE_HINT, Batch, row_error
 from idunno.runner.streams import Streams
 
 RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -182,7 +184,11 @@ class RequestHandler:
     ) -> tuple[BatchResponse, Sequence[Bytes]]:
         """Raises IdunnoError."""
         model, cpu_s = self._model(), time.process_time()
-        handler = handler_of(model.handlers if isinstance(model, PredictorModel) else {}, api)
+        handler: Handler
+        if api == PREDICT and model.signature.stepwise:
+            handler = partial(_predict_in_steps, model, options.decode(request.options))
+        else:
+            handler = handler_of(model.handlers if isinstance(model, PredictorModel) else {}, api)
         line, ended = self._calls.serve(request, data, handler)
         took_s = time.monotonic() - began_s
         busy_s = min(took_s, time.process_time() - cpu_s)  # waiting for another server is no load
@@ -384,6 +390,22 @@ class RequestHandler:
                 last = min(last, len(indices))
                 self._chunk_size.took(last - first, time.monotonic() - began_s)
                 first = last
+
+
+def _predict_in_steps(model: Model, chosen: options.Options, call: Call) -> Steps:
+    """`call` has the body of an ordinary request as its file."""
+    assert isinstance(model, PredictorModel) and model.row_handler is not None  # noqa: PT018 - it is stepwise
+    declared = model.signature.parameters
+    params = model.params = parameters.of_request(declared, chosen)
+    groups, note = parse_body(memoryview(call.file), str(call.body.get("kind", "")), model, chosen)
+    files, outputs = [file for group in groups for file in group.rows[model.signature.inputs[0].name]], []
+    for row, file in enumerate(files):
+        try:
+            outputs.append((yield from model.row_handler(Call(dict(params), file, call.wake))).body)
+        except ApiError as error:
+            raise ApiError(row_error(str(error), row, len(files)), error.http_status) from error
+    ignored = parameters.ignored_note((one.name for one in declared), chosen.offered)
+    return Reply({"outputs": outputs}, "; ".join(filter(None, (note, ignored))))
 
 
 def _encode_resized(

@@ -13,6 +13,7 @@ import random
 import time
 from collections import deque
 from collections.abc import Callable, Hashable
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -22,12 +23,13 @@ from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.runs import Applications, Run
 from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache
-from idunno.gateway.inference.core.calls import Answered, Calls, OpenCall, check_api
+from idunno.gateway.inference.core.calls import Answered, Calls, OpenCall, check_api, serves
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, Entry, History
 from idunno.gateway.inference.core.packing import packer
 from idunno.gateway.inference.core.request import Backend, Body, ModelRoute, Outputs, PackedRows, RoundTrip, deadline_s
 from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, Counts, RequestStats
 from idunno.gateway.inference.core.stream import Stream, StreamedRequest, Streams, Timer
+from idunno.models.openai import PREDICT
 from idunno.scheduler.api.calls import Streaming
 from idunno.scheduler.state.printed_lines import without_lines
 
@@ -48,7 +50,7 @@ class ModelEndpoint:
 
     __slots__ = (
         *("breaker", "codecs", "crowding", "deadline_s", "last_trip", "name", "others", "packer", "plan", "route"),
-        *("stats", "unbundled_until"),
+        *("is_stepwise", "stats", "unbundled_until"),
     )
 
     def __init__(self, route: ModelRoute, stats: RequestStats, breaker: Breaker, plan: Plan | None = None) -> None:
@@ -57,6 +59,7 @@ class ModelEndpoint:
         self.plan, self.deadline_s = plan, deadline_s([route])
         self.packer = packer(route) if plan is None else None  # each version has its own signature
         self.codecs = _Codecs(route)
+        self.is_stepwise = route.is_stepwise
         self.others = {other.version: ModelEndpoint(other, stats, Breaker()) for other in route.others}
         # These decide whether requests are bundled (protocols/common/bundles.py).
         self.last_trip: RoundTrip | None = None
@@ -114,6 +117,8 @@ class InferenceService:
                 self._stream(request, streaming)
             elif streaming == "required":
                 raise InvalidArgument(f"{request.model} does not stream: only a model with a `stream` generator does")
+            elif endpoint.is_stepwise and request.values:
+                self.call(request, PREDICT)
             elif endpoint.plan is not None and not request.version:
                 run = self.applications.submit(request, endpoint.plan, max_age_s)
                 request.operation = None if request.finished else run
@@ -144,15 +149,15 @@ class InferenceService:
         try:
             check_api(endpoint.route, api)
             if endpoint.plan is not None and not version:
-                version = self.applications.next_version(endpoint.plan, lambda signature: api in signature.endpoints)
-            else:
+                version = self.applications.next_version(endpoint.plan, partial(serves, api=api))
+            elif not request.skips_breaker:
                 endpoint.breaker.check(request.model, request.started)
         except IdunnoError as error:
             request.finished = True
             request.refuse(error)
         else:
             request.version = version
-            request.operation = call = self.calls.add(request, version, endpoint.deadline_s)
+            request.operation = call = self.calls.add(request, api, version, endpoint.deadline_s)
             call.start()
 
     def resolve(self, name: str) -> ModelEndpoint:
@@ -314,7 +319,7 @@ class ClientRequest(StreamedRequest):
         self._add_to_history(history.succeeded, order, outputs.version, 200, "", rows, now)
 
     def failed(self, error: IdunnoError) -> None:
-        if type(self.operation) is OpenCall and self.endpoint.plan is not None:
+        if isinstance(self.operation, OpenCall) and self.endpoint.plan is not None:
             self.service.applications.record(self.endpoint.plan, self.version, None)
         self.operation = None
         try:

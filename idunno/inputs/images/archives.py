@@ -5,6 +5,7 @@
 #         `filtered`, only likely inputs are (members.py), and their names are decoded for users.
 from __future__ import annotations
 
+import os
 import struct
 import tarfile
 import zipfile
@@ -16,8 +17,8 @@ from typing import IO, Final, cast
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.archive_names import NUMBERED, PATHS_IN_COMMENTS, wanted
-from idunno.inputs.common.rows import MEMBER_BYTES_MAX, Bad, Budget, Chunk, EncodedImage, RowId
-from idunno.inputs.images.members import choose, from_tar, from_zip, is_table, is_user_file, valid
+from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, RowId
+from idunno.inputs.images.members import IMAGES, Media, choose, from_tar, from_zip, is_table, is_user_file, valid
 
 MEMBERS_MAX: Final = 1_000_000
 """The limit of an archive's members. Their index takes about 150 MB in the model process."""
@@ -35,17 +36,17 @@ class OneImage:
 
     note = ""
 
-    def __init__(self, path: str) -> None:
-        self._path = path
+    def __init__(self, path: str, *, media: Media = IMAGES) -> None:
+        self._path, self._bytes_max = path, media.bytes_max
 
     def count(self) -> int:
         return 1
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         with open(self._path, "rb") as file:
-            content = file.read(MEMBER_BYTES_MAX + 1)
-        if len(content) > MEMBER_BYTES_MAX:
-            return Chunk([0], [Bad(f"has more than {MEMBER_BYTES_MAX} bytes")])
+            content = file.read(min(os.path.getsize(self._path), self._bytes_max) + 1)
+        if len(content) > self._bytes_max:
+            return Chunk([0], [Bad(f"has more than {self._bytes_max} bytes")])
         return Chunk([0], [EncodedImage(content)])
 
     def close(self) -> None:
@@ -128,7 +129,8 @@ class ZipArchive:
 
     note = ""
 
-    def __init__(self, path: str, *, filtered: bool = False) -> None:
+    def __init__(self, path: str, *, filtered: bool = False, media: Media = IMAGES) -> None:
+        self._bytes_max = media.bytes_max
         self._file = open(path, "rb")  # noqa: SIM115 - closed by close()
         try:
             self._zip = open_zip(self._file)
@@ -142,7 +144,7 @@ class ZipArchive:
                 names = [path or name for path, name in zip(paths, names, strict=True)]
             places: Sequence[int] = range(len(members))
             if filtered and not listed:
-                places, self.note = choose(names)
+                places, self.note = choose(names, media)
         except InvalidArgument:
             self._file.close()
             raise
@@ -159,8 +161,8 @@ class ZipArchive:
     def _read_member(self, member: zipfile.ZipInfo, budget: Budget) -> EncodedImage | Bad:
         if why := _why_unreadable(member):
             return Bad(why)
-        if member.file_size > MEMBER_BYTES_MAX:
-            return Bad(f"has {member.file_size} bytes, more than {MEMBER_BYTES_MAX}")
+        if member.file_size > self._bytes_max:
+            return Bad(f"has {member.file_size} bytes, more than {self._bytes_max}")
         budget.spend(member.file_size - member.compress_size)
         try:
             with self._zip.open(member) as content:
@@ -189,21 +191,22 @@ class TarArchive:
 
     note = ""
 
-    def __init__(self, path: str, *, filtered: bool = False) -> None:
+    def __init__(self, path: str, *, filtered: bool = False, media: Media = IMAGES) -> None:
+        self._bytes_max = media.bytes_max
         self._raw = open(path, "rb")  # noqa: SIM115 - closed by close()
         try:
             compressed = self._raw.read(2) == b"\x1f\x8b"
             self._raw.seek(0)
             self._file: IO[bytes] | GzipFile = GzipFile(fileobj=self._raw) if compressed else self._raw
             self._compressed = compressed
-            self._members = self._index(filtered)
+            self._members = self._index(filtered, media)
         except (tarfile.TarError, BadGzipFile, zlib.error, EOFError, OSError, ValueError, OverflowError) as error:
             self._raw.close()
             if isinstance(error, InvalidArgument):
                 raise
             raise InvalidArgument(f"the input is not a tar archive, or it is truncated: {error}") from error
 
-    def _index(self, filtered: bool) -> list[_TarMember]:
+    def _index(self, filtered: bool, media: Media) -> list[_TarMember]:
         members: list[_TarMember] = []
         with tarfile.open(fileobj=_bounded(self._file, "tar archive"), mode="r:") as archive:
             seen = 0
@@ -217,11 +220,11 @@ class TarArchive:
                 if info.isreg() and (filtered or wanted(info.name)):
                     # The bytes of a sparse member are not contiguous, so it is reported as too
                     # large.
-                    size = MEMBER_BYTES_MAX + 1 if info.issparse() else info.size
+                    size = self._bytes_max + 1 if info.issparse() else info.size
                     name = from_tar(info.name) if filtered else valid(info.name)
                     members.append(_TarMember(name, info.offset_data, size))
         if filtered:
-            places, self.note = choose([member.name for member in members])
+            places, self.note = choose([member.name for member in members], media)
             members = [members[place] for place in places]
         return members
 
@@ -233,8 +236,8 @@ class TarArchive:
         return Chunk([m.name for m in members], (self._read_member(m, budget) for m in members))
 
     def _read_member(self, member: _TarMember, budget: Budget) -> EncodedImage | Bad:
-        if member.size > MEMBER_BYTES_MAX:
-            return Bad(f"has {member.size} bytes or is sparse: at most {MEMBER_BYTES_MAX} are read")
+        if member.size > self._bytes_max:
+            return Bad(f"has {member.size} bytes or is sparse: at most {self._bytes_max} are read")
         if self._compressed:
             budget.spend(member.size)
         try:

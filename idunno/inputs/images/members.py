@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.archive_names import wanted
 from idunno.inputs.common.detection import GZIP_SUFFIX, kind_of_name
+from idunno.inputs.common.rows import MEMBER_BYTES_MAX
 
 _SYSTEM_NAMES: Final = frozenset({"thumbs.db", "ehthumbs.db", "desktop.ini", "icon\r", "@eadir", "$recycle.bin"})
 """Files and folders that Windows, macOS and network disks add, in lower case."""
@@ -20,6 +21,22 @@ _SIDECARS: Final = frozenset(
     | {"xmp", "aae", "lnk", "url", "md5", "sha256", "py", "ipynb", "nfo"}
 )
 """The extensions of text files, tables and sidecar files that accompany images."""
+
+
+class Media(NamedTuple):
+    """What the inputs in an archive are."""
+
+    name: str
+    sidecars: frozenset[str]
+    bytes_max: int
+
+
+IMAGES: Final = Media("images", _SIDECARS, MEMBER_BYTES_MAX)
+RECORDINGS: Final = Media(
+    "recordings",
+    _SIDECARS | {"srt", "vtt", "lrc", "cue", "m3u", "m3u8", "pls", "jpg", "jpeg", "png", "pdf", "doc", "docx", "xlsx"},
+    1024**3,  # 100 minutes of a CD's audio
+)
 _NAMES_SHOWN: Final = 5
 """How many skipped files a warning names."""
 
@@ -48,13 +65,13 @@ def valid(name: str) -> str:
     return name.encode("utf-8", "replace").decode()
 
 
-def choose(names: Sequence[str]) -> tuple[list[int], str]:
+def choose(names: Sequence[str], media: Media = IMAGES) -> tuple[list[int], str]:
     """The positions of the inputs among an archive's files, and a warning about the others.
 
     Raises InvalidArgument for an archive of only text files and tables.
     """
     files = [place for place, name in enumerate(names) if is_user_file(name)]
-    inputs = [place for place in files if _extension(names[place]) not in _SIDECARS]
+    inputs = [place for place in files if _extension(names[place]) not in media.sidecars]
     if len(inputs) == len(files):
         return inputs, ""
     chosen = set(inputs)
@@ -63,8 +80,9 @@ def choose(names: Sequence[str]) -> tuple[list[int], str]:
         f" and {len(others) - _NAMES_SHOWN} more" if len(others) > _NAMES_SHOWN else ""
     )
     if not inputs:
-        raise InvalidArgument(f"the archive holds no images, only {named}: give a table by itself, or alone in a zip")
-    return inputs, f"skipped files that are not images: {named}"
+        hint = ": give a table by itself, or alone in a zip" if media is IMAGES else ""
+        raise InvalidArgument(f"the archive holds no {media.name}, only {named}{hint}")
+    return inputs, f"skipped files that are not {media.name}: {named}"
 
 
 def is_user_file(name: str) -> bool:

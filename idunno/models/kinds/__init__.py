@@ -41,6 +41,7 @@ BUILT_IN: Final = {
     "xgboost": "idunno.runtimes.boosters.find:XGBOOST",
     "lightgbm": "idunno.runtimes.boosters.find:LIGHTGBM",
     "sklearn": "idunno.runtimes.sklearn.find:KIND",
+    "whisper": "idunno.runtimes.whisper.find:KIND",
     "encoder": "idunno.runtimes.encoder.find:KIND",
 }
 """The first kind that recognises a path wins. Kinds that wrap other models come first."""

@@ -140,6 +140,9 @@ class Predictor:
     """(): they are inferred from synthetic rows. With `independent`, no such rows are run."""
     note_takes_parameters: bool = False
     """`note` gets the caller's parameters as keywords. It may raise InvalidArgument for them."""
+    stepwise: bool = False
+    """For files that may take hours each: `predict` is a Handler. Its Call has one file and the
+    parameters, and the body of its Reply, a dict, is the output."""
 
 
 @dataclass(frozen=True, slots=True)

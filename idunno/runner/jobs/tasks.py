@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from idunno.base.errors import Cancelled, IdunnoError, InvalidArgument
 from idunno.base.latency import TimingTotal
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import HEAD_ROWS, Budget, Chunk, Planned, Reader
+from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Planned, Reader
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc.chunk_size import ChunkSize
@@ -24,12 +24,13 @@ from idunno.models.signature import Signature, batching_note, call_timeout_s, ro
 from idunno.runner.batching import merging
 from idunno.runner.batching.invariance import SORTED
 from idunno.runner.batching.rejections import ALONE_MAX, is_oom
-from idunno.runner.interface.calls import handler_of
-from idunno.runner.interface.model import BatchRejected, Model, Rejected, Resized, Results
+from idunno.runner.interface.calls import SLICE_S, handler_of
+from idunno.runner.interface.model import BatchRejected, Model, Rejected, Resized, Results, RowOutput
 from idunno.runner.jobs import api_lines, encoding, verdicts
 from idunno.runner.jobs.tally import Tally
 from idunno.runner.jobs.task_output import TaskOutput
 from idunno.runner.jobs.time_slicer import TimeSlicer
+from idunno.runner.predictor import stepwise
 from idunno.runner.predictor.model import PredictorModel
 
 
@@ -158,7 +159,7 @@ class Tasks:
                 for block in encoding.encode(first, chunk.ids, found, chunk.kept, columnar=chosen.columnar):
                     out.write(block)
                 took_s = (time.perf_counter_ns() - started) / 1e9
-                self._slicer.on_chunk(took_s, time.monotonic())
+                self._slicer.on_chunk(SLICE_S if stored.stepwise else took_s, time.monotonic())
                 if first not in task.bad and not plan.one_call:
                     self._chunk_size.took(count, took_s)
                 first += count
@@ -217,7 +218,21 @@ class Tasks:
         chunk = _read(source, first, last if known_error is None else first + 1, budget)
         if known_error is not None:
             return 1, chunk, Results({}, {0: Rejected(known_error, known_error)})
+        if isinstance(self._model, PredictorModel) and self._model.row_handler is not None:
+            return 1, chunk, Results.of_rows([self._predict_in_steps(self._model.row_handler, chunk)])
         return len(chunk.ids), chunk, self._model.predict_columns(chunk, task.rules)
+
+    def _predict_in_steps(self, handler: Handler, row: Chunk) -> RowOutput | Bad:
+        def between() -> None:
+            self._slicer.on_chunk(SLICE_S, time.monotonic())
+            if self._pause():
+                raise Cancelled("the task was cancelled")
+
+        signature, params = self._model.signature, self._model.params
+        groups, bad = self._in_thread(lambda: feeds(row, signature))
+        return (
+            bad[0] if bad else stepwise.run_row(handler, groups[0].rows[signature.inputs[0].name][0], params, between)
+        )
 
     def _chunk_rows(self) -> int:
         """How many rows to read and run next."""

@@ -7,8 +7,10 @@
 from __future__ import annotations
 
 import errno
+import os
 import re
 import socket
+import subprocess
 import traceback
 from collections.abc import Callable
 from pathlib import Path
@@ -28,6 +30,7 @@ from idunno.runner.predictor.batches import MissingOutput
 EXAMPLE_ROWS: Final = 16
 """How many rows of an example are tried."""
 SANDBOX_HINT: Final = "the sandbox lets a model write only below TMPDIR, and gives it no network and no processes"
+AUDIO_PROGRAMS: Final = ("ffmpeg", "ffprobe", "avconv", "sox")
 CAUSES_MAX: Final = 16
 """A chain of exceptions may be a cycle."""
 _CALLS: Final = re.compile(r"unexpected keyword argument|(?<!'NoneType') object is not callable")
@@ -67,6 +70,22 @@ def is_sandbox_refusal(error: BaseException | None) -> bool:
         quoted = error.__context__ if str(error.__context__) in str(error) else None
         error = error.__cause__ or quoted
     return False
+
+
+def sandbox_hint(error: BaseException | None) -> str:
+    """For a refusal of the sandbox. Python's error does not say which program was to be started."""
+    for _ in range(CAUSES_MAX):
+        if error is None:
+            break
+        for frame, _ in traceback.walk_tb(error.__traceback__):
+            if frame.f_code is subprocess.Popen.__init__.__code__:
+                command = frame.f_locals["self"].args
+                first = command[0] if isinstance(command, list | tuple) else command
+                program = os.path.basename(os.fsdecode(first).strip().partition(" ")[0])[:80]
+                way_out = ": to decode audio without it, see `idunno docs speech`" * (program in AUDIO_PROGRAMS)
+                return f"it starts the program {program}, but {SANDBOX_HINT}{way_out}"
+        error = error.__cause__ or error.__context__
+    return SANDBOX_HINT
 
 
 def _is_misspelt(error: AttributeError) -> bool:

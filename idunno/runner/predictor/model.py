@@ -24,7 +24,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
-from idunno.inputs.common.rows import Array, Chunk
+from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models import model_toml
@@ -32,6 +32,7 @@ from idunno.models.invocations import encode_error
 from idunno.models.kinds import entry_of, import_object, kind, settings_of
 from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
 from idunno.models.kinds.requirements import excluded_by_python
+from idunno.models.openai import Handler
 from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_frame, takes_raw
 from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import ROWS_MAX, BatchedModel, metadata_files, rows_max
@@ -40,7 +41,7 @@ from idunno.runner.interface import outputs
 from idunno.runner.interface.model import BatchRejected, Model
 from idunno.runner.interface.outputs import Column, Columns
 from idunno.runner.interface.signature import validate_labels
-from idunno.runner.predictor import code_errors
+from idunno.runner.predictor import code_errors, stepwise
 from idunno.runner.predictor.batches import (
     InvalidOutput,
     WrongCount,
@@ -108,7 +109,7 @@ def reason(error: BaseException, folder: Path) -> str:
     frames = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
     locations = [f" ({path.relative_to(folder)} line {line})" for path, line in frames if path.is_relative_to(folder)]
     excluded = excluded_by_python(folder) if isinstance(error, ModuleNotFoundError) else ""
-    usual = code_errors.SANDBOX_HINT if code_errors.is_sandbox_refusal(error) else HINTS.get(type(error))
+    usual = code_errors.sandbox_hint(error) if code_errors.is_sandbox_refusal(error) else HINTS.get(type(error))
     hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or usual, hint_for(error)])]
     if ".dt accessor" in text:
         hints.append('CSV and JSON have no dates: name such columns in model.toml, as in dates = ["signup"]')
@@ -121,11 +122,13 @@ class PredictorModel(BatchedModel):
     def __init__(self, kind: str, predictor: Predictor, setup: Setup) -> None:
         self._predictor, self._folder, self._watchdog = predictor, setup.folder, setup.watchdog
         self.handlers = predictor.handlers
+        self.row_handler: Handler | None = predictor.predict if predictor.stepwise else None
         signature = setup.signature
         if signature is None:
             signature = self._with_merging(signature_for(kind, predictor, metadata_files(str(setup.folder))))
             signature = replace(signature, streams=predictor.stream is not None, task=predictor.task)
-            signature = with_endpoints(replace(signature, source=setup.source), predictor.handlers, setup.watchdog)
+            signature = replace(signature, source=setup.source, stepwise=predictor.stepwise)
+            signature = with_endpoints(signature, predictor.handlers, setup.watchdog)
             may_try = setup.prove and not predictor.stream_only and not any(p.required for p in predictor.parameters)
             is_known = predictor.outputs and predictor.independent
             if may_try and not is_known and not takes_raw(signature):
@@ -139,6 +142,8 @@ class PredictorModel(BatchedModel):
         self._rows_max = FILES_MAX if predictor.form in (*IMAGE_FORMS, "bytes") else rows_max(signature)
         if predictor.fast is not None and self._rows_max == ROWS_MAX:
             self._rows_max = FAST_ROWS_MAX
+        if predictor.stepwise:
+            self._rows_max = 1
 
     def settle(self, signature: Signature) -> None:
         """An earlier release may have stored the signature, without what the model declares."""
@@ -219,7 +224,8 @@ class PredictorModel(BatchedModel):
                     raise
                 wrong = BatchRejected(count, str(error), columns_of(result, error.found))
         except (Exception, SystemExit) as error:
-            if self._predictor.stream_only and isinstance(error, DeadlineExceeded):  # from `before_call`
+            is_in_steps = self._predictor.stream_only or self._predictor.stepwise
+            if is_in_steps and isinstance(error, DeadlineExceeded):  # from `before_call`
                 raise
             text = reason(error, self._folder)
             column = column_quoted_in(str(error), self.signature.inputs, given)
@@ -233,6 +239,8 @@ class PredictorModel(BatchedModel):
         batch = batch_of(predictor.form, self.signature.inputs, given)
         if predictor.stream_only:
             return list(map(self._collect_stream, items_of(predictor.form, batch)))
+        if predictor.stepwise:
+            return list(map(self._run_steps, items_of(predictor.form, batch)))
         result = self._call_predict(batch)
         return self._in_input_order(result, given) if predictor.form == "frame" else result
 
@@ -252,6 +260,13 @@ class PredictorModel(BatchedModel):
                 if np.array_equal(row_labels(alone), [0]):  # type: ignore[arg-type]
                     parts[name] = part.iloc[np.argsort(labels)]
         return parts if isinstance(result, dict) else parts[None]
+
+    def _run_steps(self, file: bytes) -> object:
+        """For applications and tensor protocols. They hold the process until they time out."""
+        result = stepwise.run_row(self._predictor.predict, file, self.params, self.before_call or (lambda: None))
+        if isinstance(result, Bad):
+            raise InvalidOutput(result.error)
+        return result.output
 
     def _collect_stream(self, item: object) -> object:
         """The whole output of a stream: its strings joined, or else the list of its chunks."""

@@ -62,8 +62,8 @@ STORE_S: Final = 300.0
 ONE_CALL_S: Final = 3600.0
 """The timeout of a job that is a single call of the model."""
 CALLS_S: Final = 86_400.0
-"""The timeout of a task of the OpenAI API: a batch's window. The model's timeout applies to each of
-its steps (runner/jobs/api_lines.py)."""
+"""The timeout of a task of the OpenAI API, or of a stepwise model: a batch's window. The process
+has a timeout for each of its steps (runner/jobs/api_lines.py, runner/interface/calls.py)."""
 ERROR_CHARACTERS_MAX: Final = 1_000
 """The length of an attempt's error that the ledger keeps."""
 INLINE_BYTES_MAX: Final = 96 * 1024
@@ -117,6 +117,10 @@ class TaskContext(msgspec.Struct, frozen=True, kw_only=True):
     back_off: Callable[[], None]  # called when this worker itself failed, not the model or the input
     # Job ids are not valid file names, so output files are numbered.
     file_numbers: Iterator[int] = msgspec.field(default_factory=itertools.count)
+
+
+def _is_stepwise(host: ModelHost) -> bool:
+    return host.signature is not None and host.signature.stepwise
 
 
 class RunningTask:
@@ -245,7 +249,7 @@ class RunningTask:
 
     def _limit_s(self, host: ModelHost) -> float:
         """A task's timeout allows for at least one model call of the maximum duration."""
-        if self._api and self.lease.task != PLAN:
+        if (self._api or _is_stepwise(host)) and self.lease.task != PLAN:
             return CALLS_S
         limit_s = max(self._context.task_limit_s, ONE_CALL_S if self._plan.one_call else 0)
         return limit_s + (0 if host.signature is None else host.signature.timeout_s)
@@ -288,7 +292,7 @@ class RunningTask:
                 )
                 if counted.signature is not None:
                     await host.store_batching(counted.signature, runner)
-                if not counted.whole_rows and self._api not in GENERATING:
+                if not counted.whole_rows and self._api not in GENERATING and not _is_stepwise(host):
                     await self._time_rows(host, runner, path, counted)
                 outcome: Ran | Counted = counted
             else:

@@ -19,6 +19,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.rows import Bad, Budget, EncodedImage
 from idunno.inputs.formats import KINDS, open_source
 from idunno.inputs.images import archives
+from idunno.inputs.images.members import IMAGES
 from idunno.inputs.legacy import readers
 from tests.support.seeds import examples
 from tests.support.worker import npy, png, zipped
@@ -158,15 +159,16 @@ def test_a_pickled_array_is_refused_and_not_run(tmp_path: Path) -> None:
     assert not (tmp_path / "owned").exists()
 
 
-def test_a_zip_bomb_is_a_bad_row_or_the_end_of_the_budget(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_zip_bomb_is_a_bad_row_or_the_end_of_the_budget(tmp_path: Path) -> None:
     large = b"\0" * 3_000_000
     bomb = zipped({f"{i}.png": large for i in range(5)}, zipfile.ZIP_DEFLATED)
     assert len(bomb) < 20_000
-    monkeypatch.setattr(archives, "MEMBER_BYTES_MAX", 2_000_000)
-    _, rows = read(tmp_path / "input", "zip", bomb)
+    (tmp_path / "input").write_bytes(bomb)
+    small = archives.ZipArchive(str(tmp_path / "input"), media=IMAGES._replace(bytes_max=2_000_000))
+    rows = list(small.read(0, 5, Budget()).rows)
+    small.close()
     assert rows == [Bad("has 3000000 bytes, more than 2000000")] * 5
 
-    monkeypatch.setattr(archives, "MEMBER_BYTES_MAX", 64_000_000)
     source = open_source(str(tmp_path / "input"), "zip")
     with pytest.raises(InvalidArgument, match="expands by more than 10000000 bytes"):
         list(source.read(0, 5, Budget(10_000_000)).rows)

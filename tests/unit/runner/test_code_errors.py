@@ -126,3 +126,19 @@ def test_a_model_that_the_sandbox_stops_at_every_synthetic_row_is_refused(serve,
 @pytest.mark.parametrize("handler", ["return [{}[text] for text in batch]", "raise PermissionError('unknown user')"])
 def test_a_refusal_that_the_model_handles_is_not_its_failure(serve, handler):
     assert serve(around_a_refusal(handler))(["real"]) == [1]
+
+
+@pytest.mark.parametrize(
+    ("call", "hint"),
+    [
+        ("subprocess.run(['/usr/bin/ffmpeg', '-i', '-'])", "starts the program ffmpeg, but .*`idunno docs speech`"),
+        ("subprocess.run('git status', shell=True)", r"starts the program git, but .*no processes \(if"),
+    ],
+)
+def test_a_refused_program_is_named(serve, monkeypatch, call, hint):
+    def refuse(*_):
+        raise PermissionError(1, "Operation not permitted")
+
+    monkeypatch.setattr("subprocess.Popen._execute_child", refuse)
+    with pytest.raises(ValueError, match=hint):
+        serve(f"import subprocess\ndef predict(batch: list[str]): {call}")

@@ -16,8 +16,10 @@ import msgspec
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
 from idunno.gateway.inference.core.request import Backend, Body, InferenceRequest, ModelRoute, Outputs, Pin, StreamStep
 from idunno.gateway.inference.core.stream import GRACE_S, PAUSE_S, StepRequest, StepSender, StreamedRequest, Timer
-from idunno.ipc.calls import Ending, Poll, Progress, decode_progress, encode
-from idunno.models.openai import ApiError
+from idunno.ipc.calls import Ending, Opening, Poll, Progress, decode_progress, encode
+from idunno.models import options
+from idunno.models.openai import PREDICT, ApiError
+from idunno.models.signature import Signature
 
 ATTEMPTS_MAX: Final = 2
 """The call itself may have killed the process."""
@@ -48,8 +50,8 @@ class Calls:
         self._last_id += 1
         return self._last_id
 
-    def add(self, request: StreamedRequest, version: int, timeout_s: float) -> OpenCall:
-        call = OpenCall(self, request, version, timeout_s)
+    def add(self, request: StreamedRequest, api: str, version: int, timeout_s: float) -> OpenCall:
+        call = (OpenPrediction if api == PREDICT else OpenCall)(self, request, version, timeout_s)
         self.open.add(call)
         return call
 
@@ -124,14 +126,38 @@ class OpenCall:
         if (failure := ending.failure) is not None:
             self.fail(ApiError(failure.message, failure.status, code=failure.code, param=failure.param))
         else:
-            self.cancel()
-            self.request.done(Answered(version, note="; ".join(filter(None, (ending.note, note))), ending=ending))
+            self._end(Answered(version, note="; ".join(filter(None, (ending.note, note))), ending=ending))
+
+    def _end(self, answered: Answered) -> None:
+        self.cancel()
+        self.request.done(answered)
 
     def on_lost(self, error: IdunnoError) -> None:
         if self.events or self._attempts >= ATTEMPTS_MAX or self.request.finished:
             self.fail(error)
         else:
             self.start()
+
+
+class _Rows(msgspec.Struct):
+    outputs: list[msgspec.Raw]
+
+
+class OpenPrediction(OpenCall):
+    """An ordinary request to a stepwise model. Its result has the outputs as `values`."""
+
+    def __init__(self, calls: Calls, request: StreamedRequest, version: int, timeout_s: float) -> None:
+        super().__init__(calls, request, version, timeout_s)
+        opening = Opening(msgspec.json.encode({"kind": self.body.kind}), self.body.content)
+        chosen = msgspec.structs.replace(options.decode(self.body.options), api=PREDICT)
+        self.body = Body(encode(opening), "", options.encode(chosen))
+
+    def _end(self, answered: Answered) -> None:
+        try:
+            values = tuple(map(bytes, msgspec.json.decode(answered.ending.json, type=_Rows).outputs))
+        except msgspec.MsgspecError:
+            return self.fail(ModelFailed("the model's process sent a response that does not match the request"))
+        return super()._end(msgspec.structs.replace(answered, values=values))
 
 
 class Poller:
@@ -216,12 +242,16 @@ class _Unheard(NamedTuple):
     def on_step_failed(self, error: IdunnoError) -> None: ...
 
 
+def serves(signature: Signature, api: str) -> bool:
+    return signature.stepwise if api == PREDICT else api in signature.endpoints
+
+
 def check_api(route: ModelRoute, api: str) -> None:
     """Raises IdunnoError unless the model serves this endpoint."""
     name, signature = route.model, route.signature
     if not route.version:
         raise ApiError(f"{name} is an application, which is served at /models/{name}: name a model", param="model")
-    if signature is not None and api not in signature.endpoints:  # without one, the model's process decides
+    if signature is not None and not serves(signature, api):  # without one, the model's process decides
         paths = [*(f"/v1/{one}" for one in signature.endpoints), f"/models/{name}"]
         raise ApiError(f"model {name} does not serve /v1/{api[:40]}: use {' or '.join(paths)}", param="model")
 

@@ -196,6 +196,10 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
         return next((other for other in self.others if other.version == version), None)
 
     @property
+    def is_stepwise(self) -> bool:
+        return self.signature is not None and self.signature.stepwise
+
+    @property
     def timeout_s(self) -> float:
         """The longest that the model.toml of a version allows for a call; 0: none specifies it."""
         return max(one.signature.timeout_s if one.signature is not None else 0.0 for one in (self, *self.others))

@@ -70,7 +70,7 @@ class Api(World):
 
     def serve_step(self, step):
         request, step.trip = _stream_request(1, step.content, step.pin, 30.0), RoundTrip(0.0, process=7)
-        assert options.decode(request.options).api in openai.ENDPOINTS
+        assert options.decode(request.options).api in (*openai.ENDPOINTS, openai.PREDICT)
         try:
             return Chunk(3, self.process.serve(request, memoryview(step.content.content), self.handler)[:1])
         except IdunnoError as error:
@@ -256,3 +256,20 @@ async def test_a_form_reaches_the_handler_with_its_file(api):
     assert api.calls[""].body == {"model": "words", "kinds": ["word", "segment"]}
     assert api.calls[""].file == b"\x00\r\n\xff"
     assert api.client.answers()[0][2] == b"hello"
+
+
+async def test_a_prediction_of_a_stepwise_model_is_a_call(api):
+    route = api.predictions.routes["words"]
+    signature = msgspec.structs.replace(route.signature, stepwise=True)
+    api.predictions.routes["words"] = msgspec.structs.replace(route, signature=signature)
+    client = Client(api.site)
+    client.send(b"POST /models/words HTTP/1.1\r\nhost: localhost\r\ncontent-length: 3\r\n\r\n\0\1\2")
+    api.serve()
+    assert (api.calls[""].file, client.answers()) == (b"\0\1\2", [])
+    api.feed(Reply({"outputs": [{"text": "a"}]}, note="skipped b"))
+    api.serve()
+    ((status, _, body),) = client.answers()
+    assert (status, json.loads(body)) == (
+        200,
+        {"model": "words", "version": 3, "outputs": [{"text": "a"}], "note": "skipped b"},
+    )
