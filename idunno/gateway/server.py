@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
+from idunno.features.batches.routes.routes import UPLOAD_PATH, BatchRoutes
 from idunno.features.dashboard.routes.data import Dashboard
 from idunno.features.durable.routes import DurableRoutes
 from idunno.gateway.access.access import Access, OwnUser
@@ -60,19 +61,19 @@ class HttpServer(Server):
         service = service or InferenceService(backend, clock)
         access = Access(keys or Keys(), clock, own_user, service.check_caught_up)
         clients, refusal = UserClients(access, connect), request.refusal
-        durable = DurableRoutes(access, connect)
+        durable, batches = DurableRoutes(access, connect), BatchRoutes(service, access, connect)
         if address.protocol == GRPC:
             from idunno.gateway.protocols.grpc.routes import GrpcRoutes  # its libraries are an extra
 
             routes = list(GrpcRoutes(service, read_large, clients).routes())
         elif address.protocol.startswith(MLFLOW):  # with /v2, as MLServer has both
-            routes = own_routes(service, clients, durable, read_large)
+            routes = own_routes(service, clients, durable, batches, read_large)
             routes += mlflow.routes(service, address.protocol.removeprefix(MLFLOW))
         elif address.protocol:
             protocol = load_protocol(address.protocol)
             routes, refusal = [*protocol.routes(service, clients), durable.route()], protocol.refusal
         else:
-            routes = own_routes(service, clients, durable, read_large)
+            routes = own_routes(service, clients, durable, batches, read_large)
         dashboard = None
         if connect is not no_node and not address.protocol:
             dashboard = Dashboard(service, clients, is_open=address.is_open)
@@ -103,6 +104,7 @@ class HttpServer(Server):
         self._site.refusal = refusal
         if refusal is request.refusal:
             self._site.below = openai_errors.PREFIX, openai_errors.refusal
+            self._site.upload_path = UPLOAD_PATH.encode()
         self._site.store_durable = None if connect is no_node else durable.submit
         if address.protocol == GRPC:
             from idunno.gateway.protocols.grpc.connection import GrpcConnection
@@ -111,8 +113,12 @@ class HttpServer(Server):
 
 
 def own_routes(
-    service: InferenceService, clients: UserClients, durable: DurableRoutes, read_large: ReadLarge = read_here
+    service: InferenceService,
+    clients: UserClients,
+    durable: DurableRoutes,
+    batches: BatchRoutes,
+    read_large: ReadLarge = read_here,
 ) -> list[HttpRoute]:
     oip = OipRoutes(service, read_large)
     routes = [*NativeRoutes(service).routes(), *oip.routes(), *Repository(clients, oip.reply).routes(), durable.route()]
-    return with_document([*routes, *mlflow.routes(service), *openai.routes(service)])
+    return with_document([*routes, *mlflow.routes(service), *openai.routes(service), *batches.routes()])

@@ -14,6 +14,15 @@ BYTES_MAX: Final = 16 * 1024
 """Each batch and each lease carries them."""
 
 
+class BatchOptions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What makes a job a batch of the OpenAI API (features/batches/)."""
+
+    file: str  # the id of its input
+    requests: int
+    results_kept_s: int
+    metadata: dict[str, str] | None = None
+
+
 class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     params: dict[str, Any] = {}  # for the model: see Signature.parameters
     column: str = ""  # the input column that a text model gets
@@ -25,6 +34,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     offered: dict[str, Any] = {}
     invocation: str = ""  # the content type of a request to /invocations, which MLflow reads itself
     api: str = ""  # the endpoint of the OpenAI API that a request, or each line of a job, is for
+    batch: BatchOptions | None = None
 
     @property
     def keeps_columns(self) -> bool:

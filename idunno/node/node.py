@@ -122,6 +122,8 @@ class Node(Parts):
             self._to_stop.add("gateway", self.serving.stop)
         if self.requests is not None:
             self._to_stop.add("durable requests", self.requests.stop)
+        if self.batches is not None:
+            self._to_stop.add("batches", self.batches.stop)
         if self.dashboard is not None:
             self.dashboard.start()
             self._to_stop.add("dashboard", self.dashboard.stop)
@@ -256,6 +258,8 @@ class Node(Parts):
         self.scheduler.role_changed(is_leader, term)
         if self.requests is not None:
             self.requests.role_changed(is_leader)
+        if self.batches is not None:
+            self.batches.role_changed(is_leader)
 
     def _leader_changed(self, leader: NodeId | None, term: Term) -> None:
         log.info("leader changed", extra={"leader": self.known.name(leader) if leader else None, "term": term})

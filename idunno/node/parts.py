@@ -23,6 +23,7 @@ from idunno.coordinator.leader.voter_changes import Elector
 from idunno.coordinator.machine_snapshots import Keeper
 from idunno.coordinator.service import CoordinatorService
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.features.batches.service import BatchService
 from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
@@ -259,8 +260,10 @@ class Parts:
         )
         ModelSetups(config.name, self.machine, self.peers, self.server, self.agent.progress)
         self.requests: DurableRequests | None = None
+        self.batches: BatchService | None = None
         if platform.spawn_gateway is not None:
             self.requests = DurableRequests(me, self.coordinator, applier, self.peers.to(me), stored)
+            self.batches = BatchService(me, self.coordinator, stored, self.server)
             self.server.register(STOP_NODE, stop_node)
             self.serving = Serving(
                 me,

@@ -4,6 +4,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from idunno.features.batches.routes.routes import BatchRoutes
 from idunno.features.durable.routes import DurableRoutes
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.clients import UserClients, no_node
@@ -28,7 +29,13 @@ class World:
         models = self.models = InferenceService(self.predictions, lambda: self.now)
         access = Access(Keys(), lambda: self.now, lambda client, server: None)
         router = Router(
-            own_routes(models, UserClients(access, no_node), DurableRoutes(access, no_node), read_large),
+            own_routes(
+                models,
+                UserClients(access, no_node),
+                DurableRoutes(access, no_node),
+                BatchRoutes(models, access, no_node),
+                read_large,
+            ),
             Guard(["gpu-box"]),
         )
         self.site = Site(router, Memory(10**9), lambda: self.now)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, TypeAlias
 
 from idunno.base.errors import PermissionDenied, Unauthenticated
-from idunno.gateway.access.core.keys import Key, Keys, WrongKeys, presented_key
+from idunno.gateway.access.core.keys import Key, Keys, WrongKeys, is_placeholder, presented_key
 from idunno.gateway.http.errors import WrongKey
 from idunno.gateway.http.request import Handler, Request, Router
 from idunno.gateway.http.router import Action, HttpRoute
@@ -42,9 +42,11 @@ class Access:
         self._keys, self._clock, self._own_user, self.check_caught_up = keys, clock, own_user, check_caught_up
         self._wrong_keys = WrongKeys()
 
-    async def authenticate(self, request: Request) -> Actor:
-        """The user who makes the request. Raises Unauthenticated."""
-        if b"authorization" in request.headers:
+    async def authenticate(self, request: Request, *, may_be_placeholder: bool = False) -> Actor:
+        """The user who makes the request. `may_be_placeholder`: its clients refuse to send no key,
+        so one that is plainly not ours counts as none. Raises Unauthenticated."""
+        given = request.headers.get(b"authorization")
+        if given is not None and not (may_be_placeholder and is_placeholder(given)):
             key = self.key(request)
             return Actor(key.user, Role(key.role))
         proxied = [

@@ -25,6 +25,7 @@ from idunno.gateway.http import config
 from idunno.gateway.http.errors import HeadTooLarge, TooSlow
 from idunno.gateway.http.memory import Memory
 from idunno.gateway.http.request import JSON, REASONS, Handler, Request, Router, Siblings, refusal
+from idunno.gateway.http.uploads import BUFFER_BYTES, Upload
 
 log: Final = logging.getLogger(__name__)
 
@@ -58,6 +59,7 @@ class Site:
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
         # A prefix of paths with errors of their own, which have further headers.
         self.below: tuple[bytes, Callable[[IdunnoError], tuple[int, bytes, bytes, bytes]]] | None = None
+        self.upload_path: bytes | None = None  # its handler reads a large POST while it arrives, and limits it
         self.store_durable: Callable[[Any], None] | None = None  # stores a prediction as a durable request
         self.heads: dict[bytes, Head] = {}  # the cache of parsed heads
         self.siblings: dict[bytes, Siblings] = {}  # of those heads, by their bytes without Content-Length
@@ -115,8 +117,7 @@ class Connection(asyncio.Protocol):
         self._is_closing = True
         abandoned, self._in_flight = self._in_flight, deque()
         if self._incoming is not None:
-            abandoned.append(self._incoming)
-            self._incoming = None
+            abandoned.append(self._take_incoming())
         self._body_parts, self._last_parsed, self._prefix_sent, self._streaming = [], None, None, None
         del self._parser  # it holds this connection, which only the collector would free
         if self._unsent_bytes is not None:
@@ -231,11 +232,12 @@ class Connection(asyncio.Protocol):
         if self._parser.get_http_version() == "1.0":
             headers[HTTP_1_0] = b""
         size = int(headers.get(b"content-length", 0))
-        if size > config.BODY_BYTES_MAX:
+        is_upload = (size > BUFFER_BYTES or b"transfer-encoding" in headers) and self._is_upload(request)
+        if size > config.BODY_BYTES_MAX and not is_upload:
             return self._fail(_body_too_large())
         try:
             request.handler = self.site.router(request)
-            self._last_parsed = request
+            self._last_parsed = None if is_upload else request
         except IdunnoError as error:
             if size > config.UNREAD_BYTES_MAX or b"expect" in headers or b"transfer-encoding" in headers:
                 return self._fail(error)
@@ -243,7 +245,11 @@ class Connection(asyncio.Protocol):
             request.handler = lambda request: request.refuse(refusal)
         if b"expect" in headers:
             self._owes_continue = headers[b"expect"].lower() == b"100-continue"
-        if size:
+        if is_upload:
+            request.upload = Upload(self._on_upload_full)
+            self.hold(request, BUFFER_BYTES)
+            request.handle(request.handler)
+        elif size:
             if self.site.memory.take(size):
                 request.size = size
             else:
@@ -254,9 +260,19 @@ class Connection(asyncio.Protocol):
             self._send_continue()
         return None
 
+    def _is_upload(self, request: Request) -> bool:
+        path = request.target.partition(b"?")[0].rstrip(b"/")
+        return (
+            request.method == b"POST" and path == self.site.upload_path and b"content-encoding" not in request.headers
+        )
+
     def on_body(self, part: bytes) -> None:
         request = self._incoming
         if request is None:
+            return
+        if request.upload is not None:
+            self._body_bytes += len(part)
+            request.upload.add(part)
             return
         if request.body:
             self._body_parts.append(part)
@@ -275,7 +291,7 @@ class Connection(asyncio.Protocol):
     def on_message_complete(self) -> None:
         request = self._incoming
         if request is None or request.handler is None:
-            return
+            return None
         self._incoming = None
         self._owes_continue = False
         if self._body_parts:
@@ -283,7 +299,11 @@ class Connection(asyncio.Protocol):
             self._body_parts = []
         if not self._parser.should_keep_alive():
             self._is_closing = True
-        self._dispatch(request, request.handler)
+        if request.upload is None:
+            return self._dispatch(request, request.handler)
+        request.upload.end(is_complete=True)
+        self._on_upload_full(False)
+        return self._dispatch(request, lambda request: None)
 
     def _dispatch(self, request: Request, handler: Handler) -> None:
         if self.site.is_stopping:
@@ -338,6 +358,8 @@ class Connection(asyncio.Protocol):
     # -- responses ---------------------------------------------------------------------------------
 
     def respond(self, request: Request, status: int, body: bytes, kind: bytes, headers: bytes) -> None:
+        if request is self._incoming:  # an upload is refused
+            self._stop_reading()
         if not self._in_flight:  # the client left
             return
         assert request.response is None, "a second response"
@@ -412,13 +434,24 @@ class Connection(asyncio.Protocol):
 
     def _fail(self, error: IdunnoError) -> None:
         """Refuse the incoming request, and accept no others."""
-        request = self._incoming or Request(self)
-        self._incoming = None
+        self._stop_reading().refuse(error)
+
+    def _take_incoming(self) -> Request:
+        """The incoming request, whose body will never be complete."""
+        request, self._incoming = self._incoming or Request(self), None
+        if request.upload is not None:
+            request.upload.end(is_complete=False)
+        return request
+
+    def _stop_reading(self) -> Request:
+        """Discard whatever else arrives. Returns the incoming request, which is the last one."""
+        request = self._take_incoming()
         self._body_parts = []
         self._waits_for_room = self._owes_continue = False
         self._is_closing = self._has_unread = True
         self._in_flight.append(request)
-        request.refuse(error)
+        self._update_reading()
+        return request
 
     def _on_parse_error(self, error: httptools.HttpParserError) -> None:
         if self._is_closing:  # it came after the last request
@@ -445,6 +478,12 @@ class Connection(asyncio.Protocol):
             self._send_continue()
         self._update_reading()
         return True
+
+    def _on_upload_full(self, is_full: bool) -> None:
+        if self._waits_for_room and not is_full:
+            self._since = self.site.now
+        self._waits_for_room = is_full
+        self._update_reading()
 
     def _update_reading(self) -> None:
         """Pause or resume reading."""

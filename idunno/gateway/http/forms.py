@@ -4,7 +4,8 @@
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from collections.abc import Iterator
+from typing import Final, Literal, NamedTuple
 from urllib.parse import unquote_plus, unquote_to_bytes
 
 from idunno.base.errors import DecodeError
@@ -36,29 +37,65 @@ class Field(NamedTuple):
 
 def fields(body: bytes, content_type: bytes) -> list[Field]:
     """Raises DecodeError."""
-    boundary = _boundary(content_type)
-    if boundary is None:
-        raise DecodeError("the form has no boundary: let the client set Content-Type")
-    _, *parts = (b"\r\n" + body).split(b"\r\n--" + boundary[1], FIELDS_MAX + 2)
+    _, *parts = (b"\r\n" + body).split(_delimiter(content_type), FIELDS_MAX + 2)
     if len(parts) > FIELDS_MAX + 1:
         raise DecodeError(f"the form has more than {FIELDS_MAX} fields: send rows as JSON or as a CSV")
     if not parts or not parts[-1].startswith(b"--"):
         raise DecodeError("the form is cut off")
-    found = []
-    for part in parts[:-1]:
-        head, _, content = part.partition(b"\r\n\r\n")
-        declared = _type(head)
-        name, file_name = _name(head), _file_name(head)
-        found.append(
-            Field(
-                content,
-                declared[1].strip().lower() if declared else b"",
-                _filename(head) is not None,
-                name[1].decode(errors="replace") if name else "",
-                (file_name[1] or file_name[2] or b"").decode(errors="replace") if file_name else "",
-            )
-        )
-    return found
+    return [_field(*part.partition(b"\r\n\r\n")[::2]) for part in parts[:-1]]
+
+
+def _delimiter(content_type: bytes) -> bytes:
+    boundary = _boundary(content_type)
+    if boundary is None:
+        raise DecodeError("the form has no boundary: let the client set Content-Type")
+    return b"\r\n--" + boundary[1]
+
+
+def _field(head: bytes, content: bytes) -> Field:
+    declared, name, file_name = _type(head), _name(head), _file_name(head)
+    return Field(
+        content,
+        declared[1].strip().lower() if declared else b"",
+        _filename(head) is not None,
+        name[1].decode(errors="replace") if name else "",
+        (file_name[1] or file_name[2] or b"").decode(errors="replace") if file_name else "",
+    )
+
+
+class Parts:
+    """Reads a form in pieces. The caller bounds what is not content. Raises DecodeError."""
+
+    def __init__(self, content_type: bytes) -> None:
+        self._delimiter, self._rest = _delimiter(content_type), b"\r\n"
+        self._place: Literal["start", "head", "content", "end"] = "start"
+
+    def feed(self, data: bytes) -> Iterator[Field | bytes]:
+        """Each field without its content, and then the pieces of that, which are not empty."""
+        self._rest += data
+        while self._place != "end":
+            if self._place != "head":
+                content, found, rest = self._rest.partition(self._delimiter)
+                if not found:  # its last bytes may begin a delimiter
+                    content, rest = content[: -len(self._delimiter)], content[-len(self._delimiter) :]
+                if content and self._place == "content":
+                    yield content
+                self._rest = rest
+                if not found:
+                    return
+                self._place = "head"
+            elif self._rest.startswith(b"--"):
+                self._place = "end"
+            else:
+                head, found, rest = self._rest.partition(b"\r\n\r\n")
+                if not found:
+                    return
+                self._place, self._rest = "content", rest
+                yield _field(head, b"")
+
+    def close(self) -> None:
+        if self._place != "end":
+            raise DecodeError("the form is cut off")
 
 
 def plain_fields(body: bytes) -> list[Field]:

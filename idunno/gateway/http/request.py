@@ -13,6 +13,7 @@ from idunno.gateway.http.errors import MethodNotAllowed, WrongKey
 
 if TYPE_CHECKING:
     from idunno.gateway.http.connection import Connection
+    from idunno.gateway.http.uploads import Upload
 
 log: Final = logging.getLogger(__name__)
 
@@ -57,11 +58,12 @@ class Siblings:
 
 
 class Request:
-    """`body` is complete when the handler is called, which must respond once, then or later."""
+    """`body` is complete when the handler is called, unless there is an `upload`. The handler must
+    respond once, then or later."""
 
     __slots__ = (
         *("began", "body", "connection", "handler", "headers", "id_header", "method", "on_disconnect", "on_drain"),
-        *("response", "siblings", "size", "target", "user"),
+        *("response", "siblings", "size", "target", "upload", "user"),
     )
 
     def __init__(self, connection: Connection, began: float = 0.0) -> None:
@@ -73,6 +75,7 @@ class Request:
         self.headers: dict[bytes, bytes] = {}  # by lower-case name
         self.method = b""
         self.body = b""
+        self.upload: Upload | None = None  # instead of `body`: see Site.upload_path
         self.handler: Handler | None = None
         self.on_disconnect: Callable[[], object] | None = None  # called if the client leaves before the response
         self.on_drain: Callable[[], object] | None = None  # called when a streamed response may go on
@@ -95,6 +98,11 @@ class Request:
 
     def end_stream(self) -> None:
         self.connection.end_stream(self)
+
+    def break_stream(self) -> None:
+        """End the connection, so that the client cannot take what it has got for all."""
+        self.connection.abort()
+        self.response = b""
 
     def refuse(self, error: IdunnoError) -> None:
         if isinstance(error, WrongKey):

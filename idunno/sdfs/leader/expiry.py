@@ -30,6 +30,7 @@ from idunno.coordinator.state_machine.schema.commands import Command, DeleteFile
 from idunno.coordinator.state_machine.schema.names import JOBS, MODELS, SYSTEM, behind, job_directory, job_of
 from idunno.coordinator.state_machine.state.ledger import FINISHED, JOBS_MAX
 from idunno.coordinator.state_machine.state.trash import TrashEntry, expired
+from idunno.features.batches.core.names import record_beside
 from idunno.models.signature import SIGNATURES
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.environment_names import ENVIRONMENTS, WHEEL_LISTS, environment_folder
@@ -158,7 +159,7 @@ class Expiry:
                 proposed += 1
         before_ms = self._since(machine, ORPHAN_MS)
         for orphans in (
-            _orphans(machine, before_ms),
+            _orphans(machine, lambda age_ms: self._since(machine, age_ms)),
             _signatures(machine, before_ms),
             _environments(machine, before_ms),
         ):
@@ -191,8 +192,9 @@ async def _old_jobs(machine: ClusterStateMachine, since: Callable[[int], int]) -
             await asyncio.sleep(0)
 
 
-async def _orphans(machine: ClusterStateMachine, before_ms: int) -> AsyncIterator[RemoveOrphan]:
-    """Files that were put for a job or a model up to `before_ms`, and that neither holds."""
+async def _orphans(machine: ClusterStateMachine, since: Callable[[int], int]) -> AsyncIterator[RemoveOrphan]:
+    """Files that were put for a job or a model a day ago, and that neither holds. Those of the
+    OpenAI API have a lifetime of their own."""
     for prefix in (JOBS, MODELS):
         after, looks = "", 0
         while names := machine.namespace.names(prefix, after, 1)[0]:
@@ -201,7 +203,10 @@ async def _orphans(machine: ClusterStateMachine, before_ms: int) -> AsyncIterato
             # An existing job holds everything below its name, up to a million outputs, so go on
             # after them.
             after = behind(job_directory(job)) if job is not None and not machine.is_orphan(name) else name
-            is_old = current is not None and current.created_ms <= before_ms
+            if (record := record_beside(machine.namespace, name)) is not None:
+                is_old = record.written_ms <= since(record.kept_ms)
+            else:
+                is_old = current is not None and current.created_ms <= since(ORPHAN_MS)
             is_of_training = machine.namespace.find(record_of(name)) is not None
             if current is not None and is_old and machine.is_orphan(name) and not is_of_training:
                 yield RemoveOrphan(name, current.version)

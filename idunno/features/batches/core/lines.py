@@ -9,6 +9,9 @@ from typing import Annotated, Final
 
 import msgspec
 
+from idunno.base.errors import TooLarge
+from idunno.models.openai import ApiError, error_body
+
 NO_JSON: Final = msgspec.Raw()
 BOM: Final = b"\xef\xbb\xbf"
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -33,3 +36,45 @@ class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 def is_blank(line: bytes) -> bool:
     return not line.removeprefix(BOM).strip()
+
+
+class Splitter:
+    """Cuts pieces of a file into lines of at most `bytes_max`."""
+
+    def __init__(self, bytes_max: int = LINE_BYTES_MAX) -> None:
+        self._bytes_max, self._begun, self._size = bytes_max, list[bytes](), 0
+
+    def feed(self, piece: bytes) -> list[bytes]:
+        """The lines that end in `piece`, which is no longer than a line may be. b"" is the end of
+        the file. Raises TooLarge."""
+        first, *others = (piece or b"\n").split(b"\n")
+        self._begun.append(first)
+        self._size += len(first)
+        if self._size > self._bytes_max:
+            raise TooLarge(f"a line has more than {self._bytes_max >> 20} MiB: split its request")
+        if not others:
+            return []
+        lines = [b"".join(self._begun), *others[:-1]] if piece or self._size else []
+        self._begun, self._size = others[-1:], len(others[-1])
+        return lines
+
+
+def response_line(request: str, result: Result) -> bytes:
+    """The line of the output file or the error file. `request`: an id that needs no escapes."""
+    status, body = 200, result.output or None
+    if result.error is not None:
+        error = ApiError(result.error, result.status, code=result.code, param=result.param)
+        status, body = result.status, msgspec.Raw(msgspec.json.encode(error_body(error)))
+    return _line(request, result.query, {"status_code": status, "request_id": request, "body": body}, None)
+
+
+def unanswered_line(request: str, custom_id: str, code: str, message: str) -> bytes:
+    return _line(request, custom_id, None, {"code": code, "message": message})
+
+
+def _line(request: str, custom_id: str, response: object, error: object) -> bytes:
+    line = msgspec.json.encode({"id": request, "custom_id": custom_id, "response": response, "error": error})
+    if not line.isascii():
+        for character in "\x85\u2028\u2029":  # str.splitlines, with which people read the file, breaks there
+            line = line.replace(character.encode(), b"\\u%04x" % ord(character))
+    return line.replace(b"\r", b" ") + b"\n"

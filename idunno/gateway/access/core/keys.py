@@ -11,7 +11,8 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Exhausted
-from idunno.wire.http_keys import hash_key
+from idunno.wire.http_keys import PREFIX, hash_key
+from idunno.wire.tokens import PREFIX as TOKEN_PREFIX
 
 RESET_S: Final = 60.0
 """An address's count is reset after this long without a wrong key."""
@@ -88,3 +89,10 @@ def presented_key(authorization: bytes) -> bytes:
     except binascii.Error:
         return b""
     return password or name
+
+
+def is_placeholder(authorization: bytes) -> bool:
+    """Whether it is a Bearer that was never meant as a key or token of idunno. One that is revoked,
+    cut or quoted must fail, or its user would act as another."""
+    scheme, _, rest = authorization.strip().lower().partition(b" ")
+    return scheme == b"bearer" and not any(prefix.encode() in rest for prefix in (PREFIX, TOKEN_PREFIX))

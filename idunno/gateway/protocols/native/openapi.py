@@ -36,6 +36,15 @@ SUMMARIES: Final = {
     "POST /v1/chat/completions": "Continue a conversation, as in the OpenAI API",
     "POST /v1/completions": "Continue a text, as in the OpenAI API",
     "POST /v1/audio/transcriptions": "Transcribe a recording, as in the OpenAI API",
+    "POST /v1/files": "Upload the requests of a batch, as in the OpenAI API",
+    "GET /v1/files": "List your uploads and the result files of your batches",
+    "GET /v1/files/{file}": "One of these files",
+    "DELETE /v1/files/{file}": "Delete a file",
+    "GET /v1/files/{file}/content": "Download a file",
+    "POST /v1/batches": "Run the requests in a file as a durable job, as in the OpenAI API",
+    "GET /v1/batches": "List your batches",
+    "GET /v1/batches/{batch}": "The status of a batch, its counts and its result files",
+    "POST /v1/batches/{batch}/cancel": "Cancel a batch, and keep the answers so far",
     "GET /v2": "Name, version and extensions of the server",
     "GET /v2/health/live": "Server liveness",
     "GET /v2/health/ready": "Server readiness",
@@ -115,8 +124,9 @@ OPENAI_EXAMPLES: Final[dict[str, dict[str, Any]]] = {
     **{f"POST /{v}/rerank": {"model": "ranker", "query": "a text", "documents": ["a", "b"]} for v in ("v1", "v2")},
     "POST /v1/chat/completions": {"model": "chat", "messages": [{"role": "user", "content": "Hello"}]},
     "POST /v1/completions": {"model": "chat", "prompt": "Once upon a time"},
+    "POST /v1/batches": {"input_file_id": "file-...", "endpoint": "/v1/embeddings", "completion_window": "24h"},
 }
-OPENAI_FORMS: Final = ("POST /v1/audio/transcriptions",)
+OPENAI_FORMS: Final = ("POST /v1/audio/transcriptions", "POST /v1/files")
 OPENAI_ERROR: Final = {
     "type": "object",
     "properties": {"error": {"type": "object", "required": ["message", "type", "param", "code"]}},

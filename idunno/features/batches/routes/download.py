@@ -1,0 +1,151 @@
+# Streams a file's content: an upload as it is, and a batch's results from the parts of its job.
+#
+# Rule 1: the response ends properly only if it is complete. Otherwise its connection is broken.
+# Rule 2: a model's process has written the parts, so each line is parsed and counted.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import msgspec
+
+from idunno.base.disk import Buffer
+from idunno.base.errors import Cancelled, Corrupt, InvalidArgument
+from idunno.client.api import Cluster
+from idunno.client.connection.base import REQUEST_S
+from idunno.features.batches.api import FileSource
+from idunno.features.batches.core import lines
+from idunno.gateway.http.connection import HTTP_1_0
+from idunno.gateway.http.request import Request
+from idunno.scheduler.api.calls import OUTPUTS, JobRequest, OutputInfo
+
+PIECE_BYTES: Final = 128 * 1024
+"""Converted in one turn of the loop: about a millisecond."""
+RESULT_BYTES_MAX: Final = 256 * 1024 * 1024
+"""As for a live response."""
+CONTENT_TYPE: Final = b"application/octet-stream"
+UNANSWERED: Final = {
+    "expired": ("batch_expired", "the batch's completion window ended before this request was answered"),
+    "cancelled": ("batch_cancelled", "the batch was cancelled before this request was answered"),
+}
+_decode: Final = msgspec.json.Decoder(lines.Result).decode
+Sink = Callable[[int, Buffer], Awaitable[None]]
+
+
+class Download:
+    def __init__(self, request: Request, cluster: Cluster, source: FileSource) -> None:
+        self._request, self._cluster, self._source = request, cluster, source
+        self._has_begun, self._room, self._row = False, asyncio.Event(), 0
+        self._job = "" if source.batch is None else source.batch.id.partition("_")[2]
+
+    async def run(self) -> None:
+        """Raises IdunnoError."""
+        request, source = self._request, self._source
+        if HTTP_1_0 in request.headers:
+            raise InvalidArgument("over HTTP/1.0 a broken download would look complete: use HTTP/1.1")
+        request.on_disconnect = request.on_drain = self._room.set
+        try:
+            if request.method != b"HEAD" and source.upload is not None:
+                await self._cluster.file_client.get(source.name, self._sink(None), version=source.upload.version)
+            elif request.method != b"HEAD":
+                await self._results(
+                    wants_errors=source.batch is not None and source.file.id == source.batch.error_file_id
+                )
+            self._begin()
+            request.end_stream()
+        finally:
+            if self._has_begun and not request.is_over:
+                request.break_stream()
+
+    async def _results(self, *, wants_errors: bool) -> None:
+        parts, more = list[OutputInfo](), True
+        while more:
+            wanted = JobRequest(self._job, first=parts[-1].last if parts else 0, columnar=True)
+            page = await self._cluster.session.call(OUTPUTS, wanted, timeout_s=REQUEST_S)
+            parts, more = parts + page.outputs, page.more
+        for part in parts:
+            if part.name and (part.errors if wants_errors else part.errors < part.last - part.first):
+                await self._part(part, wants_errors=wants_errors)
+        if wants_errors:
+            await self._unanswered(parts)
+
+    async def _part(self, part: OutputInfo, *, wants_errors: bool) -> None:
+        errors = 0
+
+        def convert(line: bytes) -> bytes:
+            nonlocal errors
+            result = _decode(line)
+            errors += result.error is not None
+            return (
+                lines.response_line(self._request_id(), result) if (result.error is not None) == wants_errors else b""
+            )
+
+        self._row, sink = part.first, self._sink(convert, RESULT_BYTES_MAX)
+        await self._cluster.file_client.get(part.name, sink)
+        if (self._row, errors) != (part.last, part.errors):
+            raise Corrupt(f"the results of task {part.task} do not match its rows: see `idunno results {self._job}`")
+
+    async def _unanswered(self, parts: list[OutputInfo]) -> None:
+        """The requests without a stored result. Only the input has their ids."""
+        batch, left = self._source.batch, parts[::-1]
+        assert batch is not None
+        if sum(part.last - part.first for part in parts if part.name) == batch.request_counts.total:
+            return
+
+        def convert(line: bytes) -> bytes:
+            while left and left[-1].last <= self._row:
+                left.pop()
+            part = left[-1] if left and left[-1].first <= self._row else None
+            if part is not None and part.name:
+                return b""
+            why = UNANSWERED[batch.status] if part is None else ("task_failed", part.error)
+            named = msgspec.json.decode(line.removeprefix(lines.BOM), type=lines.Named)
+            return lines.unanswered_line(self._request_id(), named.custom_id, *why)
+
+        self._row, sink = 0, self._sink(convert)
+        await sink(0, self._source.input_content)
+        await self._cluster.file_client.fetch(self._source.input_blocks, sink, what=f"the input of {batch.id}")
+        await sink(0, b"\n")
+
+    def _request_id(self) -> str:
+        return f"batch_req_{self._job}_{self._row}"
+
+    def _sink(self, convert: Callable[[bytes], bytes] | None, line_bytes_max: int = lines.LINE_BYTES_MAX) -> Sink:
+        """It sends what it gets. `convert` replaces each line, while `_row` is its number."""
+        splitter = lines.Splitter(line_bytes_max)
+
+        def converted(line: bytes) -> bytes:
+            assert convert is not None
+            try:
+                found = convert(line)
+            except lines.NOT_JSON as error:
+                raise Corrupt(f"row {self._row} of job {self._job} cannot be read: {error}") from error
+            self._row += 1
+            return found
+
+        async def sink(offset: int, content: Buffer) -> None:
+            view = memoryview(content)
+            for at in range(0, len(view), PIECE_BYTES):
+                piece = bytes(view[at : at + PIECE_BYTES])
+                if convert is not None:
+                    piece = b"".join(converted(line) for line in splitter.feed(piece) if not lines.is_blank(line))
+                await self._send(piece)
+
+        return sink
+
+    def _begin(self) -> None:
+        if not self._has_begun:
+            self._request.begin_stream(CONTENT_TYPE)
+            self._has_begun = True
+
+    async def _send(self, piece: bytes) -> None:
+        """The connection's own timeout ends the wait for a client that does not read."""
+        self._room.clear()
+        if piece and not self._request.is_over:
+            self._begin()
+            if not self._request.stream(piece):
+                await self._room.wait()
+        await asyncio.sleep(0)
+        if self._request.is_over:
+            raise Cancelled("the client has left")
