@@ -42,6 +42,7 @@ nav:
       - Get predictions:
           - guides/http.md
           - guides/openai-api.md
+          - guides/openai-batches.md
           - guides/open-inference-protocol.md
           - guides/python-client.md
           - guides/command-line.md

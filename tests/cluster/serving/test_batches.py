@@ -4,6 +4,7 @@ from __future__ import annotations
 import http.client
 import json
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 
@@ -19,7 +20,8 @@ IDS = ["", 'a "quoted"\\\n id', "=1+1", "日本語\u2028\x85", *(f"r{n}" for n i
 def cluster(tmp_path_factory):
     with Cluster(2) as cluster:
         cluster.http = [member["http"] for member in cluster.members()]
-        cluster.look("deploy", "tiny", str(embedding_model(tmp_path_factory.mktemp("tiny"))), "--workers", "1")
+        with patch("idunno.runtimes.encoder.find.REQUIREMENTS", ()):  # the nodes have its engine
+            cluster.look("deploy", "tiny", str(embedding_model(tmp_path_factory.mktemp("tiny"))), "--workers", "1")
         yield cluster
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 import asyncio
 
 from idunno.gateway.http.connection import Connection, Site
+from idunno.gateway.http.memory import Memory
+from idunno.gateway.http.request import Request
 
 
 class Transport(asyncio.Transport):
@@ -77,3 +79,13 @@ class Client:
             found.append((int(first.split()[1]), headers, rest[:size]))
             rest = rest[size:]
         return found
+
+
+def one_request(head: bytes, upload_path: bytes | None = None) -> tuple[Client, Request]:
+    """A client that has sent `head`, and its request, which the test answers."""
+    requests: list[Request] = []
+    site = Site(lambda _: requests.append, Memory(1 << 30))
+    site.connections_max, site.upload_path = 1, upload_path
+    client = Client(site)
+    client.send(head)
+    return client, requests[0]

@@ -75,6 +75,6 @@ def unanswered_line(request: str, custom_id: str, code: str, message: str) -> by
 def _line(request: str, custom_id: str, response: object, error: object) -> bytes:
     line = msgspec.json.encode({"id": request, "custom_id": custom_id, "response": response, "error": error})
     if not line.isascii():
-        for character in "\x85\u2028\u2029":  # str.splitlines, with which people read the file, breaks there
+        for character in "\x85\u2028\u2029":  # str.splitlines, with which users read the file, breaks there
             line = line.replace(character.encode(), b"\\u%04x" % ord(character))
     return line.replace(b"\r", b" ") + b"\n"

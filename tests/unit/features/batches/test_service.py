@@ -13,14 +13,12 @@ from idunno.features.batches.api import ById, Listing, NewBatch, Summary, Upload
 from idunno.features.batches.core import names
 from idunno.features.batches.routes.download import Download
 from idunno.features.batches.service import BatchService
-from idunno.gateway.http.request import Request
 from idunno.models.options import BatchOptions
 from idunno.scheduler.handlers.jobs import _output
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.leader.expiry import Expiry
 from tests.support.state_machine import ALICE, BOB, HOUR_MS, N1, N2, SYSTEM, World, done
-from tests.unit.gateway.http.test_connection import App, new_site
-from tests.unit.gateway.transport import Client
+from tests.unit.gateway.transport import one_request
 
 pytestmark = pytest.mark.virtual_time
 
@@ -96,10 +94,7 @@ class Node:
         await self.service.look(at_all_jobs=True)
 
     async def download(self, kind):
-        app = App()
-        self.client = Client(new_site(app))
-        self.client.send(b"GET /later HTTP/1.1\r\nhost: a\r\n\r\n")
-        request: Request = app.waiting[0]
+        self.client, request = one_request(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n")
         await Download(request, self, await self.ask("get_file", ById(names.result_id(JOB, kind)))).run()
         assert self.client.transport.written.endswith(b"\r\n0\r\n\r\n")
         return [json.loads(line) for line in self.client.transport.written.splitlines() if line.startswith(b"{")]

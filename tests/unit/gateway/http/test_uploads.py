@@ -7,18 +7,14 @@ from idunno.base.errors import DecodeError, InvalidArgument
 from idunno.gateway.http import config
 from idunno.gateway.http.errors import TooSlow
 from idunno.gateway.http.uploads import BUFFER_BYTES
-from tests.unit.gateway.http.test_connection import App, new_site
-from tests.unit.gateway.transport import Client
+from tests.unit.gateway.transport import Client, one_request
 
 pytestmark = pytest.mark.virtual_time
 
 
 def begin(size):
-    app = App()
-    site = new_site(app)
-    site.upload_path, client = b"/later", Client(site)
-    client.send(b"POST /later HTTP/1.1\r\nhost: a\r\ncontent-length: %d\r\n\r\n" % size)
-    return site, client, app.waiting[0]
+    client, request = one_request(b"POST /up HTTP/1.1\r\nhost: a\r\ncontent-length: %d\r\n\r\n" % size, b"/up")
+    return client.connection.site, client, request
 
 
 async def test_the_client_waits_for_the_reader_and_keeps_its_connection():
@@ -31,11 +27,11 @@ async def test_the_client_waits_for_the_reader_and_keeps_its_connection():
     with pytest.raises(TooSlow):
         await request.upload.read(1)
     assert client.transport.is_reading
-    client.send(bytes(2 * BUFFER_BYTES) + b"GET /next HTTP/1.1\r\nhost: a\r\n\r\n")
+    client.send(bytes(2 * BUFFER_BYTES))
     assert [len(await request.upload.read(BUFFER_BYTES)) for _ in range(3)] == [BUFFER_BYTES, BUFFER_BYTES, 0]
     request.respond(b"stored")
-    assert [body for _, _, body in client.answers()] == [b"stored", b"/next "]
-    assert (site.memory.used, client.transport.is_reading) == (0, True)
+    assert [body for _, _, body in client.answers()] == [b"stored"]
+    assert (site.memory.used, client.transport.is_reading, client.transport.closed) == (0, True, False)
 
 
 async def test_a_refusal_is_sent_before_the_end_of_the_body():
