@@ -19,6 +19,8 @@ from idunno.runtimes.encoder.weights import Stored
 
 INPUTS: Final = ("input_ids", "attention_mask", "token_type_ids")
 INT8_MAX: Final = 63
+_GELU_DEPTH: Final = 0.17
+"""No activation goes further below 0."""
 _DISTANCE_MAX: Final = 128
 """MPNet gives all tokens that are further apart the same bias."""
 
@@ -89,9 +91,11 @@ class _Writer:
             heads = op(
                 "com.microsoft.MultiHeadAttention", *parts, biases, mask, bias, num_heads=bert.num_attention_heads
             )
-            hidden = self._add_and_norm(heads, hidden, *(at + name for name in names.after_attention))
+            dense, norm = (at + name for name in names.after_attention)
+            hidden = self._add_and_norm(self._product(heads, dense), hidden, dense, norm)
             inner = self._activate(self._product(hidden, at + names.inner), self._tensor(f"{at}{names.inner}.bias"))
-            hidden = self._add_and_norm(inner, hidden, *(at + name for name in names.after_inner))
+            dense, norm = (at + name for name in names.after_inner)
+            hidden = self._add_and_norm(self._product_by_token(inner, dense), hidden, dense, norm)
         return hidden
 
     def linear(self, values: str, name: str) -> str:
@@ -134,6 +138,14 @@ class _Writer:
             "com.microsoft.DynamicQuantizeMatMul", values, np.rint(columns / scales).astype(np.int8), scales
         )
 
+    def _product_by_token(self, values: str, name: str) -> str:
+        """A few tokens have outliers after the activation. With one int8 scale for a whole text,
+        the others would lose their precision, and the error would be half as large again."""
+        if not self._is_int8:
+            return self._product(values, name)
+        scales = self._op("Max", self._op("ReduceMax", values, axes=[-1]), np.float32(_GELU_DEPTH))
+        return self._op("Mul", self._product(self._op("Div", values, scales), name), scales)
+
     def _activate(self, values: str, bias: Stored) -> str:
         if self._bert.hidden_act == "relu":
             return self._op("Relu", self._op("Add", values, bias))
@@ -141,8 +153,8 @@ class _Writer:
             "com.microsoft.BiasGelu" if self._bert.hidden_act == "gelu" else "com.microsoft.FastGelu", values, bias
         )
 
-    def _add_and_norm(self, values: str, skipped: str, dense: str, norm: str) -> str:
-        inputs = self._product(values, dense), skipped, *self._norm(norm), self._tensor(f"{dense}.bias")
+    def _add_and_norm(self, product: str, skipped: str, dense: str, norm: str) -> str:
+        inputs = product, skipped, *self._norm(norm), self._tensor(f"{dense}.bias")
         return self._op("com.microsoft.SkipLayerNormalization", *inputs, epsilon=self._bert.layer_norm_eps)
 
     def _norm(self, name: str) -> tuple[Stored, Stored]:
