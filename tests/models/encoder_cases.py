@@ -62,7 +62,7 @@ def zero_shot(model, folder, texts, **params) -> float:
 
 def entities(model, folder) -> float:
     wanted = pipeline("token-classification", folder)(TEXTS, aggregation_strategy="simple") * 2
-    found = alone_and_mixed(model, TEXTS)
+    found = [one["entities"] for one in alone_and_mixed(model, TEXTS)]
     scores = [np.array([one.pop("score") for row in rows for one in row]) for rows in (found, _copied(wanted))]
     assert found == [[{key: one[key] for key in one if key != "score"} for one in row] for row in wanted]
     return furthest(*scores)

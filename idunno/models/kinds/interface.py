@@ -87,6 +87,22 @@ class Invoked:
 
 
 @dataclass(frozen=True, slots=True)
+class Truncation:
+    count: Callable[..., int]
+    """Takes a batch and the caller's parameters, as `predict` does, and returns how many of its
+    rows are too long. It may raise InvalidArgument for the parameters."""
+    tokens_max: int
+
+    def note(self, truncated: int, count: int, *, is_all: bool = True) -> str:
+        """`is_all`: False if more rows follow these `count`."""
+        rows = (
+            f"{truncated:,} of {'' if is_all else 'the first '}{count:,} inputs {'was' if truncated == 1 else 'were'}"
+        )
+        which = "the input was" if count == 1 and is_all else rows
+        return f"{which} truncated to the model's limit of {self.tokens_max:,} tokens" if truncated else ""
+
+
+@dataclass(frozen=True, slots=True)
 class Predictor:
     """The result of `load`: a function, and what its library knows about it."""
 
@@ -101,7 +117,7 @@ class Predictor:
     """The names of an output's values, for `top_k` in model.toml."""
     one_at_a_time: str = ""
     """Why rows cannot be batched; "": the batch-invariance check decides."""
-    note: Callable[..., str] | None = None
+    note: Callable[[Any], str] | None = None
     """Takes a batch, and returns a warning for the user, such as about an unseen category."""
     stated_version: str = ""
     """The version according to the model's file. TorchServe clients address the model by it."""
@@ -138,8 +154,8 @@ class Predictor:
     """By endpoint: what answers requests of the OpenAI API."""
     outputs: Sequence[TensorSpec] = ()
     """(): they are inferred from synthetic rows. With `independent`, no such rows are run."""
-    note_takes_parameters: bool = False
-    """`note` gets the caller's parameters as keywords. It may raise InvalidArgument for them."""
+    truncation: Truncation | None = None
+    """For a model that reads only a part of a long input. It takes the place of `note`."""
     stepwise: bool = False
     """For files that may take hours each: `predict` is a Handler. Its Call has one file and the
     parameters, and the body of its Reply, a dict, is the output."""

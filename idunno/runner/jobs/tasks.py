@@ -5,7 +5,7 @@ import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -32,6 +32,11 @@ from idunno.runner.jobs.task_output import TaskOutput
 from idunno.runner.jobs.time_slicer import TimeSlicer
 from idunno.runner.predictor import stepwise
 from idunno.runner.predictor.model import PredictorModel
+
+COUNT_S: Final = 3.0
+"""How long the start of a job may wait for its truncated rows to be counted."""
+COUNT_ROWS: Final = 128
+"""Requests are served after this many. Very long ones take a second."""
 
 
 class Tasks:
@@ -87,11 +92,6 @@ class Tasks:
             return Counted(count, rules)
         plan: Plan = self._in_thread(source.plan) if isinstance(source, Planned) else Plan()
 
-        def head() -> Chunk:
-            chunk: Chunk = self._in_thread(lambda: source.read(0, self._head_rows(count), Budget()))
-            model.params = params  # requests that were served meanwhile had their own
-            return chunk
-
         def read(spans: Sequence[range]) -> list[Chunk]:
             chunks: list[Chunk] = self._in_thread(
                 lambda: [one for rows in spans for one in _chunks(source, rows, Budget())]
@@ -99,7 +99,11 @@ class Tasks:
             model.params = params
             return chunks
 
-        warning = model.note(head)
+        if isinstance(model, PredictorModel) and model.truncation is not None:
+            truncated, seen = _count_truncated(model, count, read)
+            warning = model.truncation.note(truncated, seen, is_all=seen == count)
+        else:
+            warning = model.note(lambda: self._in_thread(lambda: source.read(0, self._head_rows(count), Budget())))
         found = verdicts.check_job(model, count, read)
         is_shared = verdicts.applies_to_version(stored, found) or (not request.may_plan and stored.batched is None)
         if is_shared and found.batched is not None:
@@ -265,6 +269,17 @@ class Tasks:
             return len(rows), Chunk(range(resized.count), ()), Results(resized.columns, {})
         except BatchRejected as error:  # another attempt would end alike, unless memory was short
             raise error if is_oom(error.reason) else InvalidArgument(str(error)) from error.__cause__
+
+
+def _count_truncated(
+    model: PredictorModel, count: int, read: Callable[[Sequence[range]], list[Chunk]]
+) -> tuple[int, int]:
+    """How many rows are too long, and how many were looked at in the time for it."""
+    truncated, seen, deadline_s = 0, 0, time.monotonic() + COUNT_S
+    while seen < count and (not seen or time.monotonic() < deadline_s):
+        rows = range(seen, min(count, seen + COUNT_ROWS))
+        truncated, seen = truncated + sum(map(model.count_truncated, read([rows]))), rows.stop
+    return truncated, seen
 
 
 def _chunks(source: Reader, rows: range, budget: Budget) -> Iterator[Chunk]:

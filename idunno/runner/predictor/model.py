@@ -121,7 +121,7 @@ class PredictorModel(BatchedModel):
 
     def __init__(self, kind: str, predictor: Predictor, setup: Setup) -> None:
         self._predictor, self._folder, self._watchdog = predictor, setup.folder, setup.watchdog
-        self.handlers = predictor.handlers
+        self.handlers, self.truncation = predictor.handlers, predictor.truncation
         self.row_handler: Handler | None = predictor.predict if predictor.stepwise else None
         signature = setup.signature
         if signature is None:
@@ -190,13 +190,21 @@ class PredictorModel(BatchedModel):
 
     def note(self, read: Callable[[], Chunk]) -> str:
         note, form, inputs = self._predictor.note, self._predictor.form, self.signature.inputs
+        if self.truncation is not None:
+            chunk = read()
+            return self.truncation.note(self.count_truncated(chunk), len(chunk.ids))
         if note is None:
             return ""
         batch = by_column if self._predictor.note_takes_columns else partial(batch_of, form)
         groups, _ = feeds(read(), self.signature)
-        params = deepcopy(self.params) if self._predictor.note_takes_parameters else {}
-        notes = (note(batch(inputs, group.rows | group.shared), **params) for group in groups)
-        return next(filter(None, notes), "")
+        return next(filter(None, (note(batch(inputs, group.rows | group.shared)) for group in groups)), "")
+
+    def count_truncated(self, chunk: Chunk) -> int:
+        """Raises InvalidArgument."""
+        assert self.truncation is not None
+        form, inputs = self._predictor.form, self.signature.inputs
+        batches = (batch_of(form, inputs, group.rows | group.shared) for group in feeds(chunk, self.signature)[0])
+        return sum(self.truncation.count(batch, **self.params) for batch in batches)
 
     def free_memory(self) -> None:
         """A function manages its own memory."""

@@ -39,7 +39,7 @@ def classifier(engine: Engine, settings: Settings) -> Predictor:
         [TensorSpec(name, TEXT, (None,), 0, "text") for name in names],
         settings.labels,
         outputs=[*_BEST, TensorSpec("scores", "float32", (None, len(settings.labels)), 0)],
-        note=lambda batch: engine.note(rows(batch)),
+        truncation=engine.truncation(rows),
     )
 
 
@@ -61,11 +61,13 @@ def zero_shot(engine: Engine, settings: Settings) -> Predictor:
             scores = softmax(logits[..., entailment])
         return _best(labels, scores) | {"scores": [dict(zip(labels, row, strict=True)) for row in scores]}
 
-    def note(texts: list[str], candidate_labels: object, hypothesis_template: str = TEMPLATE, **_: object) -> str:
+    def longest_rows(
+        texts: list[str], candidate_labels: object, hypothesis_template: str = TEMPLATE, **_: object
+    ) -> list[Row]:
         hypotheses = _hypotheses(_candidates(candidate_labels), hypothesis_template)
         tokens = finish(engine.tokenizer.encode([(one,) for one in hypotheses]))
         longest = hypotheses[max(range(len(tokens)), key=lambda at: len(tokens[at].ids))]
-        return engine.note([(text, longest) for text in texts])
+        return [(text, longest) for text in texts]
 
     parameters = [
         Parameter("candidate_labels", required=True),
@@ -73,7 +75,9 @@ def zero_shot(engine: Engine, settings: Settings) -> Predictor:
         Parameter("hypothesis_template", "str", TEMPLATE),
     ]
     outputs = [*_BEST, TensorSpec("scores", JSON, (None,), 0)]
-    return Predictor(predict, "texts", outputs=outputs, note=note, parameters=parameters)
+    return Predictor(
+        predict, "texts", outputs=outputs, truncation=engine.truncation(longest_rows), parameters=parameters
+    )
 
 
 def entities(engine: Engine, settings: Settings) -> Predictor:
@@ -89,13 +93,16 @@ def entities(engine: Engine, settings: Settings) -> Predictor:
 
     def predict(texts: list[str]) -> list[Any]:
         steps = engine.encode([(text,) for text in texts], lambda logits: (logits.argmax(1), softmax(logits).max(1)))
-        return [list(found_in(text, *one)) for text, one in zip(texts, finish(steps).outputs, strict=True)]
+        # An object for each text: bare lists would become a tensor of numbers if all are empty.
+        return [
+            {"entities": list(found_in(text, *one))} for text, one in zip(texts, finish(steps).outputs, strict=True)
+        ]
 
     return Predictor(
         predict,
         "texts",
-        outputs=[TensorSpec("entities", JSON, (None,), 0)],
-        note=lambda texts: engine.note([(text,) for text in texts]),
+        outputs=[TensorSpec("output", JSON, (None,), 0)],
+        truncation=engine.truncation(lambda texts: [(text,) for text in texts]),
     )
 
 

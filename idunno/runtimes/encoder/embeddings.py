@@ -18,6 +18,7 @@ from idunno.models.signature import Parameter, TensorSpec
 from idunno.runtimes.encoder.engine import Encoded, Engine, finish
 from idunno.runtimes.encoder.functions import ACTIVATIONS, POOLINGS, normalize
 from idunno.runtimes.encoder.settings import Layer, Settings
+from idunno.runtimes.encoder.tokens import Row
 from idunno.runtimes.encoder.weights import tensors_in
 
 INPUTS_MAX: Final = 2_048
@@ -44,6 +45,7 @@ class Embedder:
     def __init__(self, engine: Engine, settings: Settings, folder: Path) -> None:
         self._engine, self._settings, self._embedding = engine, settings, settings.embedding
         self._layers = [_layer(one, folder) for one in settings.embedding.layers]
+        self._truncation = engine.truncation(self._rows)
         self._width = len(self._vector(np.ones((1, engine.width), np.float32), 0))
 
     def predictor(self) -> Predictor:
@@ -52,7 +54,7 @@ class Embedder:
             self._predict,
             "texts",
             outputs=[TensorSpec("embedding", "float32", (None, self._width), 0)],
-            note=self._note,
+            truncation=self._truncation,
             parameters=parameters if self._settings.prompts else parameters[1:],
             handlers={openai.EMBEDDINGS: self._handle},
         )
@@ -60,9 +62,9 @@ class Embedder:
     def _predict(self, texts: list[str], prompt_name: str | None = None, prompt: str | None = None) -> Array:
         return np.stack(finish(self._encode(texts, self._prompt(prompt_name, prompt), lambda vector: vector)).outputs)
 
-    def _note(self, texts: list[str], prompt_name: str | None = None, prompt: str | None = None) -> str:
+    def _rows(self, texts: Sequence[str], prompt_name: str | None = None, prompt: str | None = None) -> list[Row]:
         prompt = self._prompt(prompt_name, prompt)
-        return self._engine.note([(prompt + text,) for text in texts])
+        return [(prompt + text,) for text in texts]
 
     def _handle(self, call: Call) -> Steps:
         request = call.read(_Request)
@@ -84,15 +86,13 @@ class Embedder:
             "usage": {"prompt_tokens": found.tokens, "total_tokens": found.tokens},
             "truncated": found.truncated,
         }
-        return Reply(body, self._engine.truncation_note(len(found.truncated), len(texts)), found.tokens)
+        return Reply(body, self._truncation.note(len(found.truncated), len(texts)), found.tokens)
 
     def _encode(
         self, texts: Sequence[str], prompt: str, then: Callable[[Array], T]
     ) -> Generator[None, None, Encoded[T]]:
         first = 0 if self._embedding.include_prompt else self._engine.tokenizer.prompt_length(prompt)
-        return self._engine.encode(
-            [(prompt + text,) for text in texts], lambda tokens: then(self._vector(tokens, first))
-        )
+        return self._engine.encode(self._rows(texts, prompt=prompt), lambda tokens: then(self._vector(tokens, first)))
 
     def _vector(self, tokens: Array, first: int) -> Array:
         vector = np.concatenate(

@@ -15,7 +15,7 @@ import onnxruntime as ort
 
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Array
-from idunno.models.kinds.interface import Setup
+from idunno.models.kinds.interface import Setup, Truncation
 from idunno.runtimes.encoder import bert
 from idunno.runtimes.encoder.settings import HEADS, Settings
 from idunno.runtimes.encoder.tokens import Row, TextTokenizer, Tokens
@@ -75,17 +75,14 @@ class Engine:
         truncated = [at for at, one in enumerate(tokens) if one.is_truncated]
         return Encoded([outputs[at] for at in range(len(rows))], sum(len(one.ids) for one in tokens), truncated)
 
-    def note(self, rows: Sequence[Row]) -> str:
-        tokens = finish(self.tokenizer.encode(rows))
-        return self.truncation_note(sum(one.is_truncated for one in tokens), len(rows))
+    def truncation(self, rows_of: Callable[..., Sequence[Row]]) -> Truncation:
+        """`rows_of` takes the arguments of `predict`."""
 
-    def truncation_note(self, truncated: int, count: int) -> str:
-        which = (
-            "the input was"
-            if count == 1
-            else f"{truncated:,} of {count:,} inputs {'was' if truncated == 1 else 'were'}"
-        )
-        return f"{which} truncated to the model's limit of {self.tokenizer.tokens_max:,} tokens" if truncated else ""
+        def count(batch: object, **parameters: object) -> int:
+            rows = list(filter(self.tokenizer.may_truncate, rows_of(batch, **parameters)))
+            return sum(one.is_truncated for one in finish(self.tokenizer.encode(rows)))
+
+        return Truncation(count, self.tokenizer.tokens_max)
 
     def _run(self, rows: Sequence[Tokens]) -> list[Array]:
         ids, mask, types = np.zeros((3, len(rows), max(1, *(len(row.ids) for row in rows))), np.int64)

@@ -36,7 +36,6 @@ def load(setup: Setup) -> Predictor:
         task=settings.task,
         independent="an encoder reads each text by itself",
         execution=_described(settings),
-        note_takes_parameters=True,
     )
 
 

@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -41,6 +41,7 @@ class _Request(msgspec.Struct):
 class Reranker:
     def __init__(self, engine: Engine, settings: Settings) -> None:
         self._engine, self._activation, self._prompt = engine, ACTIVATIONS[settings.activation], settings.default_prompt
+        self._truncation = engine.truncation(self._rows)
 
     def predictor(self) -> Predictor:
         return Predictor(
@@ -48,16 +49,15 @@ class Reranker:
             "arrays",
             [TensorSpec(name, TEXT, (None,), 0, "text") for name in ("query", "document")],
             outputs=[TensorSpec("score", "float32", (None,), 0)],
-            note=lambda batch: self._engine.note(self._rows(batch["query"], batch["document"])),
+            truncation=self._truncation,
             handlers={openai.RERANK: self._handle},
         )
 
-    def _rows(self, queries: Iterable[str], documents: Iterable[str]) -> list[Row]:
-        return [(self._prompt + query, document) for query, document in zip(queries, documents, strict=True)]
+    def _rows(self, batch: Mapping[str, Any]) -> list[Row]:
+        return [(self._prompt + query, text) for query, text in zip(batch["query"], batch["document"], strict=True)]
 
     def _predict(self, batch: Mapping[str, Any]) -> Array:
-        rows = self._rows(batch["query"], batch["document"])
-        return np.concatenate(finish(self._engine.encode(rows, self._activation)).outputs)
+        return np.concatenate(finish(self._engine.encode(self._rows(batch), self._activation)).outputs)
 
     def _handle(self, call: Call) -> Steps:
         request = call.read(_Request)
@@ -80,4 +80,4 @@ class Reranker:
             "usage": {"prompt_tokens": found.tokens, "total_tokens": found.tokens},
             "truncated": found.truncated,
         }
-        return Reply(body, self._engine.truncation_note(len(found.truncated), len(texts)), found.tokens)
+        return Reply(body, self._truncation.note(len(found.truncated), len(texts)), found.tokens)

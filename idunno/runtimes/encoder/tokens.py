@@ -77,6 +77,10 @@ class TextTokenizer:
             ids[text], size = self._cut(found, 2 * self.tokens_max), size + len(clipped)
         return [self._join(row, [ids[text] for text in row], keeps_second) for row in rows]
 
+    def may_truncate(self, row: Row) -> bool:
+        """ASCII has at most a token for each character, and one for a space before the first."""
+        return sum(len(text) + 1 for text in row) > self._room(len(row)) or not all(map(str.isascii, row))
+
     def prompt_length(self, prompt: str) -> int:
         """The number of tokens before those of the text that follows it."""
         ids = self._tokenizer.encode(self._clip(prompt), add_special_tokens=False).ids

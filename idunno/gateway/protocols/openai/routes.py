@@ -6,6 +6,7 @@
 # Rule 3: a stream ends with [DONE] only if it is complete. Otherwise its last event is an error.
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
@@ -29,6 +30,7 @@ from idunno.models.openai import ENDPOINTS, RERANK, TRANSCRIPTIONS, ApiError, er
 from idunno.wire.calls import Role
 
 _OPTIONS: Final = {api: options.encode(options.Options(api=api)) for api in ENDPOINTS}
+_HALF_PAIR: Final = re.compile(rb"\\u[dD][89abAB]\w\w(?!\\u[dD][c-fC-F])")
 
 
 class _Named(msgspec.Struct):
@@ -105,7 +107,9 @@ def serve(request: Request, service: InferenceService, api: str) -> None:
     except msgspec.ValidationError as error:
         raise ApiError(f"the request must name a model: {error}", param="model") from error
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ApiError(f"the body is not valid JSON: {error}") from error
+        is_cut = _HALF_PAIR.search(opening.body)  # the parser's message does not say so
+        why = "a string has half of a surrogate pair, as after cutting a text inside an emoji" if is_cut else error
+        raise ApiError(f"the body is not valid JSON: {why}") from error
     endpoint = resolve(service, name)
     if endpoint.route.signature_pending:
         return wait_for_signature(request, partial(serve, service=service, api=api))
