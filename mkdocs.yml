@@ -25,6 +25,7 @@ nav:
       - getting-started/three-machines.md
   - Guides:
       - Deploy models:
+          - guides/hugging-face.md
           - guides/scikit-learn.md
           - guides/xgboost-and-lightgbm.md
           - guides/pytorch.md

@@ -1,7 +1,7 @@
 # Reads the requirements.txt of a model.
 #
-# Rule 1: a line names a package, and optionally extras, versions, a marker and hashes. Options,
-#         paths and URLs are refused: only a worker's operator decides where packages come from.
+# Rule 1: a line names a package, and optionally extras, versions, a marker and hashes. Paths, URLs
+#         and options but NO_DEPS are refused: a worker's operator decides where packages come from.
 # Rule 2: the one path that is allowed is that of a wheel in the model's own wheels/.
 # Rule 3: constraints are lines of the same file, because its content alone names an environment.
 from __future__ import annotations
@@ -16,6 +16,8 @@ NAME: Final = "requirements.txt"
 WHEELS: Final = "wheels/"
 CONSTRAINT: Final = "constraint: "
 """Begins a line that limits the versions of a package without installing it."""
+NO_DEPS: Final = "--no-deps"
+"""A line by which only the named packages are installed, and not what they depend on."""
 BYTES_MAX: Final = 1_000_000
 """A file with all hashes of 200 packages is a third of this size."""
 _HASH: Final = re.compile(r"\s--hash[= ]\s*(sha\d+:[0-9a-fA-F]+)")
@@ -25,8 +27,8 @@ _INSTEAD: Final = f"`pip wheel -w wheels ...` puts such packages into {WHEELS} b
 
 
 def read_requirements(content: bytes) -> list[str]:
-    """The requirements, each as a line for pip, unless it begins with CONSTRAINT or WHEELS. Raises
-    InvalidArgument, which names the line."""
+    """The requirements, each as a line for pip, unless it is NO_DEPS or begins with CONSTRAINT or
+    WHEELS. Raises InvalidArgument, which names the line."""
     found, begun, first = [], "", 1
     for number, line in enumerate([*_text(content).splitlines(), ""], 1):
         first = first if begun else number
@@ -74,6 +76,8 @@ def _requirement(line: str, number: int) -> str:
     from packaging.requirements import InvalidRequirement, Requirement
 
     where = f"{NAME}, line {number}"
+    if line == NO_DEPS:
+        return line
     if wheel := wheel_of(line):
         return WHEELS + wheel
     prefix = CONSTRAINT if line.startswith(CONSTRAINT) else ""

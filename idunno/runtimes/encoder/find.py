@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.interface import Kind
 from idunno.models.kinds.repositories import Choices, Repository, Selection
+from idunno.models.requirements import NO_DEPS
 from idunno.runtimes.encoder import modules, transformer
 from idunno.runtimes.encoder.settings import (
     CLASSIFICATION,
@@ -33,8 +34,8 @@ from idunno.runtimes.encoder.settings import (
 from idunno.runtimes.encoder.transformer import Config
 from idunno.runtimes.export import plans
 
-REQUIREMENTS: Final = ("tokenizers>=0.21,<0.24",)
-"""numpy and onnxruntime are the node's."""
+REQUIREMENTS: Final = ("tokenizers>=0.21,<0.24", NO_DEPS)
+"""numpy and onnxruntime are the node's. tokenizers needs its 15 dependencies only to download."""
 ALIASES: Final = {
     "embeddings": EMBEDDINGS,
     "sentence-similarity": EMBEDDINGS,

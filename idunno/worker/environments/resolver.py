@@ -17,7 +17,7 @@ from typing import Final
 from idunno.base.errors import ModelFailed
 from idunno.ipc.last_lines import LastLines
 from idunno.models.kinds.requirements import name_of
-from idunno.models.requirements import CONSTRAINT, WHEELS, applies, split_hashes, wheel_of
+from idunno.models.requirements import CONSTRAINT, NO_DEPS, WHEELS, applies, split_hashes, wheel_of
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -43,29 +43,31 @@ class Resolver:
     async def resolve(self, wanted: Sequence[str], pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
         """Leave the wheels in the folder, each under its hash. `pins`: versions that were chosen
         for another platform. Raises ModelFailed with pip's last lines."""
-        unchecked = await on_disk(lambda: _write_lists(wanted, pins, folder))
-        wheels = await self._find(folder, lines, is_pinned=bool(pins))
+        unchecked = await on_disk(lambda: _write_lists([line for line in wanted if line != NO_DEPS], pins, folder))
+        wheels = await self._find(folder, [NO_DEPS] if NO_DEPS in wanted else [], lines, is_pinned=bool(pins))
         await on_disk(lambda: _check_hashes(unchecked, wheels, folder))
         return wheels
 
-    async def _find(self, folder: Path, lines: LastLines, *, is_pinned: bool) -> list[Wheel]:
+    async def _find(self, folder: Path, flags: list[str], lines: LastLines, *, is_pinned: bool) -> list[Wheel]:
         brought = str(folder / BROUGHT) if await on_disk((folder / BROUGHT).exists) else ""
         alone = ""
         if brought:
             try:
-                return await self._download(folder, brought, None, LastLines())
+                return await self._download(folder, flags, brought, None, LastLines())
             except ModelFailed as error:
                 alone = str(error).partition(": ")[2]
         settings = await with_passwords(await on_disk(lambda: pip_settings(self._variables)), self._variables)
         try:
-            return await self._download(folder, brought, settings, lines)
+            return await self._download(folder, flags, brought, settings, lines)
         except ModelFailed as error:
             more = f"; with wheels/ alone: {alone}" if alone.partition(" | ")[0] not in str(error) else ""
             is_final = not is_pinned and lines.newest().startswith(NOTHING_FITS)
             raise (Unresolvable if is_final else ModelFailed)(f"{error}{more}") from error
 
-    async def _download(self, folder: Path, brought: str, index: PipSettings | None, lines: LastLines) -> list[Wheel]:
-        arguments = ["download", *OPTIONS, "--dest=wheels", f"-r{folder}/wanted.txt", f"-c{folder}/pins.txt"]
+    async def _download(
+        self, folder: Path, flags: list[str], brought: str, index: PipSettings | None, lines: LastLines
+    ) -> list[Wheel]:
+        arguments = ["download", *OPTIONS, *flags, "--dest=wheels", f"-r{folder}/wanted.txt", f"-c{folder}/pins.txt"]
         arguments += [f"--find-links={brought}"] if brought else []
         arguments += ["--no-index"] if index is None else []
         variables, read = index or PipSettings({}, [])
