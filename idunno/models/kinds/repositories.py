@@ -35,8 +35,9 @@ class Repository:
             return {}
         if self.sizes[name] > SMALL_BYTES_MAX:
             raise InvalidArgument(f"{name} of {self.name} has more than {SMALL_BYTES_MAX >> 20} MiB")
+        content = self.read(name)
         try:
-            return json.loads(self.read(name))
+            return json.loads(content)
         except (ValueError, RecursionError) as error:
             raise InvalidArgument(f"{name} of {self.name} is not valid JSON: {error}") from error
 

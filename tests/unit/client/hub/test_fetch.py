@@ -7,7 +7,7 @@ import os
 import sys
 
 import pytest
-from huggingface_hub import constants, file_download
+from huggingface_hub import HfApi, constants, file_download
 
 from idunno.base.errors import Exhausted, InvalidArgument, NotFound, PermissionDenied, Unavailable
 from idunno.client.hub import downloads
@@ -57,6 +57,9 @@ def hub(tmp_path, monkeypatch):
         }
         for name, value in settings.items():
             monkeypatch.setattr(constants, name, value)
+        monkeypatch.setattr(file_download, "HUGGINGFACE_CO_URL_TEMPLATE", template, raising=False)  # below 1.0
+        assert file_download.hf_hub_url("org/toy", "file").startswith(hub.url)
+        assert HfApi().endpoint == hub.url
         yield hub
     sys.modules.pop("toy_kind", None)
 
