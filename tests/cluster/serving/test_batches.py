@@ -103,6 +103,8 @@ def test_each_line_is_answered_as_a_live_request(cluster):
         if live[0] == 200:
             live[1]["data"][0]["embedding"] = pytest.approx(live[1]["data"][0]["embedding"], abs=1e-5)
         assert (found["response"]["status_code"], found["response"]["body"]) == live
+    size = len(call(cluster, f"GET /v1/files/{batch['output_file_id']}/content")[1])
+    assert call(cluster, f"GET /v1/files/{batch['output_file_id']}")[1]["bytes"] == pytest.approx(size, rel=0.1)
     job = batch["id"].removeprefix("batch_")
     assert (cluster.job(job)["done"], cluster.job(job)["errors"]) == (len(requests), 2)
     assert '"query":"r59"' in cluster.look("results", job).replace(" ", "")

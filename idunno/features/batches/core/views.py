@@ -4,6 +4,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord
 from idunno.coordinator.state_machine.state.leaps import time_after
 from idunno.coordinator.state_machine.state.ledger import FINISHED
@@ -15,7 +16,7 @@ from idunno.models.openai import GENERATING
 WINDOW_MS: Final = 86_400_000
 WINDOW_END: Final = "the end of its completion window"
 """The actor that cancels a batch which has expired. No user can have this name."""
-LINE_BYTES: Final = 200
+LINE_BYTES: Final = 160
 """About what a line of a result file has beside the stored result."""
 
 
@@ -101,8 +102,8 @@ def result_file(machine: ClusterStateMachine, job: JobRecord, kind: str) -> File
     """Its size is an estimate from the first tasks, since its lines are made when it is read."""
     counts, size, rows = _counts(machine, job), 0, 0
     for _, task in zip(range(100), machine.ledger.ended(job.job), strict=False):
-        if task.output is not None and task.done:
-            size, rows = size + task.output.size, rows + task.done
+        if task.done and (stored := machine.namespace.find(output_name(job.job, task.task))) is not None:
+            size, rows = size + stored.size, rows + task.done
     size = counts.completed * (LINE_BYTES + size // max(1, rows)) if kind == OUTPUT else counts.failed * 2 * LINE_BYTES
     expires_s = time_after(machine.leaps, job.finished_ms, results_kept_ms(job)) // 1000
     name = f"{BATCH}{job.job}_{kind}.jsonl"

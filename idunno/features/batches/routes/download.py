@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -14,6 +15,7 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import Cancelled, Corrupt, InvalidArgument
 from idunno.client.api import Cluster
 from idunno.client.connection.base import REQUEST_S
+from idunno.client.files.transfer import several
 from idunno.features.batches.api import FileSource
 from idunno.features.batches.core import lines
 from idunno.gateway.http.connection import HTTP_1_0
@@ -22,6 +24,9 @@ from idunno.scheduler.api.calls import OUTPUTS, JobRequest, OutputInfo
 
 PIECE_BYTES: Final = 128 * 1024
 """Converted in one turn of the loop: about a millisecond."""
+PARTS_AT_ONCE: Final = 16
+SMALL_PART_BYTES: Final = 1024 * 1024
+"""So many such parts are fetched together, since round trips take longer than their bytes."""
 RESULT_BYTES_MAX: Final = 256 * 1024 * 1024
 """As for a live response."""
 CONTENT_TYPE: Final = b"application/octet-stream"
@@ -64,13 +69,27 @@ class Download:
             wanted = JobRequest(self._job, first=parts[-1].last if parts else 0, columnar=True)
             page = await self._cluster.session.call(OUTPUTS, wanted, timeout_s=REQUEST_S)
             parts, more = parts + page.outputs, page.more
-        for part in parts:
-            if part.name and (part.errors if wants_errors else part.errors < part.last - part.first):
-                await self._part(part, wants_errors=wants_errors)
+        stored = [one for one in parts if one.name and one.errors != (0 if wants_errors else one.last - one.first)]
+        for at in range(0, len(stored), PARTS_AT_ONCE):
+            some = stored[at : at + PARTS_AT_ONCE]
+            contents = await several((0, partial(self._read_small, part)) for part in some)
+            for part, content in zip(some, contents, strict=True):
+                await self._part(part, content, wants_errors=wants_errors)
         if wants_errors:
             await self._unanswered(parts)
 
-    async def _part(self, part: OutputInfo, *, wants_errors: bool) -> None:
+    async def _read_small(self, part: OutputInfo) -> Buffer | None:
+        if part.size > SMALL_PART_BYTES:
+            return None
+        content = bytearray()
+
+        async def keep(offset: int, piece: Buffer) -> None:
+            content.extend(piece)
+
+        await self._cluster.file_client.get(part.name, keep)
+        return content
+
+    async def _part(self, part: OutputInfo, content: Buffer | None, *, wants_errors: bool) -> None:
         errors = 0
 
         def convert(line: bytes) -> bytes:
@@ -82,7 +101,7 @@ class Download:
             )
 
         self._row, sink = part.first, self._sink(convert, RESULT_BYTES_MAX)
-        await self._cluster.file_client.get(part.name, sink)
+        await (self._cluster.file_client.get(part.name, sink) if content is None else sink(0, content))
         if (self._row, errors) != (part.last, part.errors):
             raise Corrupt(f"the results of task {part.task} do not match its rows: see `idunno results {self._job}`")
 

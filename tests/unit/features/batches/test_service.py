@@ -157,7 +157,8 @@ async def test_an_expired_batch_keeps_its_answers_and_then_only_its_record(node)
 
 
 @pytest.mark.parametrize("third", [None, b'{"query":"r4","output":1}\n', b"not\njson\n"])
-async def test_a_download_that_breaks_does_not_end_properly(node, third):
+async def test_a_download_that_breaks_does_not_end_properly(node, third, monkeypatch):
+    monkeypatch.setattr("idunno.features.batches.routes.download.PARTS_AT_ONCE", 1)
     await node.begin()
     node.complete(2, third or b"lost")
     node.contents.pop(small_block(b"lost").block, None)
