@@ -8,8 +8,8 @@ import transformers
 from huggingface_hub import snapshot_download
 
 from idunno.runtimes.encoder.transformer import BERTS, WORD_PIECES
-from tests.models import encoder_cases as cases
 from tests.models.conftest import CLOSE
+from tests.models.encoders import cases
 from tests.support.python_models import serve  # noqa: F401
 
 TOKENIZERS = dict.fromkeys(WORD_PIECES, "sentence-transformers/all-MiniLM-L6-v2") | {

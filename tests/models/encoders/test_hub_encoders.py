@@ -18,8 +18,8 @@ from idunno.runtimes.encoder import transformer
 from idunno.runtimes.encoder.engine import finish
 from idunno.runtimes.encoder.settings import CLASSIFICATION, EMBEDDINGS, ENTITIES, RANKING, ZERO_SHOT, read
 from idunno.runtimes.encoder.tokens import TextTokenizer
-from tests.models import encoder_cases as cases
 from tests.models.conftest import CLOSE
+from tests.models.encoders import cases
 from tests.support.python_models import serve  # noqa: F401
 
 MINILM = "sentence-transformers/all-MiniLM-L6-v2"
