@@ -48,6 +48,7 @@ class Calls:
     """`on_step` is called before each step."""
 
     def __init__(self, on_step: Callable[[], None] = lambda: None) -> None:
+        self._job_stepped_s = 0.0  # a job's calls queue behind each other, so all count as heard with any
         self._open: dict[int, OpenCall] = {}
         self._woken, self._on_step, self._opened_s = threading.Event(), on_step, 0.0
 
