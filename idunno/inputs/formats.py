@@ -123,7 +123,9 @@ def _for_model(reader: Reader, source: _Input) -> Reader:
 def _typed(source: _Input, table: Reader, want: ColumnSpec) -> Reader:
     """A text file or a sheet, whose strings may be numbers, for a model that takes any columns."""
     is_pandas = source.signature.typed and takes_frame(source.signature)
-    reading = Reading(parses=True, markers=MISSING_MARKERS if is_pandas else (), dates=is_pandas)
+    reading = Reading(
+        parses=not source.signature.stepwise, markers=MISSING_MARKERS if is_pandas else (), dates=is_pandas
+    )
     return Typed(table, source.signature, reading, source.plan.schema, want.names)
 
 

@@ -45,7 +45,8 @@ class Wait(enum.Enum):
 
 
 WAIT: Final = Wait.WAIT
-"""A handler yields this if another thread does its work. It is resumed after `Call.wake`."""
+"""A handler yields this if another thread does its work. It is resumed after `Call.wake`, and
+may be resumed earlier."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +60,8 @@ class Call:
     """Any thread may call it."""
     is_live: bool = True
     """False: it is part of a job, and should leave room for live requests."""
+    row: Any = None
+    """The row that a stepwise model is to predict. One that is a file is also in `file`."""
 
     def read(self, fields: type[T]) -> T:
         """The body as a struct. Raises ApiError."""
@@ -81,7 +84,7 @@ class Reply:
     completion_tokens: int = 0
 
 
-Steps: TypeAlias = Generator[dict[str, Any] | Wait | None, None, Reply]
+Steps: TypeAlias = Generator[dict[str, Any] | str | Wait | None, None, Reply]
 """It yields an event of a streamed response, WAIT, or None after a part of its computation."""
 Handler: TypeAlias = Callable[[Call], Steps]
 

@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -57,11 +57,12 @@ class Plan(msgspec.Struct, frozen=True, omit_defaults=True):
     one_call: bool = False  # the rows of a task belong together
     index: Index | None = None
     schema: tuple[Column, ...] | None = None  # for a DataFrame
+    task_rows: int = 0  # the size of a stepwise model's tasks; 0: their time decides it
 
 
 def encode(plan: Plan) -> bytes:
     content = msgspec.msgpack.encode(plan)
-    return content if len(content) <= BYTES_MAX else encode(Plan(plan.verdict, plan.one_call))
+    return content if len(content) <= BYTES_MAX else encode(msgspec.structs.replace(plan, index=None, schema=None))
 
 
 def decode(content: bytes) -> Plan:
@@ -70,3 +71,15 @@ def decode(content: bytes) -> Plan:
         return msgspec.msgpack.decode(content, type=Plan) if content else Plan()
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise InvalidArgument(f"the job's plan cannot be read: {error}") from error
+
+
+class _Size(msgspec.Struct):
+    task_rows: Annotated[int, msgspec.Meta(ge=0)] = 0
+
+
+def task_rows(content: bytes) -> int:
+    """`Plan.task_rows`, without the cost of the rest. An invalid plan fails the job's tasks."""
+    try:
+        return msgspec.msgpack.decode(content, type=_Size).task_rows if content else 0
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return 0

@@ -170,6 +170,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     created_s: int = 0  # of a model with endpoints: the Unix time of its first load
     probes: tuple[tuple[float, ...], ...] = ()  # an embedding model's vectors of a few fixed texts
     stepwise: bool = False  # a row may take hours, and runs in short steps
+    concurrency: int = 1  # how many such rows run at once
 
     @property
     def image(self) -> ImagePreprocessing | None:

@@ -8,11 +8,12 @@
 #         check their own rows, and only their verdict is stored.
 from __future__ import annotations
 
+import dataclasses
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import msgspec
 import numpy as np
@@ -47,7 +48,7 @@ from idunno.ipc.inference import (
 )
 from idunno.ipc.packets import Bytes, Packets, close_all
 from idunno.models import options, parameters
-from idunno.models.openai import PREDICT, ApiError, Call, Handler, Reply, Steps
+from idunno.models.openai import PREDICT, ApiError, Call, Handler, Reply, Steps, status_of
 from idunno.models.signature import TEXT, Signature, batching_note, rules_of
 from idunno.runner import invocations, tensors
 from idunno.runner.batching import merging
@@ -160,11 +161,13 @@ class RequestHandler:
                 batch = self._read_batch(request, data, model)
                 if batch.errors:
                     raise batch.errors[0]
-                if model.signature.streams and batch.rows == [1]:
+                if model.signature.streams and batch.rows == [1] and not model.signature.stepwise:
                     self._streams.open(request.stream, model.stream(batch.groups[0][0]), began_s)
                     notes = batch.notes
                 elif request.step == "try":  # fall back to an ordinary response
                     return self._run_batch(request, data, began_s)
+                elif model.signature.stepwise:
+                    raise InvalidArgument("a node of an earlier release cannot stream from this model: ask another")
                 elif model.signature.streams:
                     raise InvalidArgument(f"a stream takes one input, but the request has {batch.rows[0]}")
                 else:
@@ -394,18 +397,27 @@ class RequestHandler:
 
 def _predict_in_steps(model: Model, chosen: options.Options, call: Call) -> Steps:
     """`call` has the body of an ordinary request as its file."""
-    assert isinstance(model, PredictorModel) and model.row_handler is not None  # noqa: PT018 - it is stepwise
-    declared = model.signature.parameters
-    params = model.params = parameters.of_request(declared, chosen)
+    assert isinstance(model, PredictorModel)
+    declared, step = model.signature.parameters, call.body.get("step")
+    model.params = parameters.of_request(declared, chosen)
     groups, note = parse_body(memoryview(call.file), str(call.body.get("kind", "")), model, chosen)
-    files, outputs = [file for group in groups for file in group.rows[model.signature.inputs[0].name]], []
-    for row, file in enumerate(files):
+    note = "; ".join(filter(None, (note, parameters.ignored_note((one.name for one in declared), chosen.offered))))
+    rows = model.stepwise_rows(groups)
+    count = len(rows.rows)
+
+    def fail(row: int, error: IdunnoError) -> NoReturn:
+        raise ApiError(row_error(str(error), row, count), status_of(error)) from error
+
+    if step is not None and model.signature.streams and count == 1:
         try:
-            outputs.append((yield from model.row_handler(Call(dict(params), file, call.wake))).body)
-        except ApiError as error:
-            raise ApiError(row_error(str(error), row, len(files)), error.http_status) from error
-    ignored = parameters.ignored_note((one.name for one in declared), chosen.offered)
-    return Reply({"outputs": outputs}, "; ".join(filter(None, (note, ignored))))
+            return dataclasses.replace((yield from rows.stream(call)), body=None, note=note)
+        except IdunnoError as error:
+            fail(0, error)
+    if step == "open":
+        raise InvalidArgument(f"a stream takes one input, but the request has {count}")
+    replies = [reply for _, reply in sorted((yield from rows.replies(call, fail)).items())]
+    tokens = sum(one.prompt_tokens for one in replies), sum(one.completion_tokens for one in replies)
+    return Reply({"outputs": [one.body for one in replies]}, note, *tokens)
 
 
 def _encode_resized(

@@ -36,7 +36,7 @@ from idunno.client.tables.formats import JSON_LINES, format_of, new_table
 from idunno.features.tracing.client import join_trace
 from idunno.models import options, parameters, results
 from idunno.models.options import Options
-from idunno.models.signature import declares_tensors, takes_files
+from idunno.models.signature import takes_files
 from idunno.scheduler.api.calls import (
     CANCEL,
     FORGET,
@@ -261,12 +261,8 @@ class Jobs(Models):
                 path.stat()  # before the model is looked up, so that a mistyped path is reported first
                 source = path.absolute()
         serving = await self._check_deployed(model, deadline)
-        is_needed = bool(params) or not declares_tensors(serving.runtime)
-        declared = await self._stored_signature(serving, deadline) if is_needed else None
-        if params and declared is not None and declared.typed:
+        if params and (declared := await self._stored_signature(serving, deadline)) is not None and declared.typed:
             parameters.bind(declared.parameters, params)  # before the upload
-        if declared is not None and declared.stepwise:
-            batch_size = batch_size or 1  # the time of one row says nothing about the next
         job = new_request()
         if stored is not None:
             kind = kind_of_stored(stored)

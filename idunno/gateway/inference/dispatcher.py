@@ -27,7 +27,16 @@ from idunno.gateway.channels.outbound import OutboundPeers
 from idunno.gateway.inference.core.demand import Meter
 from idunno.gateway.inference.core.parts import RequestPart
 from idunno.gateway.inference.core.queue import BATCH_S
-from idunno.gateway.inference.core.request import InferenceRequest, Load, ModelRoute, Pin, Relayed, RoundTrip, digest
+from idunno.gateway.inference.core.request import (
+    Body,
+    InferenceRequest,
+    Load,
+    ModelRoute,
+    Pin,
+    Relayed,
+    RoundTrip,
+    digest,
+)
 from idunno.gateway.inference.core.routing import PeakLatency
 from idunno.gateway.inference.core.stream import StepRequest
 from idunno.gateway.inference.pool import BYPASS_AFTER, ReplicaPool
@@ -63,6 +72,7 @@ class Dispatcher:
         self._poison: dict[bytes, tuple[float, str]] = {}  # by request digest: expiry time, crash reason
         self._sweep_timer: asyncio.TimerHandle | None = None  # set while any request is unfinished
         self._meter, self._demand_due = Meter(), 0.0
+        self.run_in_steps: Callable[[InferenceRequest], None]
         self.inbound = InboundPeers(self.submit)
         self.outbound = OutboundPeers(link.fetch_invitation, self._on_replicas_changed, link.rng)
 
@@ -81,6 +91,9 @@ class Dispatcher:
             pool = self._pool_for(request)
             if type(request) is StepRequest:
                 is_sent = pool.place_stream(request, self._loop.time())
+            elif pool.is_stepwise and type(request.content) is Body:
+                self.run_in_steps(request)
+                return
             else:
                 is_sent = (is_bundle or pool.singles >= BYPASS_AFTER) and pool.send_unqueued(request, self._loop.time())
             if not is_sent:
@@ -271,6 +284,7 @@ class Dispatcher:
         target = None if route is None else route.of(pool.key[1])
         pool.remote_nodes = () if target is None else target.remote_nodes
         pool.queue.signature = None if target is None else target.signature
+        pool.is_stepwise = target is not None and target.is_stepwise
 
     def _scheduled_flush(self, pool: ReplicaPool) -> None:
         pool.flush_scheduled = False

@@ -36,7 +36,7 @@ class ReplicaPool:
         self.channels: dict[int, LocalChannel] = {}
         self.idle: list[LocalChannel] = []
         self.remote_nodes: tuple[str, ...] = ()  # other nodes that may have a process for this version
-        self.flush_scheduled = False
+        self.is_stepwise = self.flush_scheduled = False
         self.reported_stuck = 0  # the number of stuck local channels, as announced to other gateways
         self.batches = 0
         self.singles = 0  # consecutive batches with a single request that did not wait

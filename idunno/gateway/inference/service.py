@@ -29,6 +29,7 @@ from idunno.gateway.inference.core.packing import packer
 from idunno.gateway.inference.core.request import Backend, Body, ModelRoute, Outputs, PackedRows, RoundTrip, deadline_s
 from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, Counts, RequestStats
 from idunno.gateway.inference.core.stream import Stream, StreamedRequest, Streams, Timer
+from idunno.ipc.inference import Step
 from idunno.models.openai import PREDICT
 from idunno.scheduler.api.calls import Streaming
 from idunno.scheduler.state.printed_lines import without_lines
@@ -103,6 +104,7 @@ class InferenceService:
         self.applications = Applications(backend, self.cache, clock, _later)
         self.streams = Streams(backend, clock, _later, rng.getrandbits(62))
         self.calls = Calls(backend, clock, _later, rng.getrandbits(62))
+        backend.run_in_steps = self.calls.predict
         self.clashes: frozenset[tuple[str, str]] = frozenset()
         """Aliases that hide a name of another owner, each with that name (base/aliases.py)."""
         self._models: dict[str, ModelEndpoint] = {}
@@ -114,10 +116,10 @@ class InferenceService:
         endpoint = request.endpoint
         try:
             if streaming != "no" and endpoint.may_stream:
-                self._stream(request, streaming)
+                self._stream(request, "open" if streaming == "required" else "try")
             elif streaming == "required":
                 raise InvalidArgument(f"{request.model} does not stream: only a model with a `stream` generator does")
-            elif endpoint.is_stepwise and request.values:
+            elif endpoint.is_stepwise:
                 self.call(request, PREDICT)
             elif endpoint.plan is not None and not request.version:
                 run = self.applications.submit(request, endpoint.plan, max_age_s)
@@ -133,7 +135,10 @@ class InferenceService:
             request.finished = True
             request.refuse(error)
 
-    def _stream(self, request: ClientRequest, streaming: Streaming) -> None:
+    def _stream(self, request: ClientRequest, step: Step) -> None:
+        if request.endpoint.is_stepwise:
+            self.call(request, PREDICT, step)
+            return
         endpoint, body, version = request.endpoint, request.content, request.version
         assert isinstance(body, Body), "the model's process reads the input of a stream"
         if endpoint.plan is not None and not version:
@@ -141,9 +146,9 @@ class InferenceService:
         elif not request.skips_breaker:
             endpoint.breaker.check(request.model, request.started)
         request.operation = stream = self.streams.add(request, version)
-        stream.start(body, "open" if streaming == "required" else "try")
+        stream.start(body, step)
 
-    def call(self, request: ClientRequest, api: str) -> None:
+    def call(self, request: ClientRequest, api: str, step: Step | None = None) -> None:
         """Submit a request for this endpoint of the OpenAI API. It ends with an Answered."""
         endpoint, version = request.endpoint, request.version
         try:
@@ -157,7 +162,7 @@ class InferenceService:
             request.refuse(error)
         else:
             request.version = version
-            request.operation = call = self.calls.add(request, api, version, endpoint.deadline_s)
+            request.operation = call = self.calls.add(request, api, version, step)
             call.start()
 
     def resolve(self, name: str) -> ModelEndpoint:

@@ -65,7 +65,7 @@ def column_spec(signature: Signature, options: Options = NO_OPTIONS) -> ColumnSp
     model = ", ".join(map(str, specs))
     is_nested = sizes.count(None) > 1 or any(None in spec.row_shape and len(spec.row_shape) > 1 for spec in specs)
     if options.column:
-        if len(specs) > 1 or text_mask != (True,) or width not in (1, None):
+        if not signature.stepwise and (len(specs) > 1 or text_mask != (True,) or width not in (1, None)):
             raise InvalidArgument(f"--column picks the text for a model of one string, but the model takes {model}")
         names, width, is_nested = (options.column,), 1, False
     inputs = tuple(spec.name for spec in specs)

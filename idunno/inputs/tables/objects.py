@@ -51,6 +51,7 @@ class Objects:
         if self._is_raw:
             declared = {column.name for column in signature.schema}
             self._dropped = frozenset(() if want.keep_all or want.names else self.kept) - declared
+            self._chosen = want.names[0] if want.is_chosen else ""
             self.keys = tuple(name for name in self._fields if name not in self._dropped)
             return
         if not records:
@@ -74,6 +75,8 @@ class Objects:
         """The value that the model gets for an object; any other value stays as it is."""
         if not isinstance(value, dict):
             return value
+        if self._is_raw and self._chosen:
+            return value[self._chosen] if self._chosen in value else Bad(f"has no field {self._chosen}")
         if self._is_raw:
             return {name: cell for name, cell in value.items() if name not in self._dropped} if self._dropped else value
         try:

@@ -41,6 +41,7 @@ BUILT_IN: Final = {
     "xgboost": "idunno.runtimes.boosters.find:XGBOOST",
     "lightgbm": "idunno.runtimes.boosters.find:LIGHTGBM",
     "sklearn": "idunno.runtimes.sklearn.find:KIND",
+    "gguf": "idunno.runtimes.gguf.find:KIND",
     "whisper": "idunno.runtimes.whisper.find:KIND",
     "encoder": "idunno.runtimes.encoder.find:KIND",
 }

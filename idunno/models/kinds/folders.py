@@ -32,7 +32,7 @@ def repository_at(path: Path) -> Repository:
     folder = _folder_of(path)
     sizes = {one.relative_to(folder).as_posix(): one.stat().st_size if one.exists() else 0 for one in paths}
     listed = {name: size for name, size in sizes.items() if is_listed(name)}
-    return Repository(str(path), listed, lambda name: whole(folder / name).read_bytes())
+    return Repository(str(path), listed, lambda name: whole(folder / name).read_bytes(), folder=folder)
 
 
 def with_own_files(path: Path, selected: Iterable[str]) -> list[ModelFile]:

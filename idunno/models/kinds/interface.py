@@ -157,8 +157,10 @@ class Predictor:
     truncation: Truncation | None = None
     """For a model that reads only a part of a long input. It takes the place of `note`."""
     stepwise: bool = False
-    """For files that may take hours each: `predict` is a Handler. Its Call has one file and the
-    parameters, and the body of its Reply, a dict, is the output."""
+    """For rows that may take hours each: `predict` and `stream` are Handlers. A Call has one row,
+    and the parameters as its body. The body of the Reply is the output, and events are chunks."""
+    concurrency: int = 1
+    """How many rows a stepwise model works on at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,3 +176,7 @@ class Kind:
     select: Callable[[Repository, Choices], Selection | None] | None = None
     """As `find`, for a repository on the hub or in a folder. It is tried if no kind's `find`
     recognises a path."""
+    listens: bool = False
+    """Its engine does not start without a Unix socket, so the sandbox lets it listen on one."""
+    one_process: bool = False
+    """Its engine shares the cores among requests itself, so one process gets all of them."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
@@ -28,6 +29,8 @@ class Repository:
     """The content of a small file."""
     task: str = ""
     """The hub's `pipeline_tag`. It is only a hint, and a folder has none."""
+    folder: Path | None = None
+    """Where its files are, if they are on this machine."""
 
     def json(self, name: str) -> Any:
         """A configuration file; {} if there is none. Raises InvalidArgument."""

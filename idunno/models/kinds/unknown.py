@@ -19,7 +19,6 @@ WORKAROUNDS: Final = {
     ".ckpt": _WEIGHTS,
     ".tflite": "export it with `python -m tf2onnx.convert --tflite FILE --output model.onnx`",
     ".cbm": "export it with model.save_model('model.onnx', format='onnx')",
-    ".gguf": "language models in this format are not served yet",
     ".ipynb": "save the model in the notebook, and deploy that file",
     **dict.fromkeys((".zip", ".tar", ".gz", ".tgz"), "extract it, and deploy the folder"),
 }

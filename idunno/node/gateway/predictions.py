@@ -107,9 +107,7 @@ class RpcPredictions:
         application = None if request.version else self._machine.applications.find(request.model)
         owner = None if application else self._machine.registry.get(request.model).owner
         models = [variant.model for variant in variants(application)] or [request.model]
-        routes = list(map(self._gateway.route, models))
-        is_stepwise = application is None and routes[0] is not None and routes[0].is_stepwise
-        if request.may_wait and (needs_s := DEADLINE_MAX_S if is_stepwise else deadline_s(routes)) > DEADLINE_S:
+        if request.may_wait and (needs_s := deadline_s(map(self._gateway.route, models))) > DEADLINE_S:
             return Prediction(request.model, 0, 0, needs_s=needs_s)
         is_replay = actor.role is Role.NODE  # of a durable request, whose sender will read the error
         forwarded = RpcRequest(

@@ -76,6 +76,8 @@ DRAIN_S: Final = 1.5
 """The time that a draining channel has to finish its batch. The node has 10 s to stop."""
 STREAM_DRAIN_S: Final = 60.0
 """The same for open streams. A node that stops ends its gateway first, and so does not wait."""
+CALL_DRAIN_S: Final = 600.0
+"""The same for requests of the OpenAI API: the timeout of its clients."""
 START_S: Final = 5.0
 """How long an RPC waits for a gateway that is restarting. Then the client tries another node."""
 READS_MAX: Final = 16
@@ -121,7 +123,7 @@ class GatewaySupervisor:
         self._unsent_channels: dict[int, ProcessChannel] = {}
         self._draining: set[int] = set()  # channel numbers, until their processes have ended
         self._sync_timer: asyncio.TimerHandle | None = None
-        self._drain_waits: dict[int, tuple[asyncio.Event, asyncio.Timeout]] = {}
+        self._drain_waits: dict[int, tuple[asyncio.Event, asyncio.Timeout, float]] = {}
         # The batches sent to the gateway, by id.
         self._pending_batches: dict[int, asyncio.Future[tuple[Predicted, bytes]]] = {}
         self._last_batch_id, self._last_message_s = 0, 0.0
@@ -250,7 +252,9 @@ class GatewaySupervisor:
     async def channel_closes(self, channel: ProcessChannel) -> None:
         self._unsent_channels.pop(channel.number, None)
         self._draining.add(channel.number)
-        drained, timeout = self._drain_waits[channel.number] = asyncio.Event(), asyncio.timeout(DRAIN_S)
+        drained, timeout = asyncio.Event(), asyncio.timeout(DRAIN_S)
+        has_calls = channel.signature is not None and channel.signature.endpoints
+        self._drain_waits[channel.number] = drained, timeout, CALL_DRAIN_S if has_calls else STREAM_DRAIN_S
         try:
             if self._send(ChannelCloses(channel.number)):
                 async with timeout:
@@ -317,7 +321,7 @@ class GatewaySupervisor:
         """Drop what was in flight in both directions."""
         self._outbox.clear()
         self.rpcs.on_gateway_exit()
-        for drained, _ in self._drain_waits.values():
+        for drained, _, _ in self._drain_waits.values():
             drained.set()
         waiting, self._pending_batches = self._pending_batches, {}
         for future in waiting.values():
@@ -392,11 +396,11 @@ class GatewaySupervisor:
     def _handle_packet(self, packet: Packet) -> None:
         match from_gateway(packet.head):
             case ChannelFree(number=number, later=later) if number in self._drain_waits:
-                drained, timeout = self._drain_waits[number]
+                drained, timeout, streams_s = self._drain_waits[number]
                 if not later:
                     drained.set()
                 elif not timeout.expired():
-                    timeout.reschedule(asyncio.get_running_loop().time() + STREAM_DRAIN_S)
+                    timeout.reschedule(asyncio.get_running_loop().time() + streams_s)
             case LogLine() as line:
                 fields = {f"gateway_{name}": text for name, text in line.fields.items()}
                 log.log(line.level, "%s", line.text, extra=fields)

@@ -59,7 +59,7 @@ class _Line:
     due_s: float = 0.0
 
 
-def plan(path: str, rules: str) -> Counted:
+def plan(path: str, rules: str, task_rows: int = 0) -> Counted:
     """Raises InvalidArgument."""
     rows, offsets, count, size = [0], [0], 0, os.path.getsize(path)
     with open(path, "rb") as file:
@@ -68,7 +68,7 @@ def plan(path: str, rules: str) -> Counted:
                 rows.append(count)
                 offsets.append(offset)
     index = plans.Index(rows, offsets, []) if rows[-1] == count else plans.Index([*rows, count], [*offsets, size], [])
-    return Counted(count, rules, plan=plans.encode(plans.Plan(index=index)))
+    return Counted(count, rules, plan=plans.encode(plans.Plan(index=index, task_rows=task_rows)))
 
 
 def _lines(file: IO[bytes]) -> Iterator[bytes]:

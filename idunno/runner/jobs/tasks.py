@@ -12,20 +12,20 @@ from msgspec.structs import replace
 from idunno.base.errors import Cancelled, IdunnoError, InvalidArgument
 from idunno.base.latency import TimingTotal
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import HEAD_ROWS, Bad, Budget, Chunk, Planned, Reader
+from idunno.inputs.common.rows import HEAD_ROWS, Budget, Chunk, Planned, Reader
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc.chunk_size import ChunkSize
 from idunno.ipc.control import SOURCES_MAX, Count, Counted, Ran, Run
 from idunno.models import options, parameters, plans, results
-from idunno.models.openai import Handler
+from idunno.models.openai import GENERATING, Handler
 from idunno.models.plans import FOUND_LATE, Plan
 from idunno.models.signature import Signature, batching_note, call_timeout_s, row_size, rules_of
 from idunno.runner.batching import merging
 from idunno.runner.batching.invariance import SORTED
 from idunno.runner.batching.rejections import ALONE_MAX, is_oom
 from idunno.runner.interface.calls import SLICE_S, handler_of
-from idunno.runner.interface.model import BatchRejected, Model, Rejected, Resized, Results, RowOutput
+from idunno.runner.interface.model import BatchRejected, Model, Rejected, Resized, Results
 from idunno.runner.jobs import api_lines, encoding, verdicts
 from idunno.runner.jobs.tally import Tally
 from idunno.runner.jobs.task_output import TaskOutput
@@ -82,7 +82,8 @@ class Tasks:
         model, stored = self._model, self._model.signature
         if api := options.decode(request.options).api:
             self._handler(api)
-            counted: Counted = self._in_thread(lambda: api_lines.plan(request.path, request.rules))
+            size = stepwise.task_rows(stored) if api in GENERATING else 0
+            counted: Counted = self._in_thread(lambda: api_lines.plan(request.path, request.rules, size))
             return counted
         params = parameters.bind(stored.parameters, options.decode(request.options).params)
         rules = rules_of(stored) if request.rules else ""
@@ -109,6 +110,7 @@ class Tasks:
         if is_shared and found.batched is not None:
             model.signature = found
         plan = verdicts.with_verdict(plan, found) if request.may_plan else Plan()
+        plan = replace(plan, task_rows=stepwise.task_rows(stored)) if request.may_plan else plan
         apart = batching_note(found) if count > 1 and not plan.one_call else ""
         if model.signature.batched and found.batched is False and not request.may_plan:
             apart = "the model's rows affect each other, but are split: `idunno upgrade` allows one call for a job"
@@ -180,7 +182,7 @@ class Tasks:
     def _takes_any(self, source: Reader, first: int, task: Run, plan: Plan, params: dict[str, Any]) -> bool:
         """Whether the rest of a task is worth running, although the model has rejected all rows so
         far. Finding out that each of thousands fails would keep other jobs waiting for minutes."""
-        step = (task.last - first) // ALONE_MAX
+        step = 0 if self._model.signature.stepwise else (task.last - first) // ALONE_MAX
         for row in range(first, task.last, step) if step > 1 else ():
             if self._pause():
                 raise Cancelled("the task was cancelled")
@@ -222,26 +224,28 @@ class Tasks:
         chunk = _read(source, first, last if known_error is None else first + 1, budget)
         if known_error is not None:
             return 1, chunk, Results({}, {0: Rejected(known_error, known_error)})
-        if isinstance(self._model, PredictorModel) and self._model.row_handler is not None:
-            return 1, chunk, Results.of_rows([self._predict_in_steps(self._model.row_handler, chunk)])
+        if isinstance(self._model, PredictorModel) and self._model.signature.stepwise:
+            return len(chunk.ids), chunk, self._predict_in_steps(self._model, chunk)
         return len(chunk.ids), chunk, self._model.predict_columns(chunk, task.rules)
 
-    def _predict_in_steps(self, handler: Handler, row: Chunk) -> RowOutput | Bad:
+    def _predict_in_steps(self, model: PredictorModel, chunk: Chunk) -> Results:
         def between() -> None:
             self._slicer.on_chunk(SLICE_S, time.monotonic())
             if self._pause():
                 raise Cancelled("the task was cancelled")
 
-        signature, params = self._model.signature, self._model.params
-        groups, bad = self._in_thread(lambda: feeds(row, signature))
-        return (
-            bad[0] if bad else stepwise.run_row(handler, groups[0].rows[signature.inputs[0].name][0], params, between)
-        )
+        signature, params = model.signature, model.params
+        groups, bad = self._in_thread(lambda: feeds(chunk, signature))
+        model.params = params  # an online request may have replaced them
+        positions = [position for group in groups for position in group.indices]
+        found = dict(zip(positions, model.stepwise_rows(groups).run(between), strict=True)) | bad
+        return Results.of_rows([found[position] for position in range(len(chunk.ids))])
 
     def _chunk_rows(self) -> int:
         """How many rows to read and run next."""
         model = self._model
-        if model.signature.batched is None:  # more rows make the check more reliable
+        # More rows make the check more reliable, and a stepwise model pauses within a chunk.
+        if model.signature.batched is None or model.signature.stepwise:
             return model.rows_max
         batch, seconds = model.signature.batch or 1, self._slicer.chunk_s(time.monotonic())
         return min(model.rows_max, -(-self._chunk_size.rows(seconds) // batch) * batch)

@@ -32,7 +32,6 @@ from idunno.models.invocations import encode_error
 from idunno.models.kinds import entry_of, import_object, kind, settings_of
 from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
 from idunno.models.kinds.requirements import excluded_by_python
-from idunno.models.openai import Handler
 from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_frame, takes_raw
 from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import ROWS_MAX, BatchedModel, metadata_files, rows_max
@@ -122,12 +121,13 @@ class PredictorModel(BatchedModel):
     def __init__(self, kind: str, predictor: Predictor, setup: Setup) -> None:
         self._predictor, self._folder, self._watchdog = predictor, setup.folder, setup.watchdog
         self.handlers, self.truncation = predictor.handlers, predictor.truncation
-        self.row_handler: Handler | None = predictor.predict if predictor.stepwise else None
         signature = setup.signature
         if signature is None:
             signature = self._with_merging(signature_for(kind, predictor, metadata_files(str(setup.folder))))
             signature = replace(signature, streams=predictor.stream is not None, task=predictor.task)
-            signature = replace(signature, source=setup.source, stepwise=predictor.stepwise)
+            signature = replace(
+                signature, source=setup.source, stepwise=predictor.stepwise, concurrency=predictor.concurrency
+            )
             signature = with_endpoints(signature, predictor.handlers, setup.watchdog)
             may_try = setup.prove and not predictor.stream_only and not any(p.required for p in predictor.parameters)
             is_known = predictor.outputs and predictor.independent
@@ -143,7 +143,7 @@ class PredictorModel(BatchedModel):
         if predictor.fast is not None and self._rows_max == ROWS_MAX:
             self._rows_max = FAST_ROWS_MAX
         if predictor.stepwise:
-            self._rows_max = 1
+            self._rows_max = stepwise.task_rows(signature)
 
     def settle(self, signature: Signature) -> None:
         """An earlier release may have stored the signature, without what the model declares."""
@@ -187,6 +187,12 @@ class PredictorModel(BatchedModel):
                 _close(chunks)
         except (Exception, SystemExit) as error:
             raise ModelFailed(f"the stream failed: {reason(error, self._folder)}") from error
+
+    def stepwise_rows(self, groups: Iterable[Group]) -> stepwise.Rows:
+        """These rows, with the present parameters."""
+        form, inputs = self._predictor.form, self.signature.inputs
+        rows = [row for one in groups for row in items_of(form, batch_of(form, inputs, one.rows | one.shared))]
+        return stepwise.Rows(self._predictor, rows, self.params)
 
     def note(self, read: Callable[[], Chunk]) -> str:
         note, form, inputs = self._predictor.note, self._predictor.form, self.signature.inputs
@@ -248,7 +254,7 @@ class PredictorModel(BatchedModel):
         if predictor.stream_only:
             return list(map(self._collect_stream, items_of(predictor.form, batch)))
         if predictor.stepwise:
-            return list(map(self._run_steps, items_of(predictor.form, batch)))
+            return self._run_steps(items_of(predictor.form, batch))
         result = self._call_predict(batch)
         return self._in_input_order(result, given) if predictor.form == "frame" else result
 
@@ -269,12 +275,14 @@ class PredictorModel(BatchedModel):
                     parts[name] = part.iloc[np.argsort(labels)]
         return parts if isinstance(result, dict) else parts[None]
 
-    def _run_steps(self, file: bytes) -> object:
-        """For applications and tensor protocols. They hold the process until they time out."""
-        result = stepwise.run_row(self._predictor.predict, file, self.params, self.before_call or (lambda: None))
-        if isinstance(result, Bad):
-            raise InvalidOutput(result.error)
-        return result.output
+    def _run_steps(self, rows: Sequence[object]) -> list[object]:
+        """For an example, and the gateway of an earlier release. It holds the process meanwhile."""
+        found = []
+        for result in stepwise.Rows(self._predictor, rows, self.params).run(self.before_call or (lambda: None)):
+            if isinstance(result, Bad):
+                raise InvalidOutput(result.error)
+            found.append(result.output)
+        return found
 
     def _collect_stream(self, item: object) -> object:
         """The whole output of a stream: its strings joined, or else the list of its chunks."""

@@ -19,8 +19,8 @@ from idunno.sandbox.child import system_calls
 
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
 _PR_GET_SECCOMP, _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS = 21, 22, 38
-_EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR = 1, 2, 4, 8
-_DENIED_RIGHTS: Final = _EXECUTE | 1 << 6 | 1 << 9 | 1 << 10 | 1 << 11 | 1 << 15
+_EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR, _MAKE_SOCKET = 1, 2, 4, 8, 1 << 9
+_DENIED_RIGHTS: Final = _EXECUTE | 1 << 6 | _MAKE_SOCKET | 1 << 10 | 1 << 11 | 1 << 15
 """Executing, and creating devices, sockets or pipes: the node opens what a process leaves."""
 _CAP_DAC_READ_SEARCH: Final = 1 << 2
 
@@ -52,15 +52,17 @@ def hint_for(error: BaseException) -> str:
     return ""
 
 
-def confine(*, read: Iterable[str], listed: Iterable[str], write: str, network: bool) -> None:
+def confine(*, read: Iterable[str], listed: Iterable[str], write: str, network: bool, listens: bool = False) -> None:
     """Restrict this process to reading below `read`, listing names below `listed`, and writing
-    below `write`. Raises OSError; the process must then end."""
+    below `write`. `listens`: it may listen on a Unix socket there. Raises OSError; the process must
+    then end."""
     if len(os.listdir("/proc/self/task")) != 1:
         raise OSError("a process with a second thread cannot be sandboxed")
     _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-    _restrict_files(read, listed, write)
+    _restrict_files(read, listed, write, _DENIED_RIGHTS & ~_MAKE_SOCKET if listens else _DENIED_RIGHTS)
     _drop_capabilities()
-    program = system_calls.program(os.uname().machine, os.getpid(), network=network, truncate=_landlock_version() >= 3)
+    machine, truncate = os.uname().machine, _landlock_version() >= 3
+    program = system_calls.program(machine, os.getpid(), network=network, listens=listens, truncate=truncate)
     code = ctypes.create_string_buffer(program)
     _call("prctl", _PR_SET_SECCOMP, 2, struct.pack("HP", len(code) // 8, ctypes.addressof(code)), 0, 0)
 
@@ -69,14 +71,14 @@ def _landlock_version() -> int:
     return int(ctypes.CDLL(None).syscall(_CREATE_RULESET, None, 0, 1))
 
 
-def _restrict_files(read: Iterable[str], listed: Iterable[str], write: str) -> None:
+def _restrict_files(read: Iterable[str], listed: Iterable[str], write: str, denied: int) -> None:
     version = _landlock_version()
     all_rights = (1 << (13 if version < 2 else 14 if version < 3 else 15 if version < 5 else 16)) - 1
     ruleset = _call("syscall", _CREATE_RULESET, struct.pack("Q", all_rights), 8, 0)
     rules = [
         *((path, _READ_FILE | _READ_DIR) for path in (*read, "/proc/self")),
         *((path, _READ_DIR) for path in listed),
-        (write, all_rights & ~_DENIED_RIGHTS),
+        (write, all_rights & ~denied),
         (os.devnull, _READ_FILE | _WRITE_FILE),
     ]
     for path, rights in rules:

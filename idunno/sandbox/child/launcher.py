@@ -36,6 +36,8 @@ class Plan(NamedTuple):
     write: str
     network: bool
     file_bytes_max: int
+    listens: bool = False
+    """It may listen on a Unix socket. A node of an earlier release leaves this out."""
 
 
 def launch() -> None:
@@ -68,7 +70,7 @@ def launch() -> None:
         hard = resource.getrlimit(limit)[1]
         resource.setrlimit(limit, (most if hard == resource.RLIM_INFINITY else min(most, hard),) * 2)
     if plan.is_confined:
-        confine(read=plan.read, listed=plan.listed, write=plan.write, network=plan.network)
+        confine(read=plan.read, listed=plan.listed, write=plan.write, network=plan.network, listens=plan.listens)
     if plan.environment:
         os.environ[PACKAGES] = plan.environment
         packages.use_libraries(plan.environment, plan.write)

@@ -14,7 +14,7 @@ MACHINES: Final = {"x86_64": (0, 0xC000003E), "aarch64": (1, 0xC00000B7)}
 LAST_CALL: Final = 469
 
 # Each call has its name, its number on x86_64, and its number on aarch64 (-1: there is none).
-_REFUSED: Final = """listen 50 201, io_uring_setup 425 425, io_uring_enter 426 426, io_uring_register 427 427,
+_REFUSED: Final = """io_uring_setup 425 425, io_uring_enter 426 426, io_uring_register 427 427,
 ptrace 101 117, process_vm_readv 310 270, process_vm_writev 311 271, process_madvise 440 440, kcmp 312 272,
 pidfd_open 434 434, pidfd_getfd 438 438, pidfd_send_signal 424 424, tkill 200 130, ioprio_set 251 30,
 migrate_pages 256 238, move_pages 279 239, fork 57 -1, vfork 58 -1, execve 59 221, execveat 322 281,
@@ -26,7 +26,7 @@ bpf 321 280, perf_event_open 298 241, userfaultfd 323 282, unshare 272 97, setns
 umount2 166 39, pivot_root 155 41, chroot 161 51, open_tree 428 428, move_mount 429 429, fsopen 430 430,
 mount_setattr 442 442, name_to_handle_at 303 264, open_by_handle_at 304 265"""
 _TRUNCATE: Final = "truncate 76 45"
-_NETWORK: Final = "socket 41 198, connect 42 203, bind 49 200"
+_SOCKET, _CONNECT, _BIND, _LISTEN = "socket 41 198", "connect 42 203", "bind 49 200", "listen 50 201"
 _ABSENT: Final = "clone3 435 435, openat2 437 437"
 """Calls with arguments in memory, which a filter cannot read. libc falls back to older calls."""
 _UNSUPPORTED: Final = """setxattr 188 5, lsetxattr 189 6, fsetxattr 190 7, setxattrat 463 463, removexattr 197 14,
@@ -52,26 +52,35 @@ Code: TypeAlias = list[tuple[int, int, int, int]]
 """Classic BPF: operation, lines to skip if true, lines to skip if false, constant."""
 
 
-def program(machine: str, pid: int, *, network: bool, truncate: bool = False) -> bytes:
-    """The filter for the process `pid`. With `network` it may open TCP and UDP connections.
-    `truncate`: Landlock restricts that call, so the filter need not refuse it."""
+def program(machine: str, pid: int, *, network: bool, listens: bool = False, truncate: bool = False) -> bytes:
+    """The filter for the process `pid`. With `network` it may open TCP and UDP connections. Else,
+    with `listens`, it may listen on Unix sockets. `truncate`: Landlock restricts that call, so the
+    filter need not refuse it."""
     column, architecture = MACHINES[machine]
     code: Code = [(_LOAD, 0, 0, 4), (_EQUAL, 1, 0, architecture), *_return(_KILL), (_LOAD, 0, 0, 0)]
     code += [(_AT_LEAST, 0, 1, LAST_CALL + 1), *_return(_ERROR | errno.ENOSYS)]  # those of x32 as well
-    for calls, body in _rules(pid, network=network, truncate=truncate):
+    for calls, body in _socket_rules(network=network, listens=listens) + _rules(pid, truncate=truncate):
         for call in calls.split(","):
             if (number := int(call.split()[1 + column])) >= 0:
                 code += [(_EQUAL, 0, len(body), number), *body]
     return b"".join(struct.pack("HBBI", *line) for line in [*code, *_return(_ALLOW)])
 
 
-def _rules(pid: int, *, network: bool, truncate: bool) -> list[tuple[str, Code]]:
+def _socket_rules(*, network: bool, listens: bool) -> list[tuple[str, Code]]:
+    allow, deny = _return(_ALLOW), _return(_DENY)
+    if network:
+        return [(_SOCKET, _only(0, (2, 10)) + allow), (_LISTEN, deny)]  # AF_INET, AF_INET6
+    if listens:  # AF_UNIX and SOCK_STREAM, since datagrams reach other sockets without `connect`
+        return [(_SOCKET, _only(0, (1,)) + _only(1, (1,), mask=0xF) + allow), (_CONNECT, deny)]
+    return [(call, deny) for call in (_SOCKET, _CONNECT, _BIND, _LISTEN)]
+
+
+def _rules(pid: int, *, truncate: bool) -> list[tuple[str, Code]]:
     allow = _return(_ALLOW)
     empties = 0x203, 0x200  # O_RDONLY | O_TRUNC, which Landlock allows before version 3
     return [
         (_REFUSED, _return(_DENY)),
         (_TRUNCATE, allow if truncate else _return(_DENY)),
-        ("socket 41 198", _only(0, (2, 10)) + allow) if network else (_NETWORK, _return(_DENY)),  # AF_INET, AF_INET6
         (_ABSENT, _return(_ERROR | errno.ENOSYS)),
         (_UNSUPPORTED, _return(_ERROR | errno.EOPNOTSUPP)),
         (_IGNORED, _return(_ERROR)),

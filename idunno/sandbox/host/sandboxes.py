@@ -145,13 +145,14 @@ class Sandboxes:
         environment: str = "",
         read: Sequence[str] = (),
         network: bool = False,
+        listens: bool = False,
         variables: Mapping[str, str] | None = None,
         limits: Limits | None = None,
     ) -> Sandbox:
         """Start a process that calls `main` of the module. Raises OSError.
 
         `inherited`: descriptors. `environment`: the folder with its packages; "": it has the
-        node's. `read`: what else it may read.
+        node's. `read`: what else it may read. `listens`: it may listen on a Unix socket.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         folder = f"{self.directory}/{FOLDER}/{_THIS_RUN}-{next(_NUMBERS)}"
@@ -167,6 +168,7 @@ class Sandboxes:
             write=own,
             network=network,
             file_bytes_max=2 * limits.disk_bytes,  # the monitor acts first, with a better message
+            listens=listens,
         )
         # Without the last, joblib warns at each start that it cannot have more processes.
         overrides = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0"}

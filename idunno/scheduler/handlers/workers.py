@@ -19,6 +19,7 @@ from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker
 from idunno.coordinator.state_machine.state.job_tasks import TASKS_MAX
 from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.models import plans
 from idunno.scheduler.core.common.messages import (
     ATTEMPT_FAILED,
     DEMAND,
@@ -39,7 +40,7 @@ from idunno.scheduler.core.common.messages import (
 )
 from idunno.scheduler.core.dispatch.leases import EndAttempt
 from idunno.scheduler.core.dispatch.queues import PLAN
-from idunno.scheduler.core.dispatch.task_size import Cost, least_queries, task_queries
+from idunno.scheduler.core.dispatch.task_size import Cost, least_queries, spread, task_queries
 from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.state.printed_lines import redact_for, without_lines
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
@@ -87,7 +88,9 @@ class WorkerCalls:
         model = machine.registry.find(job.model)
         given = job.batch_size or (model.batch_size if model is not None else 0)
         is_alone = machine.ledger.pending_models() <= {job.model}
-        size = task_queries(given, request.queries, cost, leading.dispatch.loaded_count(job.model), is_alone=is_alone)
+        workers = leading.dispatch.loaded_count(job.model)
+        fixed = given or spread(plans.task_rows(request.plan), request.queries, workers)
+        size = task_queries(fixed, request.queries, cost, workers, is_alone=is_alone)
         # A size that was chosen here grows as needed. A given size is kept, or refused with the
         # numbers.
         if not job.batch_size:

@@ -17,6 +17,7 @@ from idunno.base.latency import Timing
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.commands import CutJob
 from idunno.coordinator.state_machine.schema.records import JobRecord
+from idunno.models import plans
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.task_size import Cost, best_queries, is_far_off, least_queries, task_queries
 from idunno.scheduler.leader.proposals import Proposals
@@ -60,6 +61,8 @@ class JobCuts:
 
     def _may_be_cut(self, record: JobRecord) -> bool:
         if record.state != "running" or record.batch_size or record.whole or not record.kept_ms:
+            return False
+        if plans.task_rows(record.plan):
             return False
         model = self._cluster.machine.registry.find(record.model)
         return model is not None and not model.batch_size and not self._dispatch.recovering

@@ -6,6 +6,7 @@
 #         share. So a small model gets a process per core, and one that scales with threads keeps
 #         one.
 # Rule 3: If node.toml sets `slots` or `threads`, nothing is measured.
+# Rule 4: An engine that shares the cores among requests itself gets one process with all of them.
 from __future__ import annotations
 
 import math
@@ -26,6 +27,9 @@ class Cores(NamedTuple):
         if self.threads:
             return self.slots
         return max(1, math.ceil(self.slots / max(1.0, used) - IDLE_FRACTION)) if used else 1
+
+    def for_one_process(self) -> Cores:
+        return Cores(1, self.slots * max(1, self.threads))
 
     def threads_of_next(self, used: float, *, is_first: bool) -> int:
         return self.threads or (self.slots if is_first else round(self.slots / self.processes(used)))

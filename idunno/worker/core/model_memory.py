@@ -13,6 +13,7 @@
 #         reloaded only into unused memory, so it and a task's model never evict each other in turn.
 # Rule 6: Once an online request has waited REQUEST_WAIT_MS for its model, the models that block it
 #         stay only as long as they took to load.
+# Rule 7: A stepwise model stays while it has online requests, since each may take minutes.
 from __future__ import annotations
 
 from collections.abc import Iterator
@@ -45,6 +46,7 @@ class Model(msgspec.Struct):
     waiting: int = 0  # tasks and requests that wait for it to load
     task_ms: int = -ONLINE_MS  # when a task last needed it
     kept: int = 0  # processes that the scheduler wants
+    is_stepwise: bool = False  # its open requests are polled, which keeps `online_ms` recent
     was_kept: bool = False  # the scheduler has stopped keeping it
     load_ms: int = 0  # how long the last load took
     loaded_ms: int = 0  # when it was loaded
@@ -64,6 +66,9 @@ class Model(msgspec.Struct):
     @property
     def reserved(self) -> int:
         return self.need * self.processes
+
+    def has_open_calls(self, now_ms: int) -> bool:
+        return self.is_stepwise and now_ms < self.online_ms + ONLINE_MS
 
 
 class Step(NamedTuple):
@@ -143,7 +148,7 @@ class ModelMemory:
         left, victims = self._free_bytes(available) - self.models[key].need, list[Key]()
         for other, _ in self._eviction_order(key, now_ms):
             one = self.models[other]
-            has_tasks = one.tasks > 0 or now_ms - one.task_ms < ONLINE_MS
+            has_tasks = one.tasks > 0 or now_ms - one.task_ms < ONLINE_MS or one.has_open_calls(now_ms)
             if left < 0 and not has_tasks and (one.was_kept or not self._is_busy(other, now_ms)):
                 victims.append(other)
                 left += one.reserved
@@ -207,8 +212,9 @@ class ModelMemory:
         """Reserve memory for one more process of the model."""
         self._reserve(self.models[key])
 
-    def on_loaded(self, key: Key, now_ms: int, load_ms: int) -> None:
+    def on_loaded(self, key: Key, now_ms: int, load_ms: int, *, is_stepwise: bool = False) -> None:
         model = self.models[key]
+        model.is_stepwise = is_stepwise
         model.loading, model.load_unreported, model.was_kept = False, True, False
         model.load_ms, model.loaded_ms, model.used_ms = max(1, load_ms), now_ms, now_ms
         if model.requested_ms is not None:  # or the next load would evict it before it has responded
@@ -297,6 +303,8 @@ class ModelMemory:
                 if request_times:
                     earliest_ms = one.loaded_ms + max(RESIDENCY_MIN_MS, one.load_ms)
                     until_ms = min(until_ms, max(min(request_times) + REQUEST_WAIT_MS, earliest_ms))
-                found.append((2 if one.kept else 1, until_ms, until_ms, other))
+                if has_open_calls := one.has_open_calls(now_ms):
+                    until_ms = max(until_ms, one.online_ms + ONLINE_MS)
+                found.append((3 if has_open_calls else 2 if one.kept else 1, until_ms, until_ms, other))
         for _, _, since_ms, other in sorted(found):
             yield other, since_ms

@@ -23,10 +23,10 @@ from typing import Final
 
 from idunno.base.errors import Exhausted, IdunnoError, NotReady
 from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.models.kinds import kind
 from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
-from idunno.scheduler.state.kinds import check_kind
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.loads import ModelLoader
@@ -97,6 +97,7 @@ class ModelHost:
         self._store, self._loader = store, loads
         self._code, self._environment, self._exit_stack = code, "", AsyncExitStack()
         self._files: Sequence[ModelFile] = ()
+        self._listens = False
         self._signature_file: StoredSignature | None = None
         self.signature: Signature | None = None  # None: the model's runtime has no signatures
         self._signatures: dict[Runner, Signature] = {}  # the signature that each process uses
@@ -130,6 +131,10 @@ class ModelHost:
     @property
     def is_serving(self) -> bool:
         return self.state in SERVING_STATES
+
+    @property
+    def is_stepwise(self) -> bool:
+        return self.signature is not None and self.signature.stepwise
 
     @property
     def processes_max(self) -> int:
@@ -326,7 +331,9 @@ class ModelHost:
     async def _supervise(self) -> None:
         model = self.assignment.model
         try:
-            check_kind(self.assignment.runtime)
+            of_kind = kind(self.assignment.runtime)
+            self._listens = of_kind.listens
+            self._cores = self._cores.for_one_process() if of_kind.one_process else self._cores
             self._files = await self._files_of(self.assignment)
             self._environment = await self._exit_stack.enter_async_context(
                 self._code.environment(self.assignment, self._files, self._load_allowed)
@@ -507,7 +514,7 @@ class ModelHost:
         self._loader.record_memory(self.key, runner.memory_bytes)
 
     def _on_loaded(self) -> None:
-        self._loader.memory.on_loaded(self.key, self._loader.now_ms(), self._load_ms)
+        self._loader.memory.on_loaded(self.key, self._loader.now_ms(), self._load_ms, is_stepwise=self.is_stepwise)
         self._step("loaded")
 
     async def _load_extra(self) -> Runner:
@@ -540,7 +547,7 @@ class ModelHost:
         self._processes += 1
         runner: Runner | None = None
         try:
-            runner = await self._runners.take(self._environment)
+            runner = await self._runners.take(self._environment, listens=self._listens)
             try:
                 await self._load_into(runner, check_batching=True, is_private=is_private)
             except ModelDied:
@@ -548,7 +555,7 @@ class ModelHost:
                     raise
                 # Synthetic rows may have killed the process; real ones might not.
                 await runner.close()
-                runner = await self._runners.take(self._environment)
+                runner = await self._runners.take(self._environment, listens=self._listens)
                 await self._load_into(runner, check_batching=False, is_private=is_private)
             return runner
         except BaseException:

@@ -179,9 +179,10 @@ class Runner(Protocol):
 
 
 class RunnerFactory(Protocol):
-    async def __call__(self, environment: str = "") -> Runner:
+    async def __call__(self, environment: str = "", *, listens: bool = False) -> Runner:
         """A started process with its runtimes imported and no model. `environment`: the folder with
-        its packages; "": it has the node's. Raises ModelFailed when it does not start."""
+        its packages; "": it has the node's. `listens`: as in Kind. Raises ModelFailed when it does
+        not start."""
         ...
 
 
@@ -191,13 +192,17 @@ class ChildFactory:
     def __init__(self, sandboxes: Sandboxes, channels: ProcessChannels | None = None) -> None:
         self._sandboxes, self._channels = sandboxes, channels
 
-    async def __call__(self, environment: str = "") -> Runner:
+    async def __call__(self, environment: str = "", *, listens: bool = False) -> Runner:
         channel: ProcessChannel | None = None
         try:
             channel = None if self._channels is None else ProcessChannel()
             inherited = channel.descriptors if channel is not None else ()
             sandbox = await self._sandboxes.start(
-                "idunno.runner.main", list(map(str, inherited)), inherited=inherited, environment=environment
+                "idunno.runner.main",
+                list(map(str, inherited)),
+                inherited=inherited,
+                environment=environment,
+                listens=listens,
             )
         except BaseException as error:
             if channel is not None:

@@ -28,11 +28,11 @@ class WarmRunners:
             self._needed = asyncio.Event()
             self._spare = asyncio.create_task(self._start_soon(self._needed, after_s), name="warm runner")
 
-    async def take(self, environment: str = "") -> Runner:
+    async def take(self, environment: str = "", *, listens: bool = False) -> Runner:
         """A process without a model; the caller closes it. Raises ModelFailed when none can be
         started."""
-        if environment:  # the process that waits has imported the node's own numpy
-            return await self._spawn(environment)
+        if environment or listens:  # the process that waits has imported the node's own numpy, and is sandboxed
+            return await self._spawn(environment, listens=listens)
         warm, self._spare = self._spare, None
         self._needed.set()
         try:

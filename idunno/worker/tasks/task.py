@@ -119,10 +119,6 @@ class TaskContext(msgspec.Struct, frozen=True, kw_only=True):
     file_numbers: Iterator[int] = msgspec.field(default_factory=itertools.count)
 
 
-def _is_stepwise(host: ModelHost) -> bool:
-    return host.signature is not None and host.signature.stepwise
-
-
 class RunningTask:
     """The work on one lease. Run `run` as an asyncio task, and cancel that to drop the work."""
 
@@ -249,7 +245,7 @@ class RunningTask:
 
     def _limit_s(self, host: ModelHost) -> float:
         """A task's timeout allows for at least one model call of the maximum duration."""
-        if (self._api or _is_stepwise(host)) and self.lease.task != PLAN:
+        if (self._api or host.is_stepwise) and self.lease.task != PLAN:
             return CALLS_S
         limit_s = max(self._context.task_limit_s, ONE_CALL_S if self._plan.one_call else 0)
         return limit_s + (0 if host.signature is None else host.signature.timeout_s)
@@ -292,7 +288,7 @@ class RunningTask:
                 )
                 if counted.signature is not None:
                     await host.store_batching(counted.signature, runner)
-                if not counted.whole_rows and self._api not in GENERATING and not _is_stepwise(host):
+                if not counted.whole_rows and self._api not in GENERATING and not host.is_stepwise:
                     await self._time_rows(host, runner, path, counted)
                 outcome: Ran | Counted = counted
             else:

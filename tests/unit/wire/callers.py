@@ -8,7 +8,7 @@ import pytest
 
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.rpc import Connection, LocalCaller, Server, connect_unix
-from tests.support.wire import (
+from tests.unit.wire.support import (
     Story,
     serving_unix,
 )

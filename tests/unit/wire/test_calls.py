@@ -27,7 +27,8 @@ from idunno.wire.calls import BODY_BYTES_MAX, Actor, Empty, Method, Peer, Role
 from idunno.wire.codec import Greeting, RequestHead, encode
 from idunno.wire.frames import Frame, Kind, encode_frame
 from idunno.wire.rpc import Connection, LocalCaller, Server, connect_tcp, connect_unix
-from tests.support.wire import (
+from tests.unit.wire.callers import WAYS, calling
+from tests.unit.wire.support import (
     BUG,
     ECHO,
     HANG,
@@ -41,7 +42,6 @@ from tests.support.wire import (
     serving_unix,
     until,
 )
-from tests.unit.wire.callers import WAYS, calling
 
 NODE = Peer(Actor("a" * 16, Role.NODE), NodeId("a" * 16))
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from idunno.wire.deadlines import Deadlines
-from tests.support.wire import LOOPS, until
+from tests.unit.wire.support import LOOPS, until
 
 ROUNDED_S = 0.001
 """uvloop's timers count in milliseconds."""

@@ -13,7 +13,7 @@ from idunno.wire.codec import Greeting, decode, encode
 from idunno.wire.frames import Frame, FrameDecoder, Kind, encode_frame
 from idunno.wire.rpc import connect_tcp, connect_unix
 from idunno.wire.streams import parts
-from tests.support.wire import ECHO, LOOPS, Text, cluster, serving_tls
+from tests.unit.wire.support import ECHO, LOOPS, Text, cluster, serving_tls
 
 TAKE = Method("test.take", Empty, Empty, Role.ANYONE)
 

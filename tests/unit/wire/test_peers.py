@@ -13,7 +13,7 @@ from idunno.base.ids import NodeId
 from idunno.wire.calls import Actor, Empty, Lane, Peer, Role
 from idunno.wire.peers import FAILED_CONNECT_S, Endpoint, PeerPool
 from idunno.wire.rpc import LocalCaller, Server
-from tests.support.wire import (
+from tests.unit.wire.support import (
     ECHO,
     HANG,
     LOOPS,

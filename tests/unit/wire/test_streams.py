@@ -17,8 +17,8 @@ from idunno.base.errors import (
 from idunno.wire.calls import BODY_BYTES_MAX, HEADER_BYTES_MAX, STREAM_CREDIT_BYTES, Empty, Item
 from idunno.wire.server_session import HELD_BYTES_MAX
 from idunno.wire.streams import Inbox, Outbox, cost
-from tests.support.wire import ECHO, FLOOD, HANG, LOOPS, MISSING, NODES_ONLY, REPEAT, UNREAD, Text, until
 from tests.unit.wire.callers import WAYS, calling
+from tests.unit.wire.support import ECHO, FLOOD, HANG, LOOPS, MISSING, NODES_ONLY, REPEAT, UNREAD, Text, until
 
 
 @WAYS

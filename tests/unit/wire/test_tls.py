@@ -30,7 +30,7 @@ from idunno.wire import certificates
 from idunno.wire.calls import Actor, Empty, Method, Peer, Role
 from idunno.wire.rpc import Limits, Server, connect_tcp, connect_unix
 from idunno.wire.server import short_path
-from tests.support.wire import ECHO, HANG, HELLO, LOOPS, NODES_ONLY, WHO, Text, cluster, serving_tls, until
+from tests.unit.wire.support import ECHO, HANG, HELLO, LOOPS, NODES_ONLY, WHO, Text, cluster, serving_tls, until
 
 HOME, FOREIGN = "home", "foreign"
 EITHER_LOOP = pytest.mark.parametrize("loop", LOOPS)

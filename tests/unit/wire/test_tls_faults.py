@@ -13,7 +13,7 @@ from idunno.base.errors import ConnectionLost, IdunnoError, Unauthenticated
 from idunno.wire.frames import Kind
 from idunno.wire.rpc import connect_tcp
 from idunno.wire.server_session import Serving
-from tests.support.wire import ECHO, HELLO, LOOPS, REPEAT, Text, cluster, run, serving_tls, until
+from tests.unit.wire.support import ECHO, HELLO, LOOPS, REPEAT, Text, cluster, run, serving_tls, until
 
 HOME = "home"
 EITHER_LOOP = pytest.mark.parametrize("loop", LOOPS)

@@ -9,14 +9,26 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
-from idunno.gateway.inference.core.request import Backend, Body, InferenceRequest, ModelRoute, Outputs, Pin, StreamStep
+from idunno.gateway.inference.core.request import (
+    DEADLINE_S,
+    Backend,
+    Body,
+    Chunk,
+    InferenceRequest,
+    ModelRoute,
+    Outputs,
+    Pin,
+    StreamStep,
+    Tensor,
+)
 from idunno.gateway.inference.core.stream import GRACE_S, PAUSE_S, StepRequest, StepSender, StreamedRequest, Timer
 from idunno.ipc.calls import Ending, Opening, Poll, Progress, decode_progress, encode
+from idunno.ipc.inference import Step
 from idunno.models import options
 from idunno.models.openai import PREDICT, ApiError
 from idunno.models.signature import Signature
@@ -50,10 +62,17 @@ class Calls:
         self._last_id += 1
         return self._last_id
 
-    def add(self, request: StreamedRequest, api: str, version: int, timeout_s: float) -> OpenCall:
-        call = (OpenPrediction if api == PREDICT else OpenCall)(self, request, version, timeout_s)
+    def add(self, request: StreamedRequest, api: str, version: int, step: Step | None = None) -> OpenCall:
+        """`step`: for a prediction that wants a stream, as for a Stream. Raises IdunnoError."""
+        route = self.backend.routes.get(request.model)
+        arguments = self, request, version, DEADLINE_S + (0.0 if route is None else route.timeout_s)
+        call = OpenPrediction(*arguments, step) if api == PREDICT else OpenCall(*arguments)
         self.open.add(call)
         return call
+
+    def predict(self, request: InferenceRequest) -> None:
+        """Start an ordinary request to a stepwise model. Raises IdunnoError."""
+        self.add(cast(StreamedRequest, request), PREDICT, request.version).start()  # it gets no chunks
 
     def fail_all(self, error: IdunnoError) -> None:
         for call in list(self.open):
@@ -94,8 +113,9 @@ class OpenCall:
             self._opening.finished = True
 
     def fail(self, error: IdunnoError) -> None:
-        if not self.request.finished:
-            self.cancel()
+        was_finished = self.request.finished
+        self.cancel()
+        if not was_finished:
             self.request.failed(error)
 
     def on_step_done(self, step: StepRequest, outputs: Outputs) -> None:
@@ -121,16 +141,21 @@ class OpenCall:
             self.events += 1
             if not self.request.finished and not self.request.chunk(bytes(event)):
                 self.paused_at = self.paused_at or self._calls.clock()
-        if (ending := progress.ending) is None or self.request.finished:
+        if (ending := progress.ending) is None:
             return
-        if (failure := ending.failure) is not None:
+        if self.request.finished:
+            self.cancel()
+        elif (failure := ending.failure) is not None:
             self.fail(ApiError(failure.message, failure.status, code=failure.code, param=failure.param))
         else:
             self._end(Answered(version, note="; ".join(filter(None, (ending.note, note))), ending=ending))
 
     def _end(self, answered: Answered) -> None:
+        self._deliver(answered)
+
+    def _deliver(self, outputs: Outputs) -> None:
         self.cancel()
-        self.request.done(answered)
+        self.request.done(outputs)
 
     def on_lost(self, error: IdunnoError) -> None:
         if self.events or self._attempts >= ATTEMPTS_MAX or self.request.finished:
@@ -144,20 +169,27 @@ class _Rows(msgspec.Struct):
 
 
 class OpenPrediction(OpenCall):
-    """An ordinary request to a stepwise model. Its result has the outputs as `values`."""
+    """An ordinary request to a stepwise model. As one batch it would block the process."""
 
-    def __init__(self, calls: Calls, request: StreamedRequest, version: int, timeout_s: float) -> None:
+    def __init__(
+        self, calls: Calls, request: StreamedRequest, version: int, timeout_s: float, step: Step | None
+    ) -> None:
         super().__init__(calls, request, version, timeout_s)
-        opening = Opening(msgspec.json.encode({"kind": self.body.kind}), self.body.content)
+        opening = Opening(msgspec.json.encode({"kind": self.body.kind, "step": step}), self.body.content)
         chosen = msgspec.structs.replace(options.decode(self.body.options), api=PREDICT)
         self.body = Body(encode(opening), "", options.encode(chosen))
 
     def _end(self, answered: Answered) -> None:
+        if not answered.ending.json:
+            return self._deliver(Chunk(answered.version, note=answered.note))
         try:
             values = tuple(map(bytes, msgspec.json.decode(answered.ending.json, type=_Rows).outputs))
         except msgspec.MsgspecError:
             return self.fail(ModelFailed("the model's process sent a response that does not match the request"))
-        return super()._end(msgspec.structs.replace(answered, values=values))
+        if self.request.values:
+            return self._deliver(msgspec.structs.replace(answered, values=values))
+        tensor = Tensor("output", "json", (len(values),), b"[%b]" % b",".join(values))
+        return self._deliver(msgspec.structs.replace(answered, tensors=(tensor,)))
 
 
 class Poller:
@@ -185,7 +217,8 @@ class Poller:
             if call.paused_at is not None and now - call.paused_at > PAUSE_S:
                 call.fail(DeadlineExceeded(f"the client has not read the stream for {PAUSE_S:g} s"))
             if call.request.finished:
-                poll.cancelled.append(self._open.pop(number).id)
+                self._open.pop(number).cancel()  # an application has only marked its request
+                poll.cancelled.append(number)
             elif call.paused_at is None:
                 poll.wanted[number] = call.events
             else:

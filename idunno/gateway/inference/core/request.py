@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
@@ -208,7 +208,10 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
 def deadline_s(routes: Iterable[ModelRoute | None]) -> float:
     """The default timeout of a request to these models: the usual wait, plus each call timeout that
     a model.toml sets."""
-    return min(DEADLINE_S + sum(route.timeout_s for route in routes if route is not None), DEADLINE_MAX_S)
+    known = [route for route in routes if route is not None]
+    if any(route.is_stepwise for route in known):  # each of its steps has a timeout (calls.py)
+        return DEADLINE_MAX_S
+    return min(DEADLINE_S + sum(route.timeout_s for route in known), DEADLINE_MAX_S)
 
 
 def parts_of(content: PackedRows | Body) -> tuple[bytes | memoryview, ...]:
@@ -242,6 +245,9 @@ class Load(NamedTuple):
 
 class Backend(Protocol):
     """What the inference service needs of the dispatcher."""
+
+    run_in_steps: Callable[[InferenceRequest], None]
+    """Set by the service. It takes over the requests of applications to a stepwise model."""
 
     @property
     def routes(self) -> Mapping[str, ModelRoute]:

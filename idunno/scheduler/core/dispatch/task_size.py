@@ -68,6 +68,11 @@ def task_queries(batch_size: int, queries: int, cost: Cost, workers: int, *, is_
     return max(1, -(-queries // tasks))
 
 
+def spread(size: int, queries: int, workers: int) -> int:
+    """`size`, or less if a worker would get no task otherwise."""
+    return min(size, -(-queries // max(1, workers)))
+
+
 def least_queries(queries: int, numbers: int) -> int:
     """The size that leaves half of a job's unused task `numbers` for later cuts."""
     return -(-queries // max(1, numbers // 2))

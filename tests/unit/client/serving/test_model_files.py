@@ -91,7 +91,7 @@ def test_a_worker_can_tell_the_model_from_its_data(tmp_path: Path) -> None:
         ("model.tflite", "tf2onnx"),
         ("model.ckpt", "put a model.py"),
         ("model.safetensors", "save_pretrained"),
-        ("model.gguf", "not served yet"),
+        ("model.gguf", "not a GGUF file"),
         ("notes.txt", "known kind"),
     ],
 )

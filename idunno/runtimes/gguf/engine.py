@@ -1,0 +1,113 @@
+# Runs llama.cpp's server in this process, through xllamacpp.
+#
+# Rule 1: it does not start without a socket, but is called directly. The socket is created in a
+#         private folder, and unlinked at once. Its routes also need a key that nobody gets.
+# Rule 2: every request is streamed inside, because only the callback for a chunk can cancel it.
+# Rule 3: the weights are read, not mapped. Each token needs all of them, so they must count as
+#         this process's memory.
+from __future__ import annotations
+
+import os
+import secrets
+import tempfile
+from collections import deque
+from collections.abc import Generator
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import ModelFailed
+from idunno.models.openai import WAIT, ApiError, Call, Wait
+from idunno.runtimes.gguf.sizes import Sizes
+from idunno.runtimes.gguf.slots import Slots, Work
+
+BATCH_TOKENS: Final = 32
+"""The tokens of prompts that are read in one step. Other streams and a cancellation wait for that
+step, and on a CPU larger ones are hardly faster."""
+CHECKPOINTS: Final = 2
+"""The copies of a slot's state that recurrent and sliding-window models keep, to reuse a prompt."""
+_ERRORS_ONLY: Final = 1
+
+
+class Engine:
+    def __init__(self, path: Path, sizes: Sizes, threads: int) -> None:
+        """Raises ModelFailed."""
+        try:
+            import xllamacpp
+        except ImportError as error:
+            if "libgomp" in str(error):
+                raise ModelFailed("llama.cpp needs OpenMP: install libgomp1 or libgomp on the workers") from error
+            raise
+
+        params = xllamacpp.CommonParams()
+        params.model.path, params.load_mode = str(path), xllamacpp.llama_load_mode.LLAMA_LOAD_MODE_NONE
+        params.cpuparams.n_threads = params.cpuparams_batch.n_threads = threads
+        params.n_parallel, params.n_ctx, params.kv_unified = sizes.slots, sizes.slots * sizes.context, False
+        params.n_batch = params.n_ubatch = BATCH_TOKENS + sizes.slots // 8 * 8
+        params.fit_params = params.ctx_shift = params.prefill_assistant = params.cache_idle_slots = False
+        params.cache_ram_mib, params.n_ctx_checkpoints, params.verbosity = 0, CHECKPOINTS, _ERRORS_ONLY
+        params.ui, params.endpoint_slots, params.offline, params.n_threads_http = False, False, True, 1
+        params.api_keys = [secrets.token_hex()]
+        with tempfile.TemporaryDirectory() as folder:
+            # A socket's path has at most 103 bytes. A model's process runs in its temporary folder.
+            params.hostnames = [min(folder, os.path.relpath(folder), key=len) + "/engine.sock"]
+            try:
+                self._server = xllamacpp.Server(params)
+            except RuntimeError as error:
+                raise ModelFailed(
+                    f"llama.cpp cannot load {path.name}: its architecture may be too new, or memory too short for "
+                    f"{sizes.slots} slots of {sizes.context} tokens; see `idunno docs chat`"
+                ) from error
+        self._slots = Slots(sizes.slots)
+
+    def chunks(self, body: dict[str, Any], call: Call) -> Generator[dict[str, Any] | Wait, None, None]:
+        """The chunks of the response to a request with `messages` or a `prompt`. The last has its
+        usage. Closing the generator cancels the request. Raises ApiError."""
+        handle = self._server.handle_chat_completions if "messages" in body else self._server.handle_completions
+        inside = {"stream": True, "stream_options": {"include_usage": True}, "return_progress": True}
+        content, is_open = msgspec.json.encode(body | inside), True
+        arrived: deque[bytes | Exception | None] = deque()  # at most a chunk for each token of the context
+
+        def receive(chunk: bytes | Exception | None) -> bool:
+            arrived.append(chunk)
+            call.wake()
+            return not is_open
+
+        def run() -> None:
+            try:
+                handle(content, receive)
+                receive(None)
+            except Exception as error:  # noqa: BLE001 - the handler raises it
+                receive(error)
+
+        self._slots.add(work := Work(run, call.is_live))
+        try:
+            while True:
+                while not arrived:
+                    yield WAIT
+                if (next_one := arrived.popleft()) is None:
+                    raise ApiError("llama.cpp ended the response before its last chunk", 500)
+                if isinstance(next_one, Exception):  # from the template, the schema or the grammar
+                    raise ApiError(f"the model refuses this request: {next_one}") from next_one
+                chunk = msgspec.json.decode(next_one)
+                if "error" in chunk:
+                    raise _error(chunk["error"], "messages" if "messages" in body else "prompt")
+                if "prompt_progress" not in chunk:
+                    yield chunk
+                if "usage" in chunk:
+                    return
+        finally:
+            is_open = False
+            self._slots.withdraw(work)
+
+
+def _error(found: dict[str, Any], param: str) -> ApiError:
+    if found.get("type") == "exceed_context_size_error":
+        return ApiError(
+            f"This model's maximum context length is {found['n_ctx']} tokens, with the response, but the prompt alone "
+            f"has {found['n_prompt_tokens']}: shorten it, or deploy the model with a larger --option context",
+            code="context_length_exceeded",
+            param=param,
+        )
+    return ApiError(f"llama.cpp failed: {found.get('message')}", 400 if found.get("code") == 400 else 500)
