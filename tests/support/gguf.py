@@ -64,6 +64,7 @@ def write_gguf(
         shapes |= {f"blk.{layer}.{name}": (WIDTH,) for name in ("attn_norm", "ffn_norm")}
     weights = {name: rng.normal(0, 0.3, shape) if shape[1:] else np.ones(shape) for name, shape in shapes.items()}
     # The first feature is the same for all tokens, and so acts as a bias.
+    weights["token_embd"] *= 10
     weights["token_embd"][:, 0] = 4.0
     for name in weights:
         if name.endswith(("attn_output", "ffn_down")):
