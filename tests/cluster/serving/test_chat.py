@@ -59,7 +59,7 @@ def test_a_chat_model_serves_every_kind_of_request_through_another_node(tmp_path
             lambda: post(address, "/models/asks", {"prompt": "hi"} | params).get("outputs"), "the application"
         )
         assert answer == [output]
-        job = "--keep", "id", "--param", "temperature=0", "--param", "max_tokens=8", "--output", str(tmp_path / "out")
+        job = "--param", "temperature=0", "--param", "max_tokens=8", "--output", str(tmp_path / "out")
         cluster.command("infer", "tiny", str(tmp_path / "rows.csv"), *job)
         assert [json.loads(line)["output"] for line in (tmp_path / "out").read_text().splitlines()] == [output] * 20
 
