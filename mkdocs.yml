@@ -34,6 +34,7 @@ nav:
           - guides/onnx.md
           - guides/python-models.md
           - guides/images.md
+          - guides/chat.md
           - guides/speech.md
           - guides/exports.md
           - guides/canary-and-rollback.md

@@ -8,8 +8,10 @@ import os
 import re
 import shutil
 import socket
+import stat
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -42,9 +44,9 @@ def environment(folder: Path, code: str) -> str:
     return str(folder / "packages")
 
 
-async def tried(folder: Path, lines: list[str], *, is_on: bool = True, network: bool = False) -> dict[str, str]:
+async def tried(folder: Path, lines: list[str], *, is_on: bool = True, **access: bool) -> dict[str, str]:
     sandboxes = Sandboxes(str(folder / "node"), is_on=is_on)
-    sandbox = await sandboxes.start("fixture", environment=environment(folder, TRIES), network=network)
+    sandbox = await sandboxes.start("fixture", environment=environment(folder, TRIES), **access)
     try:
         folders.link(str(folder / "node" / "weights"), f"{sandbox.given}/weights")
         sandbox.pipes.stdin.write(json.dumps(lines).encode())
@@ -108,6 +110,24 @@ async def test_what_harms_a_node_without_the_sandbox_is_refused_in_it(tmp_path, 
 async def test_an_installer_reaches_ports_but_not_the_local_socket(tmp_path, node):
     outcomes = await tried(tmp_path, [node["port"], node["socket"], node["key"]], network=True)
     assert list(outcomes.values()) == ["done", "refused", "refused"]
+
+
+async def test_a_process_that_may_listen_reaches_nothing_and_no_other_process_reaches_it(tmp_path, node):
+    listens = "s = socket.socket(socket.AF_UNIX); s.bind({!r}); s.listen()"
+    own = "os.chdir(os.environ['HOME']); " + listens.format("own.sock")
+    refused = [
+        *node.values(),
+        listens.format(str(tmp_path / "outside.sock")),
+        "socket.create_server(('127.0.0.1', 0))",
+        "socket.socket(socket.AF_INET, socket.SOCK_DGRAM)",
+        "socket.socket(socket.AF_INET6)",
+        "socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)",
+        "os.mkfifo(os.environ['HOME'] + '/pipe')",
+    ]
+    assert await tried(tmp_path, [own, *refused], listens=True) == {own: "done"} | dict.fromkeys(refused, "refused")
+    lines = [own, node["socket"]]  # only a sandbox with a network has `connect`
+    assert await tried(tmp_path, lines, network=True) == dict.fromkeys(lines, "refused")
+    assert await tried(tmp_path, [own]) == {own: "refused"}
 
 
 async def test_what_libraries_do_goes_on_working(tmp_path, node):
@@ -205,7 +225,8 @@ async def test_a_process_that_passes_a_limit_is_ended_and_leaves_nothing(tmp_pat
 def test_only_a_plain_file_is_taken_out_of_a_sandbox(tmp_path):
     (tmp_path / "key").write_text("secret")
     out, taken = tmp_path / "out", str(tmp_path / "taken")
-    for make in (lambda: out.symlink_to(tmp_path / "key"), out.mkdir, lambda: out.write_text("short"), lambda: None):
+    link, make_socket = partial(out.symlink_to, tmp_path / "key"), partial(os.mknod, out, stat.S_IFSOCK | 0o600)
+    for make in (link, make_socket, out.mkdir, lambda: out.write_text("short"), lambda: None):
         make()
         assert not folders.take(str(out), taken, 6)
         assert not os.path.lexists(taken)

@@ -54,6 +54,16 @@ def test_a_request_that_has_waited_a_second_cuts_the_stay_of_busy_models_short()
     assert made.make_room(key("c"), 1_600, PLENTY) == Step(again_ms=2_100)  # b answers its requests first
 
 
+def test_a_stepwise_model_stays_while_its_requests_are_polled() -> None:
+    made = memory(GB, a=GB, b=GB)
+    made.reserve(key("a"))
+    made.on_loaded(key("a"), 0, 100, is_stepwise=True)
+    made.on_request_waiting(key("b"), 100)
+    made.on_request_served(key("a"), 60_000)
+    assert made.make_room(key("b"), 60_020, PLENTY) == Step(again_ms=61_000)
+    assert made.make_room(key("b"), 61_000, PLENTY) == Step(unload=(key("a"),))
+
+
 def test_a_model_with_tasks_stays_ten_loading_times_and_then_takes_no_new_ones() -> None:
     made = memory(GB, a=GB, b=GB)
     load(made, "a", 1_000, load_ms=100)
