@@ -167,6 +167,7 @@ class FakeRunner:
         **job: object,
     ) -> Ran:
         self.world.running.append((first, last))
+        self.timeout_s = timeout_s
         self.world.runners.append(self)
         self.ending = asyncio.get_running_loop().create_future()
         try:

@@ -11,6 +11,7 @@ import pytest
 
 from idunno.base.errors import DiskFailed, InvalidArgument, ModelFailed, NotFound, NotLeader
 from idunno.coordinator.state_machine.schema.records import Block
+from idunno.models.signature import Signature
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import (
     Assignment,
@@ -98,6 +99,15 @@ async def test_planning_counts_the_queries(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         w.scheduler.lend(w.lease(-1, content=b"1234567"))
         await until(lambda: w.scheduler.planned == [PlanDone(ME, "job", 7, query_us=5)])
+
+
+async def test_a_row_of_a_stepwise_model_is_not_run_for_timing_and_may_take_hours(tmp_path: Path) -> None:
+    processes = Processes()
+    processes.signature = Signature("whisper", (), (), stepwise=True)
+    async with world(tmp_path, processes) as w:
+        w.scheduler.lend(w.lease(-1), w.lease(0))
+        await until(lambda: bool(w.scheduler.planned and w.scheduler.done))
+        assert [runner.timeout_s > 12 * 3600 for runner in processes.runners] == [True]
 
 
 async def test_an_input_that_cannot_be_read_fails_for_good_and_a_dead_model_only_this_attempt(tmp_path: Path) -> None:
