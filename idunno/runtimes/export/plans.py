@@ -16,7 +16,7 @@ from idunno.models.kinds.repositories import Choices, Conversion, Repository, Se
 
 GRAPH: Final = "model.onnx"
 TOKENIZER: Final = "tokenizer.json"
-REQUIREMENTS: Final = ("torch==2.13.0", "transformers>=5.27,<6", "onnx>=1.20,<2", "onnxruntime>=1.24.1,<2")
+REQUIREMENTS: Final = ("torch==2.13.0", "transformers>=5.27,<5.28", "onnx>=1.20,<2", "onnxruntime>=1.24.1,<2")
 WHY: Final = "exporting it to ONNX with PyTorch"
 WAY_OUT: Final = "export it to ONNX yourself, or serve it with a model.py; see `idunno docs exports`"
 WEIGHTS: Final = ("model.safetensors", "pytorch_model.bin")
