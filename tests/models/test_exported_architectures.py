@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import io
+import shutil
 import zipfile
 from importlib import import_module
 from importlib.util import find_spec
@@ -55,7 +56,7 @@ def randomised(model):
     return model.eval()
 
 
-def text_model(folder, model_type, head):
+def text_model(folder, model_type, head, **more):
     vocabulary = ["<s>", "<pad>", "</s>", "<unk>", *"abcdefghijklmnopqrstuvwxyzT ,.:'"]
     backend = tokenizers.Tokenizer(
         tokenizers.models.BPE({token: n for n, token in enumerate(vocabulary)}, [], unk_token="<unk>")
@@ -68,7 +69,7 @@ def text_model(folder, model_type, head):
         tokenizer_object=backend, pad_token="<pad>", eos_token="</s>", model_input_names=names
     ).save_pretrained(folder)
     settings = SMALL | TOKENS | {"max_position_embeddings": 130, "num_labels": 3} | TEXT_CONFIGS.get(model_type, {})
-    config = transformers.AutoConfig.for_model(model_type, **settings)
+    config = transformers.AutoConfig.for_model(model_type, **settings | more)
     model = transformers.T5EncoderModel(config) if model_type == "t5" else CLASSES[head].from_config(config)
     randomised(model).save_pretrained(folder)
     return model
@@ -117,6 +118,16 @@ def test_weights_in_other_forms(form, tmp_path):
     left = {path.name for path in folder.rglob("*") if path.is_file()}
     assert left == {"config.json", "model.onnx", "tokenizer.json", "tokenizer_config.json"}
     assert ort.InferenceSession(folder / "model.onnx").get_outputs()[0].type == "tensor(float)"
+
+
+def test_weights_above_two_gigabytes_are_in_one_file_beside_the_graph(tmp_path):
+    sizes = {"hidden_size": 2048, "intermediate_size": 8192, "num_hidden_layers": 11, "max_position_embeddings": 48}
+    text_model(folder := tmp_path / "model", "bert", "hidden", **sizes)
+    export_text(folder, "hidden")
+    written = {path.name: path.stat().st_size for path in folder.iterdir() if "json" not in path.name}
+    shutil.rmtree(tmp_path)
+    assert written.keys() == {"model.onnx", "model.onnx.data"}
+    assert written["model.onnx.data"] > 2**31
 
 
 def test_a_pickle_that_would_run_code_is_not_loaded(tmp_path):
