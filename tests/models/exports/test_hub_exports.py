@@ -10,8 +10,8 @@ import pytest
 from huggingface_hub import snapshot_download
 
 from idunno.runtimes.encoder.settings import EMBEDDINGS, ZERO_SHOT
-from tests.models import encoder_cases as cases
 from tests.models.conftest import CLOSE
+from tests.models.encoders import cases
 from tests.models.samples import from_hub
 from tests.support.python_models import serve  # noqa: F401
 
