@@ -32,11 +32,12 @@ _encode: Final = msgspec.json.Encoder().encode
 
 
 class OpenCall:
-    __slots__ = ("dropped", "ending", "events", "expires_s", "opened_s", "stepped_s", "steps", "woken_s")
+    __slots__ = ("dropped", "ending", "events", "expires_s", "is_live", "opened_s", "stepped_s", "steps", "woken_s")
 
     steps: Steps
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_live: bool) -> None:
+        self.is_live = is_live
         self.events: list[msgspec.Raw] = []  # not yet known to have arrived
         self.dropped = 0  # the number of earlier events
         self.ending: Ending | None = None
@@ -61,7 +62,7 @@ class Calls:
             return self._open[number]
         if len(self._open) >= CALLS_MAX:
             raise Exhausted(f"the model's process has {CALLS_MAX} open requests: try again later")
-        call = self._open[number] = OpenCall()
+        call = self._open[number] = OpenCall(is_live=is_live)
         self._opened_s = call.stepped_s
 
         def wake() -> None:
@@ -96,7 +97,7 @@ class Calls:
         while now_s < began_s + (slice_s or SLICE_S):
             self._woken.clear()
             running = [one for one in calls if one.ending is None]
-            ready = [one for one in running if one.woken_s < math.inf or now_s - one.stepped_s > SILENT_S]
+            ready = [one for one in running if one.woken_s < math.inf or self._is_silent(one, now_s)]
             if ready:
                 self._step(min(ready, key=lambda one: one.stepped_s))
             elif (
@@ -111,6 +112,9 @@ class Calls:
     def wait(self, timeout_s: float) -> None:
         """Return once a call was woken since the last `advance`. Any thread may call it."""
         self._woken.wait(timeout_s)
+
+    def _is_silent(self, call: OpenCall, now_s: float) -> bool:
+        return now_s - max(call.stepped_s, 0.0 if call.is_live else self._job_stepped_s) > SILENT_S
 
     def _has_other_work(self, now_s: float) -> bool:
         """Whether another gateway's poll would get something. A call that was woken long ago is
@@ -136,6 +140,8 @@ class Calls:
             traceback.print_exception(error)
             call.ending = failed(ApiError(f"the model failed: {type(error).__name__}: {error}", 500))
         call.stepped_s = time.monotonic()
+        if not call.is_live and not is_silent:
+            self._job_stepped_s = call.stepped_s
 
     def serve(self, request: StreamRequest, data: memoryview, handler: Handler) -> tuple[bytes, list[float]]:
         """The response to a gateway (ipc/calls.py), and the durations of the calls that it ends.

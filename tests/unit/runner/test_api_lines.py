@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import json
 import threading
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -11,6 +12,7 @@ from idunno.base.errors import Cancelled, InvalidArgument
 from idunno.ipc.control import Run
 from idunno.models import plans
 from idunno.models.openai import WAIT, ApiError, Reply
+from idunno.runner.interface import calls
 from idunno.runner.jobs import api_lines
 from idunno.runner.jobs.time_slicer import TimeSlicer
 
@@ -96,6 +98,29 @@ def test_a_busy_handler_is_tried_again_a_few_times(run, monkeypatch):
         {"query": "r1", "error": "busy", "status": 503},
     ]
     assert attempts == [3, 3]
+
+
+def test_a_line_may_wait_behind_others_for_as_long_as_they_make_progress(run, monkeypatch):
+    clock, wakes = SimpleNamespace(now_s=1.0), []
+    monkeypatch.setattr(calls, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(api_lines, "WAIT_S", 0.0)
+
+    def handler(call):
+        wakes.append(call.wake)
+        if call.body["n"] < 2:
+            yield WAIT
+            return Reply({})
+        for _ in range(9):
+            clock.now_s += calls.SILENT_S / 2
+            yield None
+        wakes[0]()
+        return Reply({})
+
+    def pause():
+        clock.now_s += calls.SILENT_S / 4
+        return False
+
+    assert [one.get("status") for one in run([line(0), line(1), line(2)], handler, pause=pause)] == [None, 504, None]
 
 
 def test_a_cancelled_task_closes_its_calls(run, monkeypatch):
