@@ -57,6 +57,7 @@ CORES = [
 IMPURE = {"asyncio", "time", "socket", "os", "threading", "logging", "datetime", "subprocess", "pathlib"}
 NOT_IN_A_NODE = (
     *("numpy", "onnxruntime", "PIL", "click", "rich", "prompt_toolkit", "idunno.cli", "idunno.client"),
+    "huggingface_hub",
     # What a node needs later or never: the others wait for it until all is loaded that stands at
     # the top of a file.
     *("cryptography.x509", "ctypes", "gzip", "multiprocessing", "shutil", "tarfile", "tempfile", "zipfile"),

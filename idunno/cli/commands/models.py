@@ -167,8 +167,12 @@ def deploy(
         return info
 
     info = work(body)
+    from idunno.client.serving.models import outdated  # only now: `work` imports the client faster
+
     for worker in info.workers:
-        if worker.error:
+        if lacks := outdated(worker.error, info.runtime):
+            note(f"{worker.node} {lacks}")
+        elif worker.error:
             note(f"{worker.node} could not set it up: {render.printable(worker.error)}")
     if len(info.workers) < (requested := max(workers or 0, min_workers)):
         nodes = render.counted(len(info.workers), "node")

@@ -18,7 +18,7 @@ from idunno.client.serving.setup_progress import reporting_setup
 from idunno.client.serving.signatures import deploy_notices, vectors_notice
 from idunno.features.replay.core import in_words
 from idunno.models.examples import example_or_path
-from idunno.models.kinds import FoundModel, find_model
+from idunno.models.kinds import BUILT_IN, FoundModel, find_model
 from idunno.models.kinds.repositories import Choices
 from idunno.scheduler.api.calls import (
     ASSIGNMENTS,
@@ -147,6 +147,8 @@ class Models(Conversions):
             await self._discard_model(files, error)
             if strict and isinstance(error, Incompatible):
                 raise Incompatible(f"a strict deploy needs all nodes upgraded, and `idunno upgrade`: {error}") from None
+            if why := outdated(str(error), found.runtime):
+                raise Incompatible(f"{model} is not deployed, because the scheduler {why}") from None
             raise
         async with reporting_setup(self.session, model, info.version, deadline, told or log.info):
             info = await self._deployed(info, deadline, progress)
@@ -309,6 +311,13 @@ class Models(Conversions):
 
 def _changed_since(seen: ModelInfo) -> Callable[[float], GetModel]:
     return lambda wait_s: GetModel(seen.model, wait_s, seen)
+
+
+def outdated(error: str, kind: str) -> str:
+    """What a node's error means if the node takes a built-in kind for a missing plug-in."""
+    if kind not in BUILT_IN or "cannot serve models of kind" not in error:
+        return ""
+    return f"runs an earlier release, which lacks the kind {kind}: see `idunno docs upgrade`"
 
 
 def shortened(reason: str, most: int = REASON_CHARS) -> str:
