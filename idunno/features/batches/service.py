@@ -169,8 +169,7 @@ class BatchService:
             await self._write(name, views.failed_batch(new, now_ms))
         else:
             name, version = names.content_name(user, source.id), (await self._content(source, Upload)).version
-            rows = views.task_rows(new.api, new.options.requests)
-            command = SubmitJob(new.job, new.model, name, version, "jsonl", rows, chosen)
+            command = SubmitJob(new.job, new.model, name, version, "jsonl", options=chosen)
             await self._cluster.propose(command, actor=call.actor, request=new.job, timeout_s=left_s(call))
             await self._read(call)
         try:

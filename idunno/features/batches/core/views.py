@@ -11,7 +11,6 @@ from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.features.batches.api import Batch, FileObject, NewBatch, Problem, Problems, RequestCounts
 from idunno.features.batches.core.names import BATCH, ERRORS, OUTPUT, deleted_name, result_id
 from idunno.models import options
-from idunno.models.openai import GENERATING
 
 WINDOW_MS: Final = 86_400_000
 WINDOW_END: Final = "the end of its completion window"
@@ -24,12 +23,6 @@ def options_of(job: JobRecord | None) -> options.BatchOptions | None:
     """None: it is not a batch."""
     is_candidate = job is not None and not job.digest and b'"batch"' in job.options
     return options.decode(job.options).batch if job is not None and is_candidate else None
-
-
-def task_rows(api: str, requests: int) -> int:
-    """0: by their measured cost. That would be one row for a generation, which leaves the other
-    slots of an engine empty. A small batch is still shared among workers."""
-    return 8 * max(1, min(4, requests // 128)) if api in GENERATING else 0
 
 
 def failed_batch(new: NewBatch, now_ms: int) -> Batch:
