@@ -37,6 +37,7 @@ nav:
           - guides/chat.md
           - guides/speech.md
           - guides/exports.md
+          - guides/own-servers.md
           - guides/canary-and-rollback.md
           - guides/pipelines.md
           - guides/model-folder.md

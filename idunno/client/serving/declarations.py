@@ -31,8 +31,9 @@ from idunno.client.hub.sources import PREFIX, source_of
 from idunno.client.serving import cluster_file
 from idunno.client.serving.applications import Applications
 from idunno.client.serving.cluster_file import ClusterFile, ModelEntry
+from idunno.client.serving.servers import servers, with_servers
 from idunno.models.examples import example_or_path
-from idunno.models.kinds import FoundModel, Origin, entry_of, find_model, kind, origin_of
+from idunno.models.kinds import FoundModel, Origin, entry_of, find_model, kind, origin_of, upstream
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.repositories import Choices
 from idunno.scheduler.api.applications import (
@@ -107,14 +108,16 @@ class Declarations(Applications):
         entries, at_first_version = {}, set()
         for info in await self.models():
             stored, place, api = await self._call(STORED_MODEL, ByVersion(info.model)), "", ""
-            if models is not None:
+            if models is not None and info.runtime != upstream.KIND:
                 folder = Path(models) / f"{check_label('model', info.model)}-{stored.settings.version}"
                 await self._fetch_model(stored, folder)
                 place, api = await asyncio.to_thread(
                     _as_deployed, folder, stored, info.runtime, Path(path or "").parent
                 )
             entries[info.model] = _entry(stored.settings, place, api)
-            if models is None and (origin := await self._origin(stored)).source.startswith(PREFIX):
+            if info.runtime == upstream.KIND:
+                entries[info.model] = with_servers(entries[info.model], await self._stored_bytes(stored, upstream.FILE))
+            elif models is None and (origin := await self._origin(stored)).source.startswith(PREFIX):
                 entries[info.model] = replace(entries[info.model], path=origin.source, **asdict(origin.choices))
             if stored.settings.version == 1:
                 at_first_version.add(info.model)
@@ -206,6 +209,8 @@ class Declarations(Applications):
         self, entry: ModelEntry, choices: Choices, folder: Path, stored: StoredModel | None
     ) -> tuple[str | Path, bool]:
         """What to deploy for an entry, and whether the stored version is that model."""
+        if upstream.is_source(entry.path):
+            return entry.path, stored is not None and _is_stored(servers(entry.path, entry.api, choices), stored)
         if (source := source_of(entry.path)) is not None:
             before = await self._origin(stored)
             if (before.source, before.choices) != (str(source), choices):  # else the hub is not needed
@@ -218,12 +223,16 @@ class Declarations(Applications):
         return path, stored is not None and await asyncio.to_thread(_is_stored, found, stored)
 
     async def _origin(self, stored: StoredModel | None) -> Origin:
-        for file in stored.files if stored is not None else ():
-            if file.path == ENTRY:
-                content = io.BytesIO()
+        content = await self._stored_bytes(stored, ENTRY) if stored is not None else b""
+        return origin_of(content) if content else Origin()
+
+    async def _stored_bytes(self, stored: StoredModel, path: str) -> bytes:
+        """Of one of the version's files; b"" if it has none with this path."""
+        content = io.BytesIO()
+        for file in stored.files:
+            if file.path == path:
                 await self._get_file(file.name, sink_of(content), deadline=self._deadline(), version=file.version)
-                return origin_of(content.getvalue())
-        return Origin()
+        return content.getvalue()
 
 
 def _entry(settings: ModelSettings, path: str = "", api: str = "") -> ModelEntry:

@@ -14,11 +14,12 @@ from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_
 from idunno.client.hub.downloads import STALL_S, download
 from idunno.client.hub.sources import source_of, suggestion
 from idunno.client.serving.conversions import Conversions
+from idunno.client.serving.servers import servers
 from idunno.client.serving.setup_progress import reporting_setup
 from idunno.client.serving.signatures import deploy_notices, vectors_notice
 from idunno.features.replay.core import in_words
 from idunno.models.examples import example_or_path
-from idunno.models.kinds import BUILT_IN, FoundModel, find_model
+from idunno.models.kinds import BUILT_IN, FoundModel, find_model, upstream
 from idunno.models.kinds.repositories import Choices
 from idunno.scheduler.api.calls import (
     ASSIGNMENTS,
@@ -93,6 +94,9 @@ class Models(Conversions):
         machine downloads first. For such a model or its folder, `task` says what it does if its
         files do not, `quantize` chooses smaller weights, such as "int8" or "Q4_K_M", and `options`
         are settings of its kind.
+
+        With "openai:URL[,URL...]", an admin deploys OpenAI-compatible servers that already run: see
+        `idunno docs own-servers`.
 
         `workers`, `workers_min` and `workers_max` set how many workers serve it, and `batch_size`
         the rows per task; with zero the scheduler chooses. `weight` is its relative share of the
@@ -185,6 +189,8 @@ class Models(Conversions):
         report: Callable[[str], None],
         downloaded: Callable[[int, int], None] | None,
     ) -> FoundModel:
+        if upstream.is_source(path):
+            return servers(str(path), api, choices)
         if (source := source_of(path)) is None:
             try:
                 return await asyncio.to_thread(find_model, example_or_path(path), api, choices)

@@ -16,6 +16,7 @@ from idunno.base.ids import ENDPOINT, NodeId, check_file_name
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.names import SYSTEM, input_name, input_of, job_of, model_of
+from idunno.coordinator.state_machine.schema.records import UPSTREAM
 from idunno.wire.calls import Actor, Role
 
 if TYPE_CHECKING:
@@ -173,6 +174,24 @@ def _check_model(
         _check_new_name(command.model, actor, machine)
     for file in command.files if isinstance(command, c.Deploy) else ():
         check_read(file.name, actor, machine)
+    _check_no_servers(command.model, actor, machine)
+    if isinstance(command, c.Deploy) and command.runtime == UPSTREAM and machine.roster.machine_version >= 6:
+        _check_addresses(command, actor, machine)
+
+
+def _check_addresses(command: c.Deploy, actor: Actor, machine: ClusterStateMachine) -> None:
+    """The owner of a model's name could replace a file between an admin's put and deploy."""
+    if not actor.may(Role.ADMIN):
+        raise PermissionDenied("only admins may name the address of a server: ask an admin to deploy it")
+    for file in command.files:
+        if (owner := machine.namespace.version(file.name, file.version).owner) != actor.name:
+            raise PermissionDenied(f"{file.name} names servers, but {owner} has stored it: deploy the model again")
+
+
+def _check_no_servers(model: str, actor: Actor, machine: ClusterStateMachine) -> None:
+    """A rollback, a promotion or a pin chooses among the kept versions, and so among addresses."""
+    if not actor.may(Role.ADMIN) and any(one.is_upstream for one in machine.registry.versions(model)):
+        raise PermissionDenied(f"a version of model {model} names servers, so only admins may change it: ask one")
 
 
 def _check_application(
@@ -188,6 +207,7 @@ def _check_application(
     for variant in variants(command.application) if isinstance(command, c.SetApplication) else ():
         if variant.version and (model := machine.registry.find(variant.model)) is not None:
             _check_owner(f"model {variant.model}", model.owner, actor, "name it without a version")
+            _check_no_servers(variant.model, actor, machine)
 
 
 def _check_new_name(name: str, actor: Actor, machine: ClusterStateMachine) -> None:

@@ -44,6 +44,7 @@ BUILT_IN: Final = {
     "gguf": "idunno.runtimes.gguf.find:KIND",
     "whisper": "idunno.runtimes.whisper.find:KIND",
     "encoder": "idunno.runtimes.encoder.find:KIND",
+    "upstream": "idunno.runtimes.upstream.find:KIND",
 }
 """The first kind that recognises a path wins. Kinds that wrap other models come first."""
 FILES_SHOWN: Final = 8

@@ -161,6 +161,8 @@ class Predictor:
     and the parameters as its body. The body of the Reply is the output, and events are chunks."""
     concurrency: int = 1
     """How many rows a stepwise model works on at once."""
+    source: str = ""
+    """Where the model came from, if `Setup.source` cannot know it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -125,9 +125,8 @@ class PredictorModel(BatchedModel):
         if signature is None:
             signature = self._with_merging(signature_for(kind, predictor, metadata_files(str(setup.folder))))
             signature = replace(signature, streams=predictor.stream is not None, task=predictor.task)
-            signature = replace(
-                signature, source=setup.source, stepwise=predictor.stepwise, concurrency=predictor.concurrency
-            )
+            signature = replace(signature, stepwise=predictor.stepwise, concurrency=predictor.concurrency)
+            signature = replace(signature, source=predictor.source or setup.source)
             signature = with_endpoints(signature, predictor.handlers, setup.watchdog)
             may_try = setup.prove and not predictor.stream_only and not any(p.required for p in predictor.parameters)
             is_known = predictor.outputs and predictor.independent

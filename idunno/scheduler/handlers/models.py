@@ -24,7 +24,7 @@ from idunno.coordinator.state_machine.schema.commands import (
     SetLoaded,
     Undeploy,
 )
-from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord
+from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, ModelRecord
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
     DEPLOY,
@@ -118,6 +118,8 @@ class ModelCalls:
             raise Conflict(f"state machine version {version} has no canaries or shadows: run `idunno upgrade`")
         if strict and (version := machine.roster.machine_version) < 6:
             raise Conflict(f"state machine version {version} cannot check a strict deploy: run `idunno upgrade`")
+        if request.runtime == UPSTREAM and (version := machine.roster.machine_version) < 6:
+            raise Conflict(f"state machine version {version} cannot check who names a server: run `idunno upgrade`")
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
         command = Deploy(

@@ -20,7 +20,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.last_lines import LastLines
 from idunno.models import requirements
-from idunno.models.kinds import kind
+from idunno.models.kinds import kind, upstream
 from idunno.sandbox.host.limits import megabytes
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -29,8 +29,10 @@ from idunno.scheduler.state.unconfined import is_trusted, refusal
 from idunno.sdfs.core.environment_names import environment_folder, is_wheel, requirements_file
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.resolver import BROUGHT, Resolver
+from idunno.worker.environments.upstream_access import network_for, settings_file
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel
 from idunno.worker.hosting.model_code import ModelCode
+from idunno.worker.hosting.process import Network
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.signatures import STORE_S
 from idunno.worker.storage.stored_files import Files, on_disk
@@ -55,7 +57,7 @@ class Progress:
 
 
 class Environments(ModelCode):
-    """`variables`: those of the node, with its settings for pip."""
+    """`variables`: those of the node, with its settings for pip and its keys for servers."""
 
     def __init__(
         self,
@@ -67,7 +69,7 @@ class Environments(ModelCode):
         variables: Mapping[str, str] = os.environ,
     ) -> None:
         self.unconfined = sandboxes.unconfined
-        self._sandboxes, self._files, self._machine = sandboxes, files, machine
+        self._sandboxes, self._files, self._machine, self._variables = sandboxes, files, machine, variables
         self._limits = sandboxes.limits._replace(disk_bytes=bytes_max)
         self._resolver = Resolver(sandboxes, self._limits, variables)
         self._installed = Installed(Path(sandboxes.directory, FOLDER), bytes_max)
@@ -91,6 +93,12 @@ class Environments(ModelCode):
             raise ModelFailed(refusal(self.unconfined, assignment.owner))
         progress = self._progress[assignment.model, assignment.version] = Progress()
         return self.held(files, progress, is_first)
+
+    async def network(self, assignment: Assignment, files: Sequence[ModelFile]) -> Network | None:
+        if assignment.runtime != upstream.KIND:
+            return None
+        file = settings_file(assignment, files, is_admin=is_trusted(self._machine.roster, assignment.owner))
+        return await asyncio.to_thread(network_for, upstream.decode(await self._content(file)), self._variables)
 
     @asynccontextmanager
     async def held(
@@ -124,17 +132,21 @@ class Environments(ModelCode):
             yield str(self._installed.environment(wheels))
 
     async def _read_requirements(self, files: Sequence[ModelFile]) -> list[str]:
-        file, content = requirements_file(files), bytearray()
+        if (file := requirements_file(files)) is None:
+            return []
+        if file.size > requirements.BYTES_MAX:
+            raise InvalidArgument(f"{file.path} has more than {requirements.BYTES_MAX:,} bytes")
+        content = await self._content(file)
+        return await on_disk(lambda: requirements.read_requirements(content))
+
+    async def _content(self, file: ModelFile) -> bytes:
+        content = bytearray()
 
         async def keep(offset: int, piece: Buffer) -> None:
             content.extend(piece)
 
-        if file is None:
-            return []
-        if file.size > requirements.BYTES_MAX:
-            raise InvalidArgument(f"{file.path} has more than {requirements.BYTES_MAX:,} bytes")
         await self._files.fetch(file.blocks, keep, what=file.path, timeout_s=STORE_S)
-        return await on_disk(lambda: requirements.read_requirements(bytes(content)))
+        return bytes(content)
 
     async def _await_wheel_list(self, stored: StoredLists, is_first: asyncio.Event | None) -> list[Wheel] | None:
         """The stored wheel list. Waits for it while another worker is resolving the

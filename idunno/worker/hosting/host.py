@@ -31,7 +31,7 @@ from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
-from idunno.worker.hosting.process import ModelDied, Runner
+from idunno.worker.hosting.process import ModelDied, Network, Runner
 from idunno.worker.hosting.query_cost import QueryCost
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
 from idunno.worker.hosting.warm_runners import WarmRunners
@@ -96,6 +96,7 @@ class ModelHost:
         self._local_path, self._files_of, self._on_change = local_path, files_of, on_change
         self._store, self._loader = store, loads
         self._code, self._environment, self._exit_stack = code, "", AsyncExitStack()
+        self._network: Network | None = None
         self._files: Sequence[ModelFile] = ()
         self._listens = False
         self._signature_file: StoredSignature | None = None
@@ -335,6 +336,7 @@ class ModelHost:
             self._listens = of_kind.listens
             self._cores = self._cores.for_one_process() if of_kind.one_process else self._cores
             self._files = await self._files_of(self.assignment)
+            self._network = await self._code.network(self.assignment, self._files)
             self._environment = await self._exit_stack.enter_async_context(
                 self._code.environment(self.assignment, self._files, self._load_allowed)
             )
@@ -547,7 +549,7 @@ class ModelHost:
         self._processes += 1
         runner: Runner | None = None
         try:
-            runner = await self._runners.take(self._environment, listens=self._listens)
+            runner = await self._runners.take(self._environment, self._network, listens=self._listens)
             try:
                 await self._load_into(runner, check_batching=True, is_private=is_private)
             except ModelDied:
@@ -555,7 +557,7 @@ class ModelHost:
                     raise
                 # Synthetic rows may have killed the process; real ones might not.
                 await runner.close()
-                runner = await self._runners.take(self._environment, listens=self._listens)
+                runner = await self._runners.take(self._environment, self._network, listens=self._listens)
                 await self._load_into(runner, check_batching=False, is_private=is_private)
             return runner
         except BaseException:

@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.scheduler.core.common.messages import Assignment
+from idunno.worker.hosting.process import Network
 
 
 class Unresolvable(ModelFailed):
@@ -28,6 +29,10 @@ class ModelCode:
 
         Raises IdunnoError if the model must not or cannot run here."""
         return nullcontext("")
+
+    async def network(self, assignment: Assignment, files: Sequence[ModelFile]) -> Network | None:
+        """None: the model's processes have none. Raises IdunnoError, as `environment` does."""
+        return None
 
     def progress(self, model: str, version: int) -> str:
         """What is being done for the packages of the model; "": nothing."""

@@ -15,7 +15,8 @@ import asyncio
 import logging
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NoReturn, Protocol, TypeVar
 
@@ -178,8 +179,16 @@ class Runner(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True)
+class Network:
+    """A process's access to the network, with the variables and files that it needs for it."""
+
+    variables: Mapping[str, str] = field(repr=False)  # one is a key
+    read: Sequence[str]
+
+
 class RunnerFactory(Protocol):
-    async def __call__(self, environment: str = "", *, listens: bool = False) -> Runner:
+    async def __call__(self, environment: str = "", network: Network | None = None, *, listens: bool = False) -> Runner:
         """A started process with its runtimes imported and no model. `environment`: the folder with
         its packages; "": it has the node's. `listens`: as in Kind. Raises ModelFailed when it does
         not start."""
@@ -192,7 +201,7 @@ class ChildFactory:
     def __init__(self, sandboxes: Sandboxes, channels: ProcessChannels | None = None) -> None:
         self._sandboxes, self._channels = sandboxes, channels
 
-    async def __call__(self, environment: str = "", *, listens: bool = False) -> Runner:
+    async def __call__(self, environment: str = "", network: Network | None = None, *, listens: bool = False) -> Runner:
         channel: ProcessChannel | None = None
         try:
             channel = None if self._channels is None else ProcessChannel()
@@ -203,6 +212,9 @@ class ChildFactory:
                 inherited=inherited,
                 environment=environment,
                 listens=listens,
+                network=network is not None,
+                read=network.read if network else (),
+                variables=network.variables if network else None,
             )
         except BaseException as error:
             if channel is not None:

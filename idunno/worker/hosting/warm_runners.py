@@ -6,7 +6,7 @@ import logging
 from typing import Final
 
 from idunno.base.errors import ModelFailed
-from idunno.worker.hosting.process import Runner, RunnerFactory
+from idunno.worker.hosting.process import Network, Runner, RunnerFactory
 
 log = logging.getLogger("idunno.worker")
 
@@ -28,11 +28,13 @@ class WarmRunners:
             self._needed = asyncio.Event()
             self._spare = asyncio.create_task(self._start_soon(self._needed, after_s), name="warm runner")
 
-    async def take(self, environment: str = "", *, listens: bool = False) -> Runner:
+    async def take(self, environment: str = "", network: Network | None = None, *, listens: bool = False) -> Runner:
         """A process without a model; the caller closes it. Raises ModelFailed when none can be
         started."""
-        if environment or listens:  # the process that waits has imported the node's own numpy, and is sandboxed
-            return await self._spawn(environment, listens=listens)
+        if (
+            environment or network or listens
+        ):  # the process that waits has imported the node's own numpy, and is sandboxed
+            return await self._spawn(environment, network, listens=listens)
         warm, self._spare = self._spare, None
         self._needed.set()
         try:

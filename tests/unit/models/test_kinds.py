@@ -177,8 +177,8 @@ def test_a_bundle_of_the_old_bentoml_answers_at_each_entry_point(tmp_path, serve
             del sys.modules[name]
 
 
-def test_onnx_is_the_only_built_in_kind_that_runs_no_code():
-    assert [name for name in kinds.BUILT_IN if not kinds.kind(name).runs_code] == ["onnx"]
+def test_only_two_built_in_kinds_run_no_code():
+    assert [name for name in kinds.BUILT_IN if not kinds.kind(name).runs_code] == ["onnx", "upstream"]
 
 
 def install_example(site: Path) -> Path:

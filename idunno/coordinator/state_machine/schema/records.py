@@ -24,6 +24,8 @@ BLOCK_BYTES_MAX: Final = 8 * 1024 * 1024
 SMALL_BYTES_MAX: Final = 4 * 1024
 """Contents up to this size are part of the command itself. Then one entry of the log stores them,
 and no block has to be placed."""
+UPSTREAM: Final = "upstream"
+"""The kind of model that names servers, which only admins may deploy."""
 COPIES_WANTED: Final = 4
 """Three simultaneous losses leave one copy."""
 
@@ -197,9 +199,10 @@ class ModelRecord(Record, frozen=True):
     outage_ms: int = 0
     # Other workers would repeat the last of `failures`; written from state machine version 5 on.
     failure_is_final: bool = False
-    # These two are written from state machine version 6 on.
+    # These are written from state machine version 6 on.
     strict: bool = False  # a worker refuses the version unless it passes its replay
     replay: bytes = b""  # the result (features/replay/api.py)
+    is_upstream: bool = False  # an admin has deployed it as kind UPSTREAM, so its process may use the network
 
 
 class Output(Record, frozen=True):

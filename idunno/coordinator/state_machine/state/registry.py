@@ -32,7 +32,14 @@ from idunno.coordinator.state_machine.schema.commands import (
     Rollback,
     SetLoaded,
 )
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, Record, WorkerRecord, not_after
+from idunno.coordinator.state_machine.schema.records import (
+    NEVER_SERVED,
+    UPSTREAM,
+    ModelRecord,
+    Record,
+    WorkerRecord,
+    not_after,
+)
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.coordinator.state_machine.state.namespace import Namespace
@@ -260,6 +267,7 @@ class Registry:
                 workers=_assigned(command.assign, now_ms),
                 before=NEVER_SERVED if machine_version >= 5 else 0,
                 strict=command.strict,
+                is_upstream=command.runtime == UPSTREAM and machine_version >= 6,
             ),
             name_of,
         )
@@ -474,7 +482,8 @@ def with_derived_state(record: ModelRecord, name_of: NameOf, lost: str = "") -> 
     if ready and (not pending or record.state == "deployed"):
         return msgspec.structs.replace(record, state="deployed", reason="", failures=())
     failed = len(record.failures)
-    if not ready and failed >= (1 if record.failure_is_final else FAILURES_ALLOWED):
+    may_have_key = record.is_upstream and bool(pending)  # the nodes without it fail first
+    if not ready and not may_have_key and failed >= (1 if record.failure_is_final else FAILURES_ALLOWED):
         reason = f"{failed} workers could not set it up: {'; '.join(record.failures)}"
         return msgspec.structs.replace(record, state="failed", reason=reason)
     if record.unloaded_by:

@@ -45,6 +45,7 @@ class Assignment(msgspec.Struct, frozen=True):
     load: bool = True  # False: let others load the version first, because there is no room for two
     owner: str = ""
     is_untried: bool = False  # it replaces another version, and is ready nowhere: load it before reporting
+    is_upstream: bool = False  # as in ModelRecord
 
 
 class AskFiles(msgspec.Struct, frozen=True):

@@ -134,7 +134,13 @@ def _within_limit(entries: list[_Entry]) -> list[Assignment]:
 def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool) -> dict[NodeId, _Entry]:
     is_untried = not serves and all(worker.state != "ready" for worker in record.workers)
     assignment = Assignment(
-        record.model, record.version, record.runtime, list(record.files), owner=record.owner, is_untried=is_untried
+        record.model,
+        record.version,
+        record.runtime,
+        list(record.files),
+        owner=record.owner,
+        is_untried=is_untried,
+        is_upstream=record.is_upstream,
     )
     bare = msgspec.structs.replace(assignment, files=[])
     size, bare_size = len(msgspec.msgpack.encode(assignment)), len(msgspec.msgpack.encode(bare))

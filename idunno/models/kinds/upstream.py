@@ -1,0 +1,110 @@
+# The settings of a model that stands for OpenAI-compatible servers
+# (docs/internals/decisions/0033-only-admins-name-servers.md).
+#
+# Rule 1: the settings are validated whenever they are made or read, so by the worker too.
+# Rule 2: an error never quotes an address or the value of `key_env`. Either may hold a secret, and
+#         all users see why a deploy has failed.
+from __future__ import annotations
+
+import re
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.kinds.repositories import Choices
+from idunno.models.openai import CHAT, COMPLETIONS, EMBEDDINGS, RERANK, TRANSCRIPTIONS
+
+KIND: Final = "upstream"
+PREFIX: Final = "openai:"
+FILE: Final = "idunno-upstream.json"
+FILE_BYTES_MAX: Final = 64 * 1024
+ADDRESSES_MAX: Final = 32
+KEY_PREFIX: Final = "IDUNNO_UPSTREAM_KEY"
+CA_VARIABLE: Final = "IDUNNO_UPSTREAM_CA"
+OPTIONS: Final = ("model", "key_env", "timeout", "batch_requests")
+TASKS: Final = {
+    "text-generation": (CHAT, COMPLETIONS),
+    "feature-extraction": (EMBEDDINGS,),
+    "text-ranking": (RERANK,),
+    "automatic-speech-recognition": (TRANSCRIPTIONS,),
+}
+"""The endpoints of each task, by its name on the Hugging Face Hub."""
+SHORT_TASKS: Final = dict(zip(("chat", "embeddings", "rerank", "transcriptions"), TASKS, strict=True))
+
+_address: Final = re.compile(
+    r"(https?)://((?:([\w.-]{1,253})|\[([\da-f:.]{2,45})\])(?::([1-9]\d{0,4}))?)((?:/[\w.~%:+-]+){0,20})/?",
+    re.ASCII | re.IGNORECASE,
+).fullmatch
+
+
+class Address(NamedTuple):
+    is_tls: bool
+    host: str
+    port: int
+    authority: str
+    """As in the Host header."""
+    path: str
+
+
+def read_address(text: str, number: int = 1) -> Address:
+    """Raises InvalidArgument."""
+    if (match := _address(text)) is None or int(match[5] or 0) > 65_535:
+        raise InvalidArgument(
+            f"address {number} must look like http://HOST:PORT/v1 or https://HOST/v1, without credentials or a query: "
+            "see `idunno docs own-servers`"
+        )
+    is_tls = match[1].lower() == "https"
+    return Address(is_tls, match[3] or match[4], int(match[5] or (443 if is_tls else 80)), match[2], match[6] or "/v1")
+
+
+class Upstream(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """The content of FILE. Raises InvalidArgument."""
+
+    addresses: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=ADDRESSES_MAX)]
+    tasks: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)] = ("text-generation",)
+    """`predict` does the first."""
+    model: Annotated[str, msgspec.Meta(max_length=500)] = ""
+    """Its name on the servers; "": the only one that they list at deploy."""
+    key_env: str = ""
+    timeout: Annotated[float, msgspec.Meta(gt=0, le=590)] = 300.0
+    """For how many seconds a server may be silent. The runner ends a request after 600."""
+    batch_requests: Annotated[int, msgspec.Meta(ge=1, le=128)] = 4
+    """How many requests of jobs one node has open for each server."""
+
+    def __post_init__(self) -> None:
+        if len({read_address(one, number) for number, one in enumerate(self.addresses, 1)}) < len(self.addresses):
+            raise InvalidArgument("an address is given twice: name each server once")
+        if not TASKS.keys() >= set(self.tasks):
+            raise InvalidArgument(f"the task of a server must be one or more of {', '.join(SHORT_TASKS)}")
+        if self.key_env and not re.fullmatch(rf"{KEY_PREFIX}(_\w{{1,60}})?", self.key_env, re.ASCII):
+            raise InvalidArgument(
+                f"key_env must name a variable of the nodes, either {KEY_PREFIX} or {KEY_PREFIX}_NAME: "
+                "see `idunno docs own-servers`"
+            )
+
+
+def is_source(path: object) -> bool:
+    """A Path is never one: those are made from what users upload."""
+    return isinstance(path, str) and path.startswith(PREFIX)
+
+
+def of_source(source: str, choices: Choices) -> Upstream:
+    """Raises InvalidArgument."""
+    choices.check_options(*OPTIONS)
+    if choices.quantize:
+        raise InvalidArgument("the server has the weights of this model: omit --quantize")
+    addresses = [one.strip().removeprefix(PREFIX) for one in source.split(",")]
+    tasks = [SHORT_TASKS.get(one.strip(), one.strip()) for one in (choices.task or "chat").split(",")]
+    try:
+        return msgspec.convert({**choices.options, "addresses": addresses, "tasks": tasks}, Upstream, strict=False)
+    except msgspec.ValidationError as error:
+        raise InvalidArgument(f"{str(error).replace('$.', '')}: see `idunno docs own-servers`") from None
+
+
+def decode(content: bytes) -> Upstream:
+    """Raises InvalidArgument."""
+    try:
+        return msgspec.json.decode(content, type=Upstream)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise InvalidArgument(f"{FILE} is not valid: {error}") from None

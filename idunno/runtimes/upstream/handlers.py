@@ -1,0 +1,104 @@
+# Passes a request of the OpenAI API on to a server, and its response back.
+#
+# Rule 1: only the model's name changes, in both directions. The server judges all other fields.
+# Rule 2: a stream's usage is always requested, to count tokens. Only a client that has asked for it
+#         gets it.
+from __future__ import annotations
+
+import base64
+import os
+import re
+import struct
+from contextlib import closing
+from typing import Any, Final
+
+import msgspec
+
+from idunno.models.openai import EMBEDDINGS, TRANSCRIPTIONS, ApiError, Call, Reply, Steps
+from idunno.runtimes.upstream.relay import Relay, Request
+
+SUFFIXES: Final = {b"RIFF": "wav", b"fLaC": "flac", b"OggS": "ogg", b"\x1aE\xdf\xa3": "webm", b"ftyp": "m4a"}
+"""By the first or second four bytes of a file; others count as mp3. Some servers read its name."""
+
+
+class _StreamOptions(msgspec.Struct):
+    include_usage: bool | None = None
+
+
+class _Streaming(msgspec.Struct):
+    stream: bool = False
+    stream_options: _StreamOptions | None = None
+
+
+def handle(relay: Relay, model: str, endpoint: str, call: Call) -> Steps:
+    """`model`: its name on the servers."""
+    asked, usage = call.read(_Streaming), None
+    hides_usage = endpoint != TRANSCRIPTIONS and not (asked.stream_options and asked.stream_options.include_usage)
+
+    def renamed(body: dict[str, Any]) -> dict[str, Any]:
+        return body | {"model": call.body.get("model", "")} if "model" in body else body
+
+    with closing(relay.send(request_for(model, endpoint, call), call)) as steps:
+        while True:
+            try:
+                event = next(steps)
+            except StopIteration as end:
+                body = end.value
+                break
+            if not isinstance(event, dict):
+                yield event
+                continue
+            usage = event.get("usage") or usage
+            if not (hides_usage and event.pop("usage", None) and not event.get("choices")):
+                yield renamed(event)
+    if isinstance(body, dict):
+        body, usage = renamed(body), body.get("usage")
+        if endpoint == EMBEDDINGS and call.body.get("encoding_format") == "base64":
+            _pack_vectors(body)
+    prompt = _count(usage, "prompt_tokens", "input_tokens", "total_tokens")
+    return Reply(body, "", prompt, _count(usage, "completion_tokens", "output_tokens"))
+
+
+def request_for(model: str, endpoint: str, call: Call) -> Request:
+    """Raises ApiError."""
+    streams = call.read(_Streaming).stream
+    # Servers in Go read "Model" as "model", which would select another of their models.
+    body = {name: value for name, value in call.body.items() if name.lower() != "model"} | {"model": model}
+    if endpoint == TRANSCRIPTIONS:
+        is_text = body.get("response_format") in ("text", "srt", "vtt")
+        return Request(endpoint, *_form(body, call.file), streams, is_text)
+    if streams:
+        body["stream_options"] = call.body.get("stream_options", {}) | {"include_usage": True}
+    return Request(endpoint, msgspec.json.encode(body), streams=streams)
+
+
+def _form(fields: dict[str, Any], file: bytes) -> tuple[bytes, str]:
+    """The body, and its content type."""
+    boundary, parts = os.urandom(16).hex(), []
+    for name, given in fields.items():
+        if not re.fullmatch(r"\w{1,100}(\[\w{1,100}\])?", name, re.ASCII):
+            raise ApiError(f"{name[:100]!r} is not the name of a field")
+        for value in given if isinstance(given, list) else [given]:
+            content = value.encode() if isinstance(value, str) else msgspec.json.encode(value)
+            parts.append((f'name="{name}[]"' if isinstance(given, list) else f'name="{name}"', content))
+    suffix = SUFFIXES.get(file[:4]) or SUFFIXES.get(file[4:8], "mp3")
+    parts.append((f'name="file"; filename="audio.{suffix}"\r\nContent-Type: application/octet-stream', file))
+    head = f"--{boundary}\r\nContent-Disposition: form-data; ".encode()
+    body = b"".join(b"%b%b\r\n\r\n%b\r\n" % (head, about.encode(), content) for about, content in parts)
+    return body + f"--{boundary}--\r\n".encode(), f"multipart/form-data; boundary={boundary}"
+
+
+def _pack_vectors(body: dict[str, Any]) -> None:
+    """Some servers send numbers although base64 is asked for. OpenAI's JavaScript client would
+    silently misread them."""
+    try:
+        for one in body["data"]:
+            if isinstance(vector := one["embedding"], list):
+                one["embedding"] = base64.b64encode(struct.pack(f"<{len(vector)}f", *vector)).decode()
+    except (KeyError, TypeError, OverflowError, struct.error):
+        raise ApiError("the server's response is not a list of vectors", 502, code="upstream_failed") from None
+
+
+def _count(usage: object, *names: str) -> int:
+    counts = map(usage.get, names) if isinstance(usage, dict) else ()
+    return next((one for one in counts if type(one) is int and 0 <= one < 1 << 32), 0)

@@ -1,0 +1,91 @@
+# What `predict`, `infer` and applications do with a server.
+#
+# Rule 1: a call ends before the model's timeout, which would end all requests of the process.
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, TypeVar
+
+import msgspec
+import numpy as np
+
+from idunno.base.errors import ModelFailed
+from idunno.models.kinds.interface import Predictor
+from idunno.models.openai import CHAT, EMBEDDINGS, RERANK, Call, Handler
+from idunno.models.signature import TEXT, TensorSpec
+from idunno.models.timeouts import CALL_S
+from idunno.runtimes.common.chat import chat_predictor
+from idunno.runtimes.upstream.handlers import request_for
+from idunno.runtimes.upstream.relay import Relay
+
+WAIT_S: Final = 0.8 * CALL_S
+TEXTS_MAX: Final = 32
+"""For one request: the default limit of text-embeddings-inference."""
+INDEPENDENT: Final = "the server answers each row by itself"
+VECTOR: Final = TensorSpec("embedding", "float32", (None, None), 0)
+PAIR: Final = tuple(TensorSpec(name, TEXT, (None,), 0, "text") for name in ("query", "document"))
+SCORE: Final = TensorSpec("score", "float32", (None,), 0)
+
+T = TypeVar("T")
+
+
+class _Vector(msgspec.Struct):
+    embedding: list[float]
+    index: int = 0
+
+
+class _Vectors(msgspec.Struct):
+    data: list[_Vector]
+
+
+class _Score(msgspec.Struct):
+    relevance_score: float
+
+
+class _Scores(msgspec.Struct):
+    results: tuple[_Score]
+
+
+def predictor(relay: Relay, model: str, handlers: Mapping[str, Handler], concurrency: int) -> Predictor:
+    """For the first endpoint. `concurrency`: how many rows of a job the servers get at once."""
+    endpoint, ends_s = next(iter(handlers)), 0.0
+
+    def timed(predict: Callable[[Any], Any]) -> Callable[[Any], Any]:
+        def call(batch: Any) -> Any:
+            nonlocal ends_s
+            ends_s = time.monotonic() + WAIT_S
+            return predict(batch)
+
+        return call
+
+    def ask(form: type[T], body: dict[str, Any]) -> T:
+        try:
+            return msgspec.convert(
+                relay.wait_for(request_for(model, endpoint, Call(body)), ends_s - time.monotonic()), form
+            )
+        except msgspec.ValidationError as error:
+            raise ModelFailed(f"the server's response is not one of /{endpoint}: {error}") from None
+
+    def embed(texts: Sequence[str]) -> list[list[float]]:
+        found = ask(_Vectors, {"input": list(texts), "encoding_format": "float"}).data
+        if len(found) != len(texts):
+            raise ModelFailed(f"the server sent {len(found)} vectors for {len(texts)} texts")
+        return [one.embedding for one in sorted(found, key=lambda one: one.index)]
+
+    def vectors(texts: Sequence[str]) -> Any:
+        parts = (texts[at : at + TEXTS_MAX] for at in range(0, len(texts), TEXTS_MAX))
+        return np.array([vector for part in parts for vector in embed(part)], np.float32)
+
+    def scores(batch: Mapping[str, Any]) -> Any:
+        pairs = zip(batch["query"], batch["document"], strict=True)
+        found = (ask(_Scores, {"query": str(query), "documents": [str(text)]}) for query, text in pairs)
+        return np.array([one.results[0].relevance_score for one in found], np.float32)
+
+    if endpoint == CHAT:
+        return chat_predictor(handlers, concurrency=concurrency)
+    if endpoint == EMBEDDINGS:
+        return Predictor(timed(vectors), "texts", independent=INDEPENDENT, outputs=[VECTOR])
+    if endpoint == RERANK:
+        return Predictor(timed(scores), "arrays", PAIR, independent=INDEPENDENT, outputs=[SCORE])
+    return Predictor(handlers[endpoint], "bytes", stepwise=True, concurrency=concurrency, one_at_a_time=INDEPENDENT)
