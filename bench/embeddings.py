@@ -170,7 +170,7 @@ def over_http(folder: Path, given: argparse.Namespace) -> None:
             "Infinity": stack.enter_context(server(infinity, f"http://{host}:{port + 2}/embeddings")),
             "llama-server": stack.enter_context(server(llama, f"http://{host}:{port + 3}/v1/embeddings")),
         }
-        for size, connections in ((32, 4), (1, 8), (1, 1)):
+        for size, connections in ((32, 4), (1, 8)):
             pool = stack.enter_context(ThreadPoolExecutor(connections))
             contenders = {name: in_parts(embed, size, pool) for name, embed in servers.items()}
             race(f"{size} a request, {connections} connections", contenders, paragraphs(192), given.rounds)
@@ -200,21 +200,21 @@ def as_job(folder: Path, given: argparse.Namespace) -> None:
     from sentence_transformers import SentenceTransformer
 
     def job(model: str, texts: list[str]) -> np.ndarray:
-        return np.array([row.output for row in cluster.infer(model, texts).results()])
+        return np.array([row["output"] for row in cluster.infer(model, texts).results()])
 
     with cluster_of(1, given.port) as (cluster, _), processes() as pool:
         cluster.deploy("exact", folder)
         cluster.deploy("int8", folder, quantize="int8")
         script = SentenceTransformer(str(folder), device="cpu").encode
         race(
-            "float32", {"a job": partial(job, "exact"), "sentence-transformers": script}, paragraphs(1000), given.rounds
+            "float32", {"a job": partial(job, "exact"), "sentence-transformers": script}, paragraphs(640), given.rounds
         )
         contenders = {
             "a job": partial(job, "int8"),
             "the bare engine, threads": partial(bare, folder, "int8", CORES, 0),
             "the bare engine, processes": in_parts(partial(bare, folder, "int8", 1, 0), 32, pool),
         }
-        race("int8", contenders, paragraphs(1000), given.rounds)
+        race("int8", contenders, paragraphs(640), given.rounds)
 
 
 def by_budget(folder: Path, given: argparse.Namespace) -> None:

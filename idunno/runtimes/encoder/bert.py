@@ -82,15 +82,12 @@ class _Writer:
 
     def encoder(self) -> str:
         op, bert, names = self._op, self._bert, _NAMES.get(self._bert.model_type, _Names())
-        hidden, mask = self._embeddings(), op("Cast", "attention_mask", to=INT32)
+        hidden = self._embeddings()
+        lengths = op("Cast", op("ReduceSum", "attention_mask", np.array([1]), keepdims=0), to=INT32)
         bias = self._position_bias() if bert.model_type == "mpnet" else ""
         for number in range(bert.num_hidden_layers):
             at = f"{names.layer}.{number}."
-            parts = [self._product(hidden, at + name) for name in names.attention]
-            biases = np.concatenate([self._tensor(f"{at}{name}.bias").read() for name in names.attention])
-            heads = op(
-                "com.microsoft.MultiHeadAttention", *parts, biases, mask, bias, num_heads=bert.num_attention_heads
-            )
+            heads = self._attention(hidden, [at + name for name in names.attention], lengths, bias)
             dense, norm = (at + name for name in names.after_attention)
             hidden = self._add_and_norm(self._product(heads, dense), hidden, dense, norm)
             inner = self._activate(self._product(hidden, at + names.inner), self._tensor(f"{at}{names.inner}.bias"))
@@ -117,6 +114,16 @@ class _Writer:
         total = op("Add", total, rows(self._tensor("embeddings.position_embeddings.weight"), positions))
         total = op("LayerNormalization", total, *self._norm("embeddings.LayerNorm"), epsilon=bert.layer_norm_eps)
         return self.linear(total, "embeddings_project") if "embeddings_project.weight" in self._tensors else total
+
+    def _attention(self, values: str, names: list[str], lengths: str, bias: str) -> str:
+        """`names`: of the weights for queries, keys and values."""
+        op, heads = self._op, self._bert.num_attention_heads
+        biases = np.concatenate([self._tensor(f"{name}.bias").read() for name in names])
+        if self._is_int8:
+            parts = [self._product(values, name) for name in names]
+            return op("com.microsoft.MultiHeadAttention", *parts, biases, lengths, bias, num_heads=heads)
+        weights = op("Transpose", op("Concat", *(self._tensor(f"{name}.weight") for name in names), axis=0))
+        return op("com.microsoft.Attention", values, weights, biases, lengths, "", bias, num_heads=heads)
 
     def _position_bias(self) -> str:
         """By head, and for each two tokens. Distances from 8 on share logarithmic buckets."""

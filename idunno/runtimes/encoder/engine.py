@@ -124,7 +124,8 @@ def _session(setup: Setup, settings: Settings) -> ort.InferenceSession:
     options.intra_op_num_threads, options.inter_op_num_threads = setup.threads, 1
     options.log_severity_level = 3
     options.enable_mem_pattern = False  # it would keep a plan for each shape
-    # Threads that spin after a run would take the cores from the other models of this machine.
+    # Threads spin between the operators of a run, which are short. After it they would take the
+    # cores from the other models of this machine.
     options.add_session_config_entry("session.force_spinning_stop", "1")
     model: str | bytes = str(setup.folder / settings.weights[0])
     if settings.bert is not None:
