@@ -247,6 +247,12 @@ async def test_models_are_found_by_name_or_repository(api):
     assert not api.pending()
 
 
+async def test_half_a_surrogate_pair_is_named(api):
+    status, body = api.ask("POST", "/v1/chat/completions", rb'{"model": "words", "user": "a \ud83d"}')
+    assert status == 400
+    assert "half of a surrogate pair" in body["error"]["message"]
+
+
 async def test_a_form_reaches_the_handler_with_its_file(api):
     parts = [(b"model", b"words"), (b"kinds[]", b"word"), (b"kinds[]", b"segment"), (b"file", b"\x00\r\n\xff")]
     form = b"".join(b'--x\r\ncontent-disposition: form-data; name="%b"\r\n\r\n%b\r\n' % part for part in parts)
