@@ -43,6 +43,7 @@ from job_clusters import cluster_of
 from idunno.models.kinds import ENTRY, find_model
 from idunno.models.kinds.interface import Setup
 from idunno.models.kinds.repositories import Choices
+from idunno.models.openai import finish
 from idunno.runtimes.encoder import engine
 from idunno.runtimes.encoder.functions import normalize
 from idunno.runtimes.encoder.settings import Settings
@@ -189,7 +190,7 @@ def loaded(folder: Path, quantize: str, threads: int, run_tokens: int) -> engine
 
 def bare(folder: Path, quantize: str, threads: int, run_tokens: int, texts: list[str]) -> np.ndarray:
     steps = loaded(folder, quantize, threads, run_tokens).encode([(text,) for text in texts], lambda one: one.mean(0))
-    return np.array(list(map(normalize, engine.finish(steps).outputs)))
+    return np.array(list(map(normalize, finish(steps).outputs)))
 
 
 def processes() -> ProcessPoolExecutor:

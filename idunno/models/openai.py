@@ -89,6 +89,18 @@ Steps: TypeAlias = Generator[dict[str, Any] | str | Wait | None, None, Reply]
 Handler: TypeAlias = Callable[[Call], Steps]
 
 
+def finish(steps: Generator[None, None, T], between: Callable[[], None] | None = None) -> T:
+    """Take all steps of a computation at once. `between` may raise to end it."""
+    while True:
+        try:
+            next(steps)
+        except StopIteration as stop:
+            result: T = stop.value
+            return result
+        if between is not None:
+            between()
+
+
 class ApiError(InvalidArgument):
     """An error with the status and the fields of the OpenAI API."""
 

@@ -154,6 +154,9 @@ class Predictor:
     """By endpoint: what answers requests of the OpenAI API."""
     outputs: Sequence[TensorSpec] = ()
     """(): they are inferred from synthetic rows. With `independent`, no such rows are run."""
+    yields: bool = False
+    """`predict` is a generator, which yields between parts of a batch and returns its outputs. The
+    timeout applies to each part, and a request that has expired is not finished."""
     truncation: Truncation | None = None
     """For a model that reads only a part of a long input. It takes the place of `note`."""
     stepwise: bool = False

@@ -32,6 +32,7 @@ from idunno.models.invocations import encode_error
 from idunno.models.kinds import entry_of, import_object, kind, settings_of
 from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
 from idunno.models.kinds.requirements import excluded_by_python
+from idunno.models.openai import finish
 from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_frame, takes_raw
 from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import ROWS_MAX, BatchedModel, metadata_files, rows_max
@@ -237,7 +238,7 @@ class PredictorModel(BatchedModel):
                     raise
                 wrong = BatchRejected(count, str(error), columns_of(result, error.found))
         except (Exception, SystemExit) as error:
-            is_in_steps = self._predictor.stream_only or self._predictor.stepwise
+            is_in_steps = self._predictor.stream_only or self._predictor.stepwise or self._predictor.yields
             if is_in_steps and isinstance(error, DeadlineExceeded):  # from `before_call`
                 raise
             text = reason(error, self._folder)
@@ -255,6 +256,7 @@ class PredictorModel(BatchedModel):
         if predictor.stepwise:
             return self._run_steps(items_of(predictor.form, batch))
         result = self._call_predict(batch)
+        result = finish(result, self.before_call) if predictor.yields else result
         return self._in_input_order(result, given) if predictor.form == "frame" else result
 
     def _call_predict(self, batch: object) -> Any:

@@ -2,7 +2,7 @@
 # zero-shot classification and named entities.
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -11,8 +11,9 @@ import numpy as np
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.rows import Array
 from idunno.models.kinds.interface import Predictor
+from idunno.models.openai import finish
 from idunno.models.signature import JSON, TEXT, Parameter, TensorSpec
-from idunno.runtimes.encoder.engine import Engine, finish
+from idunno.runtimes.encoder.engine import Engine
 from idunno.runtimes.encoder.functions import ACTIVATIONS, softmax
 from idunno.runtimes.encoder.settings import Settings
 from idunno.runtimes.encoder.tokens import Row
@@ -29,8 +30,9 @@ def classifier(engine: Engine, settings: Settings) -> Predictor:
     def rows(batch: dict[str, Any]) -> list[Row]:
         return list(zip(*(batch[name] for name in names), strict=True))
 
-    def predict(batch: dict[str, Any]) -> dict[str, Any]:
-        scores = np.stack(finish(engine.encode(rows(batch), ACTIVATIONS[settings.activation])).outputs)
+    def predict(batch: dict[str, Any]) -> Generator[None, None, dict[str, Any]]:
+        found = yield from engine.encode(rows(batch), ACTIVATIONS[settings.activation])
+        scores = np.stack(found.outputs)
         return _best(settings.labels, scores) | {"scores": scores}
 
     return Predictor(
@@ -49,12 +51,11 @@ def zero_shot(engine: Engine, settings: Settings) -> Predictor:
 
     def predict(
         texts: list[str], candidate_labels: object, multi_label: bool = False, hypothesis_template: str = TEMPLATE
-    ) -> dict[str, Any]:
+    ) -> Generator[None, None, dict[str, Any]]:
         labels = _candidates(candidate_labels)
         rows = [(text, one) for text in texts for one in _hypotheses(labels, hypothesis_template)]
-        logits = np.reshape(
-            finish(engine.encode(rows, np.copy, keeps_second=True)).outputs, (len(texts), len(labels), -1)
-        )
+        found = yield from engine.encode(rows, np.copy, keeps_second=True)
+        logits = np.reshape(found.outputs, (len(texts), len(labels), -1))
         if multi_label or len(labels) == 1:
             scores = softmax(logits[..., [contradiction, entailment]])[..., 1]
         else:
@@ -91,12 +92,12 @@ def entities(engine: Engine, settings: Settings) -> Predictor:
                 word = engine.tokenizer.word(some)
                 yield {"entity_group": group, "score": score, "word": word, "start": some[0].start, "end": some[-1].end}
 
-    def predict(texts: list[str]) -> list[Any]:
-        steps = engine.encode([(text,) for text in texts], lambda logits: (logits.argmax(1), softmax(logits).max(1)))
+    def predict(texts: list[str]) -> Generator[None, None, list[Any]]:
+        found = yield from engine.encode(
+            [(text,) for text in texts], lambda logits: (logits.argmax(1), softmax(logits).max(1))
+        )
         # An object for each text: bare lists would become a tensor of numbers if all are empty.
-        return [
-            {"entities": list(found_in(text, *one))} for text, one in zip(texts, finish(steps).outputs, strict=True)
-        ]
+        return [{"entities": list(found_in(text, *one))} for text, one in zip(texts, found.outputs, strict=True)]
 
     return Predictor(
         predict,

@@ -15,7 +15,7 @@ from idunno.models.columns import listed
 from idunno.models.kinds.interface import Predictor
 from idunno.models.openai import ApiError, Call, Reply, Steps
 from idunno.models.signature import Parameter, TensorSpec
-from idunno.runtimes.encoder.engine import Encoded, Engine, finish
+from idunno.runtimes.encoder.engine import Encoded, Engine
 from idunno.runtimes.encoder.functions import ACTIVATIONS, POOLINGS, normalize
 from idunno.runtimes.encoder.settings import Layer, Settings
 from idunno.runtimes.encoder.tokens import Row
@@ -59,8 +59,11 @@ class Embedder:
             handlers={openai.EMBEDDINGS: self._handle},
         )
 
-    def _predict(self, texts: list[str], prompt_name: str | None = None, prompt: str | None = None) -> Array:
-        return np.stack(finish(self._encode(texts, self._prompt(prompt_name, prompt), lambda vector: vector)).outputs)
+    def _predict(
+        self, texts: list[str], prompt_name: str | None = None, prompt: str | None = None
+    ) -> Generator[None, None, Array]:
+        found = yield from self._encode(texts, self._prompt(prompt_name, prompt), lambda vector: vector)
+        return np.stack(found.outputs)
 
     def _rows(self, texts: Sequence[str], prompt_name: str | None = None, prompt: str | None = None) -> list[Row]:
         prompt = self._prompt(prompt_name, prompt)

@@ -16,6 +16,7 @@ import onnxruntime as ort
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Array
 from idunno.models.kinds.interface import Setup, Truncation
+from idunno.models.openai import finish
 from idunno.runtimes.encoder import bert
 from idunno.runtimes.encoder.settings import HEADS, Settings
 from idunno.runtimes.encoder.tokens import Row, TextTokenizer, Tokens
@@ -107,16 +108,6 @@ def runs(lengths: Sequence[int], tokens_max: int) -> Iterator[list[int]]:
         run.append(at)
     if run:
         yield run
-
-
-def finish(steps: Generator[None, None, T]) -> T:
-    """Take all steps at once."""
-    while True:
-        try:
-            next(steps)
-        except StopIteration as stop:
-            result: T = stop.value
-            return result
 
 
 def _session(setup: Setup, settings: Settings) -> ort.InferenceSession:

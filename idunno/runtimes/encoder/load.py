@@ -33,6 +33,7 @@ def load(setup: Setup) -> Predictor:
         predictor = _CLASSIFIERS[settings.task](engine, settings)
     return dataclasses.replace(
         predictor,
+        yields=True,
         task=settings.task,
         independent="an encoder reads each text by itself",
         execution=_described(settings),

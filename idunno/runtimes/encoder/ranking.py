@@ -5,7 +5,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -16,7 +16,7 @@ from idunno.models import openai
 from idunno.models.kinds.interface import Predictor
 from idunno.models.openai import ApiError, Call, Reply, Steps
 from idunno.models.signature import TEXT, TensorSpec
-from idunno.runtimes.encoder.engine import Engine, finish
+from idunno.runtimes.encoder.engine import Engine
 from idunno.runtimes.encoder.functions import ACTIVATIONS, sigmoid
 from idunno.runtimes.encoder.settings import Settings
 from idunno.runtimes.encoder.tokens import Row
@@ -56,8 +56,9 @@ class Reranker:
     def _rows(self, batch: Mapping[str, Any]) -> list[Row]:
         return [(self._prompt + query, text) for query, text in zip(batch["query"], batch["document"], strict=True)]
 
-    def _predict(self, batch: Mapping[str, Any]) -> Array:
-        return np.concatenate(finish(self._engine.encode(self._rows(batch), self._activation)).outputs)
+    def _predict(self, batch: Mapping[str, Any]) -> Generator[None, None, Array]:
+        found = yield from self._engine.encode(self._rows(batch), self._activation)
+        return np.concatenate(found.outputs)
 
     def _handle(self, call: Call) -> Steps:
         request = call.read(_Request)

@@ -14,8 +14,8 @@ from huggingface_hub import snapshot_download
 from sentence_transformers.sentence_transformer import modules
 
 from idunno.models.kinds.repositories import Repository
+from idunno.models.openai import finish
 from idunno.runtimes.encoder import transformer
-from idunno.runtimes.encoder.engine import finish
 from idunno.runtimes.encoder.settings import CLASSIFICATION, EMBEDDINGS, ENTITIES, RANKING, ZERO_SHOT, read
 from idunno.runtimes.encoder.tokens import TextTokenizer
 from tests.models.conftest import CLOSE

@@ -9,6 +9,8 @@ import os
 import numpy as np
 import pytest
 
+from idunno.base.errors import DeadlineExceeded
+from idunno.inputs.tensors.feeds import Group
 from idunno.models.openai import ApiError, Call
 from idunno.runner.jobs import tasks
 from idunno.runtimes.encoder.engine import RUN_TOKENS, runs
@@ -161,6 +163,19 @@ def test_a_huge_text_is_read_only_as_far_as_needed(serve, folder):
 def test_a_large_request_takes_many_short_steps(serve, folder):
     handler = serve(folder).child.model().handlers["embeddings"]
     assert len(list(handler(Call({"input": [LONG] * 80})))) >= 80 * TOKENS_MAX // RUN_TOKENS - 1
+
+
+def test_a_request_that_has_expired_ends_after_the_current_run(serve, folder):
+    model, calls = serve(folder).child.model(), []
+
+    def before_call():
+        calls.append(None)
+        if len(calls) == 3:
+            raise DeadlineExceeded("late")
+
+    model.before_call = before_call
+    with pytest.raises(DeadlineExceeded):
+        model.tensors(Group(range(80), {"text": np.array([LONG] * 80, object)}, {}))
 
 
 def test_runs_have_texts_of_similar_length_within_the_budget():
