@@ -212,7 +212,6 @@ def as_job(folder: Path, given: argparse.Namespace) -> None:
         )
         contenders = {
             "a job": partial(job, "int8"),
-            "the bare engine, threads": partial(bare, folder, "int8", CORES, 0),
             "the bare engine, processes": in_parts(partial(bare, folder, "int8", 1, 0), 32, pool),
         }
         race("int8", contenders, paragraphs(640), given.rounds)

@@ -25,6 +25,9 @@ from idunno.runtimes.onnx.errors import reason
 
 RUN_TOKENS: Final = 256
 """The limit of padded tokens in one run of several texts, for each thread (bench/RESULTS.md)."""
+PADDING_FRACTION: Final = 1 / 24
+"""Another run costs about as much as this fraction of its tokens. A text that would add more
+padding to the shorter ones starts a new run."""
 _PROBES: Final = [("A short text.",), ("A longer text, so that the first one is padded when both are in one run.",)]
 
 T = TypeVar("T")
@@ -102,7 +105,8 @@ def runs(lengths: Sequence[int], tokens_max: int) -> Iterator[list[int]]:
     """The positions of the rows of each run, shortest first. A long row runs alone."""
     run: list[int] = []
     for at in sorted(range(len(lengths)), key=lengths.__getitem__):
-        if run and (len(run) + 1) * max(1, lengths[at]) > tokens_max:
+        padding = len(run) * (lengths[at] - lengths[run[-1]]) if run else 0
+        if run and ((len(run) + 1) * max(1, lengths[at]) > tokens_max or padding > tokens_max * PADDING_FRACTION):
             yield run
             run = []
         run.append(at)
@@ -112,7 +116,8 @@ def runs(lengths: Sequence[int], tokens_max: int) -> Iterator[list[int]]:
 
 def _session(setup: Setup, settings: Settings) -> ort.InferenceSession:
     options = ort.SessionOptions()
-    options.intra_op_num_threads, options.inter_op_num_threads = setup.threads, 1
+    # A run of int8 is too short for several threads. The worker starts a process per core.
+    options.intra_op_num_threads, options.inter_op_num_threads = 1 if settings.is_int8 else setup.threads, 1
     options.log_severity_level = 3
     options.enable_mem_pattern = False  # it would keep a plan for each shape
     # Threads spin between the operators of a run, which are short. After it they would take the

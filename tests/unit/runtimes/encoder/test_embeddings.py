@@ -179,7 +179,7 @@ def test_a_request_that_has_expired_ends_after_the_current_run(serve, folder):
 
 
 def test_runs_have_texts_of_similar_length_within_the_budget():
-    assert list(runs([9, 2, 300, 3, 10, 2], 20)) == [[1, 5, 3], [0, 4], [2]]
+    assert list(runs([90, 2, 300, 3, 95, 2, 20, 95], 256)) == [[1, 5, 3], [6], [0, 4], [7], [2]]
     assert list(runs([2, 2], 0)) == [[0], [1]]
 
 
