@@ -99,7 +99,7 @@ class Truncation:
             f"{truncated:,} of {'' if is_all else 'the first '}{count:,} inputs {'was' if truncated == 1 else 'were'}"
         )
         which = "the input was" if count == 1 and is_all else rows
-        return f"{which} truncated to the model's limit of {self.tokens_max:,} tokens" if truncated else ""
+        return f"{which} truncated to the limit of {self.tokens_max:,} tokens" if truncated else ""
 
 
 @dataclass(frozen=True, slots=True)

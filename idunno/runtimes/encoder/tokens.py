@@ -184,8 +184,9 @@ def _word_piece(path: str, family: str, config: dict[str, Any]) -> Any:
         vocabulary = {line.rstrip("\r\n"): number for number, line in enumerate(lines)}
     tokenizer = Tokenizer(models.WordPiece(vocabulary, unk_token=special["unk_token"]))
     tokenizer.pre_tokenizer, tokenizer.decoder = pre_tokenizers.BertPreTokenizer(), decoders.WordPiece()
-    ends = [(special[key], vocabulary[special[key]]) for key in ("sep_token", "cls_token")]
-    tokenizer.post_processor = (processors.RobertaProcessing if family == "mpnet" else processors.BertProcessing)(*ends)
+    sep, cls = ((special[key], vocabulary[special[key]]) for key in ("sep_token", "cls_token"))
+    template = processors.RobertaProcessing if family == "mpnet" else processors.BertProcessing
+    tokenizer.post_processor = template(sep, cls)
     return tokenizer
 
 

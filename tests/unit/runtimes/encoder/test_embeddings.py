@@ -70,9 +70,9 @@ def folder(tmp_path):
 def test_jobs_requests_and_the_openai_api_give_the_models_vectors(serve, folder):
     model, wanted = serve(folder), [unit(hidden(text).mean(0)) for text in TEXTS]
     close(model(TEXTS), wanted)
-    assert model.note == "1 of 4 inputs was truncated to the model's limit of 32 tokens"
+    assert model.note == "1 of 4 inputs was truncated to the limit of 32 tokens"
     alone, both = Process(model.child.model()).outputs(TEXTS[0], [LONG, LONG])
-    assert (alone.note, both.note) == ("", "2 of 2 inputs were truncated to the model's limit of 32 tokens")
+    assert (alone.note, both.note) == ("", "2 of 2 inputs were truncated to the limit of 32 tokens")
     body = model.call("embeddings", input=TEXTS, user="ignored")
     close([one["embedding"] for one in body["data"]], wanted)
     assert [one["index"] for one in body["data"]] == [0, 1, 2, 3]
