@@ -55,7 +55,7 @@ def zero_shot(model, folder, texts, **params) -> float:
     texts = list(filter(None, texts))
     wanted = pipeline("zero-shot-classification", folder)(texts, **params) * 2
     found = alone_and_mixed(model, texts, params=params)
-    assert [one["label"] for one in found] == [one["labels"][0] for one in wanted]
+    assert [one["label"] for one in found] == [one["labels"][0] for one in wanted], (found, wanted)
     scores = [[ours["scores"][label] for label in theirs["labels"]] for ours, theirs in zip(found, wanted, strict=True)]
     return furthest(scores, [one["scores"] for one in wanted])
 
@@ -71,7 +71,7 @@ def entities(model, folder) -> float:
 def pipeline(task, folder):
     made = transformers.pipeline(task, str(folder), device="cpu", dtype="float32")
     # Where the tokenizer states no limit, transformers fails on a long text.
-    made.tokenizer.model_max_length = min(made.tokenizer.model_max_length, 512)
+    made.tokenizer.model_max_length = min(made.tokenizer.model_max_length, made.model.config.max_position_embeddings)
     return made
 
 
