@@ -1,0 +1,21 @@
+// Prints what OpenAI's JavaScript client gets from the node at the given address.
+const { OpenAI, toFile } = require('openai')
+
+async function main() {
+  const client = new OpenAI({ baseURL: process.argv[2], apiKey: 'unused' })
+  const chat = { model: 'writer', messages: [{ role: 'user', content: 'hello' }], max_tokens: 8, temperature: 0 }
+  const line = { custom_id: 'a', method: 'POST', url: '/v1/embeddings', body: { model: 'vectors', input: 'a cat' } }
+  const file = await client.files.create({ file: await toFile(Buffer.from(JSON.stringify(line)), 'a.jsonl'), purpose: 'batch' })
+  let batch = await client.batches.create({ input_file_id: file.id, endpoint: '/v1/embeddings', completion_window: '24h' })
+  while (['validating', 'in_progress', 'finalizing'].includes(batch.status)) batch = await client.batches.retrieve(batch.id)
+  return {
+    models: (await client.models.list()).data.map(one => one.id),
+    vectors: (await client.embeddings.create({ model: 'vectors', input: ['a cat', 'the river'] })).data.map(one => [...one.embedding]),
+    whole: await client.chat.completions.create(chat),
+    streamed: await client.chat.completions.stream({ ...chat, stream_options: { include_usage: true } }).finalChatCompletion(),
+    error: await client.embeddings.create({ model: 'absent', input: 'a' }).catch(({ status, code }) => [status, code]),
+    batch: await (await client.files.content(batch.output_file_id)).json(),
+  }
+}
+
+main().then(found => console.log(JSON.stringify(found)))
