@@ -23,7 +23,7 @@ GUESSES: Final = {
     "pull": ("deploy", "get"),
     "list ps": ("models", "jobs", "members", "ls"),
     "run": ("predict", "infer", "node"),
-    "generate chat invoke call query": ("predict",),
+    "generate invoke call query": ("predict",),
     "batch score submit": ("infer", "predict"),
     "rm del unload": ("undeploy", "delete", "forget", "remove"),
     "start restart server": ("up", "deploy", "node"),

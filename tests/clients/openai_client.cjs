@@ -1,8 +1,8 @@
-// Prints what OpenAI's JavaScript client gets from the node at the given address.
+// Prints what OpenAI's JavaScript client gets from the node at OPENAI_BASE_URL.
 const { OpenAI, toFile } = require('openai')
 
 async function main() {
-  const client = new OpenAI({ baseURL: process.argv[2], apiKey: 'unused' })
+  const client = new OpenAI()
   const chat = { model: 'writer', messages: [{ role: 'user', content: 'hello' }], max_tokens: 8, temperature: 0 }
   const line = { custom_id: 'a', method: 'POST', url: '/v1/embeddings', body: { model: 'vectors', input: 'a cat' } }
   const file = await client.files.create({ file: await toFile(Buffer.from(JSON.stringify(line)), 'a.jsonl'), purpose: 'batch' })

@@ -11,63 +11,27 @@ import os
 import random
 import signal
 import statistics
-import subprocess
 import sys
-import tempfile
 import time
-from pathlib import Path
 
 import pytest
 
+from tests.clients.nodes import python, running
+
 openai = pytest.importorskip("openai")
 
-ROOT = Path(__file__).parents[2]
-PYTHON = os.environ.get("IDUNNO_PYTHON", sys.executable)
 REQUESTS = int(os.environ.get("IDUNNO_REQUESTS", "50000"))
 WORDS = ["cat", "sleeps", "revenue", "rose", "river", "quickly", "seven", "green", "engine", "under", "über", "猫"]
 DEADLINE_S = 1800
 
 
-def python(code, *words):
-    done = subprocess.run(
-        [PYTHON, "-c", code, *words], cwd=ROOT, capture_output=True, text=True, check=False, timeout=600
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
-
-
-class Nodes:
-    def __init__(self, directory):
-        self.directory = directory
-
-    def command(self, *words):
-        environment = os.environ | {"IDUNNO_CLUSTER": self.directory, "IDUNNO_HOME": f"{self.directory}/home"}
-        command = [PYTHON, "-m", "idunno", *words, "--json"]
-        done = subprocess.run(
-            command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False, timeout=600
-        )
-        assert done.returncode == 0, done.stderr
-        return json.loads(done.stdout)
-
-    def pid(self, name):
-        code = (
-            "import sys, pathlib, idunno.node.directory.identity as i; print(i.running_pid(pathlib.Path(sys.argv[1])))"
-        )
-        return int(python(code, f"{self.directory}/{name}"))
-
-
 @pytest.fixture
-def nodes():
-    with tempfile.TemporaryDirectory(prefix="idunno-test-") as directory:
-        nodes = Nodes(f"{directory}/cluster")
-        tiny = "import sys, pathlib, tests.support.encoders as e; print(e.embedding_model(pathlib.Path(sys.argv[1])))"
-        model = os.environ.get("IDUNNO_MODEL") or python(tiny, f"{directory}/model").strip()
-        nodes.command("up", "--nodes", "5", "--dir", nodes.directory, "--port", "31400")
-        try:
-            nodes.command("deploy", "vectors", model)
-            yield nodes
-        finally:
-            nodes.command("down", "--dir", nodes.directory)
+def nodes(tmp_path):
+    tiny = "import sys, pathlib, tests.support.encoders as e; print(e.embedding_model(pathlib.Path(sys.argv[1])))"
+    model = os.environ.get("IDUNNO_MODEL") or python(tiny, f"{tmp_path}/model").strip()
+    with running(5) as nodes:
+        nodes.command("deploy", "vectors", model)
+        yield nodes
 
 
 def live_ms(client, count):

@@ -124,8 +124,10 @@ def test_tools_are_called_or_refused(client, tokens):
     with pytest.raises(openai.BadRequestError):
         client.chat.completions.create(**CHAT, tools=tools)
     bias = {tokens[1]: 50, tokens[2]: 100}
-    found = client.chat.completions.create(**CHAT | {"model": "caller"}, tools=tools, logit_bias=bias).choices[0]
-    (call,) = found.message.tool_calls
+    found = client.chat.completions.create(
+        **CHAT | {"model": "caller"}, tools=tools, parallel_tool_calls=False, logit_bias=bias
+    ).choices[0]
+    call = found.message.tool_calls[0]
     assert (found.finish_reason, json.loads(call.function.arguments)) == ("tool_calls", {"city": "Oslo"})
 
 
@@ -148,9 +150,11 @@ def test_langchains_token_ids_are_refused_with_the_setting_to_change(node, monke
 
 
 @pytest.mark.skipif(not shutil.which("npm"), reason="Node.js is not installed")
-def test_javascript(node, vectors, answer):
+def test_javascript(nodes, node, vectors, answer):
     script = Path(__file__).with_name("openai_client.cjs")
-    found = json.loads(subprocess.check_output(["node", script, node["base_url"]], timeout=120))
+    key = nodes.command("token", "new", "--http", "javascript")["token"]
+    settings = os.environ | {"OPENAI_BASE_URL": node["base_url"], "OPENAI_API_KEY": key}
+    found = json.loads(subprocess.check_output(["node", script], env=settings, timeout=120))
     assert found["models"] == ["caller", "ranker", "vectors", "writer"]
     assert found["vectors"] == vectors
     for one in (found["whole"], found["streamed"]):

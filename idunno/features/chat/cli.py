@@ -21,7 +21,7 @@ CLEAR: Final = "/clear"
 INPUT_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
-@command("chat", section=Section.MODELS, brief="talk to a language model", example="idunno chat smol")
+@command("chat", section=Section.MODELS, brief="talk to a chat model", example="idunno chat smol")
 @click.argument("model", type=MODEL)
 @click.argument("words", nargs=-1, metavar="[MESSAGE]")
 @click.option("--system", default="", metavar="TEXT", help="The system prompt.")
