@@ -27,7 +27,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from tests.cluster.harness import Cluster
 from tests.cluster.serving.test_chat import CHAT, engines, send
 
-TOKENS, ROUNDS, SLOTS = 96, 7, 4
+TOKENS, ROUNDS, SLOTS = 64, 5, 4
 ASKED = {"model": "chat", "messages": [{"role": "user", "content": "Tell a story."}], "temperature": 0}
 ENDLESS = ASKED | {"ignore_eos": True}
 BODY = ENDLESS | {"max_tokens": TOKENS, "stream": True}

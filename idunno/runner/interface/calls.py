@@ -26,6 +26,9 @@ CALLS_MAX: Final = 256
 """The limit of open calls in one process."""
 SLICE_S: Final = 0.02
 """How long calls run, or wait for other threads, before the process takes the next request."""
+GATHER_S: Final = 0.05
+"""How long a poll gathers the events of streams that have begun. Each response wakes the gateway
+and the client, and while they run, all threads of an engine wait for the one that they displace."""
 SILENT_S: Final = 600.0
 """How long a call may wait without being woken: the timeout of OpenAI's clients."""
 _encode: Final = msgspec.json.Encoder().encode
@@ -43,6 +46,11 @@ class OpenCall:
         self.ending: Ending | None = None
         self.opened_s = self.stepped_s = self.woken_s = time.monotonic()  # `woken_s` is infinite while it waits
         self.expires_s = math.inf
+
+    @property
+    def is_between_events(self) -> bool:
+        """Whether its stream has begun, and another thread works for it."""
+        return self.dropped > 0 and self.woken_s > 0 and self.ending is None and not self.events
 
 
 class Calls:
@@ -165,6 +173,8 @@ class Calls:
             call.dropped = poll.wanted[number]
         # Requests come in bursts, and those behind a waiting poll could not be opened.
         wait_s = 0.0 if request.step == "open" else min(SLICE_S, time.monotonic() - self._opened_s)
+        if wanted and all(one.is_between_events for one in wanted.values()):
+            time.sleep(min(GATHER_S, time.monotonic() - self._opened_s))
         self.advance(wanted.values(), wait_s if wanted or poll.paused else 0.0)
         for number in self._open.keys() & {*wanted, *poll.paused}:
             self._open[number].expires_s = time.monotonic() + request.keep_s
