@@ -27,7 +27,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from tests.cluster.harness import Cluster
 from tests.cluster.serving.test_chat import CHAT, engines, send
 
-TOKENS, ROUNDS, SLOTS = 64, 5, 4
+TOKENS, ROUNDS, SLOTS = 64, 7, 4
 ASKED = {"model": "chat", "messages": [{"role": "user", "content": "Tell a story."}], "temperature": 0}
 ENDLESS = ASKED | {"ignore_eos": True}
 BODY = ENDLESS | {"max_tokens": TOKENS, "stream": True}
@@ -59,11 +59,10 @@ def tokens_per_s(ask, streams: int) -> float:
         return streams * TOKENS / (time.perf_counter() - began)
 
 
-def speed(server: xllamacpp.Server, near: str, far: str) -> None:
+def speed(server: xllamacpp.Server, address: str) -> None:
     contenders = {
         "bare engine": partial(server.handle_chat_completions, json.dumps(BODY).encode(), lambda chunk: False),
-        "same node": partial(through, near),
-        "another node": partial(through, far),
+        "gateway": partial(through, address),
     }
     for streams in (1, SLOTS):
         rounds = [{name: tokens_per_s(ask, streams) for name, ask in contenders.items()} for _ in range(1 + ROUNDS)][1:]
@@ -111,18 +110,25 @@ def cancel(pid: int, far: str) -> None:
     print(f"idle: {(cpu_s(pid) - before) / 2:.2%} of a core")
 
 
+def deploy(cluster: Cluster, folder: str) -> tuple[int, str]:
+    """The model's process, and the address of a node: one without that process, if there is one."""
+    cluster.command("deploy", "chat", folder, "--workers", "1", "--option", f"slots={SLOTS}", timeout_s=600)
+    ((worker, pid),) = engines(cluster)
+    return pid, min(cluster.members(), key=lambda one: one["name"] == worker)["http"]
+
+
 def main() -> None:
     path, parts = Path(sys.argv[1]).resolve(), sys.argv[2:] or ["speed", "cancel"]
-    with tempfile.TemporaryDirectory() as folder, Cluster(2) as cluster:
+    with tempfile.TemporaryDirectory() as folder:
         Path(folder, path.name).symlink_to(path)
         Path(folder, "requirements.txt").touch()  # the same engine as here
-        cluster.command("deploy", "chat", folder, "--workers", "1", "--option", f"slots={SLOTS}", timeout_s=600)
-        ((worker, pid),) = engines(cluster)
-        far, near = (one["http"] for one in sorted(cluster.members(), key=lambda one: one["name"] == worker))
         if "speed" in parts:
-            speed(bare_engine(path, folder), near, far)
+            with Cluster(1) as cluster:  # several nodes would divide the cores among themselves
+                _, address = deploy(cluster, folder)
+                speed(bare_engine(path, folder), address)
         if "cancel" in parts:
-            cancel(pid, far)
+            with Cluster(2) as cluster:
+                cancel(*deploy(cluster, folder))
 
 
 if __name__ == "__main__":
