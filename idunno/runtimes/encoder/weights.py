@@ -45,7 +45,7 @@ class _Entry(msgspec.Struct):
 
 def tensors_in(folder: Path, files: Iterable[str]) -> dict[str, Stored]:
     """The tensors of floats, by name. Raises ModelFailed."""
-    found = {}
+    found: dict[str, Stored] = {}
     for file in files:
         try:
             found |= _tensors(folder, file)
@@ -55,7 +55,7 @@ def tensors_in(folder: Path, files: Iterable[str]) -> dict[str, Stored]:
 
 
 def _tensors(folder: Path, file: str) -> dict[str, Stored]:
-    file_size, found = (folder / file).stat().st_size, dict[str, Stored]()
+    file_size, found = (folder / file).stat().st_size, {}
     with open(folder / file, "rb") as content:
         size = int.from_bytes(content.read(8), "little")
         if size > min(HEADER_BYTES_MAX, file_size):
