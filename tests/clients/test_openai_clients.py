@@ -123,11 +123,11 @@ def test_tools_are_called_or_refused(client, tokens):
     tools = [{"type": "function", "function": {"name": "weather", "parameters": schema}}]
     with pytest.raises(openai.BadRequestError):
         client.chat.completions.create(**CHAT, tools=tools)
-    bias = {tokens[1]: 50, tokens[2]: 100}
+    asked = {"model": "caller", "tool_choice": "required", "logit_bias": {tokens[1]: 100, tokens[2]: 80}}
     found = client.chat.completions.create(
-        **CHAT | {"model": "caller"}, tools=tools, parallel_tool_calls=False, logit_bias=bias
+        **CHAT | asked, tools=tools
     ).choices[0]
-    call = found.message.tool_calls[0]
+    (call,) = found.message.tool_calls
     assert (found.finish_reason, json.loads(call.function.arguments)) == ("tool_calls", {"city": "Oslo"})
 
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Final
 
@@ -17,7 +16,6 @@ from idunno.client.connection.base import TRANSFER_S, Base, Deadline, new_reques
 from idunno.client.files.local_files import open_file, replacing_aside, target_path
 from idunno.client.files.sources import Content, binary_file, local_path, writable_file
 from idunno.client.files.transfer import LineEnds, Progress, Tally, sink_into, sink_of, source_of
-from idunno.coordinator.state_machine.schema.records import Block
 from idunno.sdfs.client.download import Sink
 from idunno.sdfs.client.file_calls import FileCalls
 from idunno.sdfs.client.retry import Asker
@@ -172,7 +170,6 @@ class Files(Base, FileCalls):
         if_version: int | None = None,
         system: bool = False,
         progress: Progress | None = None,
-        expected: Sequence[Block] = (),
     ) -> PutResponse:
         with open_file(path) as file:
             return await self._put_file(
@@ -183,7 +180,6 @@ class Files(Base, FileCalls):
                 if_version=if_version,
                 system=system,
                 progress=progress,
-                expected=expected,
             )
 
     async def _put_file(
@@ -196,7 +192,6 @@ class Files(Base, FileCalls):
         if_version: int | None = None,
         system: bool = False,
         progress: Progress | None = None,
-        expected: Sequence[Block] = (),
     ) -> PutResponse:
         source, size = source_of(file)
         return await self._file_client.put(
@@ -209,7 +204,6 @@ class Files(Base, FileCalls):
             timeout_s=deadline.left_s(f"put of {name}"),
             system=system,
             put=new_request(),
-            expected=expected,
         )
 
     async def _get_file(

@@ -5,19 +5,15 @@ from __future__ import annotations
 import io
 from collections.abc import Sequence
 from functools import partial
-from pathlib import Path
 
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import check_file_name
 from idunno.client.connection.base import Deadline
-from idunno.client.files.local_files import in_thread, open_file
-from idunno.client.files.transfer import SMALL_FILE_BYTES, Progress, Tally, several
+from idunno.client.files.transfer import Progress, Tally, several
 from idunno.client.serving.signatures import Signatures
-from idunno.coordinator.state_machine.schema.records import BLOCK_BYTES_MAX, Block
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
 from idunno.scheduler.api.calls import FileVersion
-from idunno.sdfs.core.block_id import block_id
 
 
 class ModelFiles(Signatures):
@@ -35,11 +31,7 @@ class ModelFiles(Signatures):
                     io.BytesIO(file.content), name, deadline=deadline, system=True, progress=part
                 )
             else:
-                # Another version or model often has the same weights.
-                blocks = await _blocks_of(file.path) if file.size > SMALL_FILE_BYTES else ()
-                response = await self._put_path(
-                    file.path, name, deadline=deadline, system=True, progress=part, expected=blocks
-                )
+                response = await self._put_path(file.path, name, deadline=deadline, system=True, progress=part)
             return FileVersion(path=file.name, name=name, version=response.version)
 
         todo = [(file.size, partial(put, file, name)) for file, name in zip(found.files, names, strict=True)]
@@ -53,15 +45,3 @@ class ModelFiles(Signatures):
     async def _discard_model(self, files: Sequence[FileVersion], error: IdunnoError) -> None:
         """Delete a model's files after `error` refused its deploy."""
         await several((0, partial(self._discard, file.name, error)) for file in files)
-
-
-async def _blocks_of(path: Path) -> list[Block]:
-    def next_block() -> Block:
-        content = file.read(BLOCK_BYTES_MAX)
-        return Block(block_id(content), len(content))
-
-    blocks = []
-    with open_file(path) as file:
-        while (block := await in_thread(next_block)).size:  # one at a time, so that Ctrl-C works
-            blocks.append(block)
-    return blocks

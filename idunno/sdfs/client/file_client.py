@@ -136,14 +136,12 @@ class FileClient(FileCalls):
         system: bool = False,
         put: str = "",
         own_pace: bool = False,
-        expected: Sequence[Block] = (),
     ) -> PutResponse:
         """Store what `source` gives as the next version of `name`; acknowledged when a quorum has
         synced every block.
 
         `size` is a hint for placement and progress. `put`: the id, for a caller that retries by
         itself. `own_pace`: `source` waits for the program itself, and that time does not count.
-        `expected`: the blocks of the content, if known; those that the store has are not sent.
         Raises InvalidArgument, Conflict, Exhausted, PermissionDenied; Unconfirmed when it may have
         happened.
         """
@@ -165,21 +163,14 @@ class FileClient(FileCalls):
         begin = Begin(put, name, if_version, size, system)
         upload = Upload(asker, begin, self._offload, write_quorum=write_quorum, sent=_counter(progress, size or 0))
         try:
-            return await self._put_blocks(asker, upload, begin, first, source, write_quorum, expected)
+            return await self._put_blocks(asker, upload, begin, first, source, write_quorum)
         except asyncio.CancelledError:
             # Ctrl-C: nobody will go on with this put. After a commit the abort changes nothing.
             await self._abort(put, "the client gave it up", CANCELLED_S)
             raise
 
     async def _put_blocks(
-        self,
-        asker: Asker,
-        upload: Upload,
-        begin: Begin,
-        first: list[Buffer],
-        source: Source,
-        write_quorum: int | None,
-        expected: Sequence[Block],
+        self, asker: Asker, upload: Upload, begin: Begin, first: list[Buffer], source: Source, write_quorum: int | None
     ) -> PutResponse:
         try:
             placed = await upload.begin()
@@ -195,8 +186,6 @@ class FileClient(FileCalls):
             await self._abort(begin.put, "not enough nodes")
             raise Exhausted(why)
         try:
-            if expected:
-                await upload.reuse(expected)
             await upload.send(first, source)
         except Exception as error:
             # This holds for a timeout, too: nothing was committed yet, so the put cannot succeed

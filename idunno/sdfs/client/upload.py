@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
@@ -95,16 +95,6 @@ class Upload:
         if self._placement.committed is None and (not proven or self.short()):
             self._look_at_room()
         return self._placement
-
-    async def reuse(self, blocks: Sequence[Block]) -> None:
-        """Ask the nodes which of these blocks they have, so that `send` skips them."""
-        assert self._placement is not None, "begin comes first"
-        nodes = [replica.node for replica in (*self._placement.replicas, *self._placement.spares)]
-        claimed = [BlockCopies(one.block, one.size, nodes) for one in dict.fromkeys(blocks)]
-        request = msgspec.structs.replace(self._request, claimed=claimed)
-        for copies in (await self._asker.ask(BEGIN, request, patience_s=PATIENCE_S)).proven:
-            if len(copies.nodes) >= self._quorum():
-                self._stored[copies.block] = dict.fromkeys(copies.nodes)
 
     def lacking(self) -> str:
         """Why too few nodes can take blocks, and what to do; "" if there are enough."""

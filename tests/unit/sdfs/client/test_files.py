@@ -8,9 +8,7 @@ import pytest
 from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, PermissionDenied
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.records import Block
 from idunno.sdfs.client.file_client import source_of
-from idunno.sdfs.core.api import WRITE_BLOCK
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Actor, Role
 from tests.unit.sdfs.world import MB, OTHER, Coordination, World, content_of, read
@@ -36,24 +34,6 @@ async def test_a_large_file_is_stored_four_times_and_read_through_every_node() -
             assert len(world.durable(block_id(content[at : at + 8 * MB]))) == 4
         for entry in range(1, 6):
             assert await world.get("videos/one.bin", entry=entry) == content
-
-
-async def test_expected_blocks_are_sent_only_if_the_store_lacks_them_or_the_user_may_not_read_them() -> None:
-    async with World(5) as world:
-        content, writes = content_of(50_000), []
-        expected = [Block(block_id(content), len(content))]
-        world.before = lambda node, doing, path: writes.append(doing) if doing == f"{WRITE_BLOCK.name} begins" else None
-
-        async def is_sent(client, name, given=content) -> bool:
-            writes.clear()
-            assert (await client.put(source_of(given), name, expected=expected, system=True)).copies == 4
-            assert await read(client, name) == given
-            return bool(writes)
-
-        assert await is_sent(world.client(), ".idunno/jobs/j1/input")
-        assert not await is_sent(world.client(entry=5), ".idunno/jobs/j2/input")
-        assert await is_sent(world.client(OTHER), "of-another-user")
-        assert await is_sent(world.client(), "changed-meanwhile", content[::-1])
 
 
 async def taking(offset: int, content: Buffer) -> None:
