@@ -111,6 +111,17 @@ class ApiError(InvalidArgument):
         self.code = _CODES.get(status, ModelFailed.code if status >= 500 else self.code)  # type: ignore[misc]
 
 
+def refuse_token_ids(given: object) -> None:
+    """Takes the input of embeddings. LangChain sends the ids of OpenAI's tokenizer by default, and
+    any other vocabulary would give wrong vectors without an error. Raises ApiError."""
+    if isinstance(given, list) and given and all(type(one) in (int, list) for one in given):
+        raise ApiError(
+            "input has token ids, which mean other words to this model: send texts. In LangChain, use "
+            "OpenAIEmbeddings(check_embedding_ctx_length=False)",
+            param="input",
+        )
+
+
 def model_not_found(error: NotFound) -> ApiError:
     return ApiError(str(error), 404, code="model_not_found", param="model")
 

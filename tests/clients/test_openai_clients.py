@@ -124,9 +124,7 @@ def test_tools_are_called_or_refused(client, tokens):
     with pytest.raises(openai.BadRequestError):
         client.chat.completions.create(**CHAT, tools=tools)
     asked = {"model": "caller", "tool_choice": "required", "logit_bias": {tokens[1]: 100, tokens[2]: 80}}
-    found = client.chat.completions.create(
-        **CHAT | asked, tools=tools
-    ).choices[0]
+    found = client.chat.completions.create(**CHAT | asked, tools=tools).choices[0]
     (call,) = found.message.tool_calls
     assert (found.finish_reason, json.loads(call.function.arguments)) == ("tool_calls", {"city": "Oslo"})
 

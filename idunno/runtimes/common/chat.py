@@ -11,6 +11,8 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
+import msgspec
+
 from idunno.models import parameters
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Predictor
@@ -97,7 +99,13 @@ def _prompt_in(row: Mapping[Any, Any]) -> Any:
     if len(found) != 1:
         fields = listed(list(map(str, row))) or "none"
         raise ApiError(f"has the fields {fields}: name one of them prompt or messages, or choose it with --column")
-    return row[found[0]]
+    value = row[found[0]]
+    if str(found[0]).lower() == "messages" and isinstance(value, str) and value.lstrip().startswith("["):
+        try:  # a cell of a CSV file
+            return msgspec.json.decode(value)
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise ApiError(f"has messages that are not valid JSON: {error}") from error
+    return value
 
 
 def _text(choice: Mapping[str, Any]) -> str:

@@ -13,7 +13,7 @@ from idunno.inputs.common.rows import Array
 from idunno.models import openai
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Predictor
-from idunno.models.openai import ApiError, Call, Reply, Steps
+from idunno.models.openai import ApiError, Call, Reply, Steps, refuse_token_ids
 from idunno.models.signature import Parameter, TensorSpec
 from idunno.runtimes.encoder.engine import Encoded, Engine
 from idunno.runtimes.encoder.functions import ACTIVATIONS, POOLINGS, normalize
@@ -124,12 +124,7 @@ class Embedder:
 def _texts(given: str | list[Any]) -> list[str]:
     """Raises ApiError."""
     texts = [given] if isinstance(given, str) else given
-    if texts and all(type(one) in (int, list) for one in texts):
-        raise ApiError(
-            "input has token ids, which mean other words to this model: send texts. In LangChain, use "
-            "OpenAIEmbeddings(check_embedding_ctx_length=False)",
-            param="input",
-        )
+    refuse_token_ids(texts)
     if not 1 <= len(texts) <= INPUTS_MAX:
         raise ApiError(f"input must have 1 to {INPUTS_MAX:,} texts, not {len(texts):,}", param="input")
     if not all(isinstance(one, str) for one in texts):

@@ -61,6 +61,11 @@ class Engine:
         if alone.ndim != 1 + self._is_by_token or (settings.labels and alone.shape[-1] != len(settings.labels)):
             raise ModelFailed(f"the model's output has the shape {alone.shape}, which does not fit {settings.task}")
         self.width: int = alone.shape[-1]
+        if HEADS[settings.task] == "hidden" and settings.hidden_size not in (0, self.width):  # as with a head for words
+            raise ModelFailed(
+                f"{settings.weights[0]} returns {self.width:,} values for a token, not its hidden state of "
+                f"{settings.hidden_size:,}: deploy it with --option export=true"
+            )
         # A graph from elsewhere may be quantised too, or see its padding.
         may_share = not settings.is_int8 and np.allclose(alone, together, rtol=1e-4, atol=1e-4)
         self._run_tokens = RUN_TOKENS * setup.threads if may_share else 0

@@ -16,6 +16,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.interface import Kind
 from idunno.models.kinds.repositories import Choices, Repository, Selection
 from idunno.models.requirements import NO_DEPS
+from idunno.models.timeouts import CALL_S
 from idunno.runtimes.encoder import modules, transformer
 from idunno.runtimes.encoder.settings import (
     CLASSIFICATION,
@@ -85,7 +86,13 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
         prompts=prompts,
         default_prompt=prompts.get(model.default_prompt_name or "", ""),
         takes_pairs=options.pairs,
+        hidden_size=config.hidden_size or config.d_model or config.dim or 0,
     )
+    if tokenization.tokens_max > transformer.TOKENS_QUICK:
+        notes.append(
+            f"it reads up to {tokenization.tokens_max:,} tokens. On few cores, so long a text can take minutes, and "
+            f"exceed the timeout of {CALL_S:g} s: `--option max_length={transformer.TOKENS_QUICK}` prevents that"
+        )
     if task == EMBEDDINGS:
         settings = replace(settings, embedding=_embedding(repository, stack, model, options))
     else:

@@ -24,6 +24,7 @@ POOLINGS: Final = {
 """Each with its flag in older files. Several are concatenated in this order."""
 ACTIVATIONS: Final = ("Identity", "Tanh", "Sigmoid", "ReLU", "GELU")
 BY_CODE: Final = "serve it with a model.py, see `idunno docs text-encoders`"
+_HARMLESS_ARGUMENTS: Final = {"dtype", "torch_dtype", "attn_implementation", "trust_remote_code"}
 _TRANSFORMER_FILES: Final = ("bert", "roberta", "distilbert", "camembert", "albert", "xlm-roberta", "xlnet")
 _SENTENCE: Final = "sentence_embedding"
 
@@ -96,6 +97,11 @@ def transformer_of(repository: Repository, folder: str) -> Transformer:
     for key in ("processing_kwargs", "query_length", "document_length", "query_expansion", "tokenizer_name_or_path"):
         if config.get(key):
             raise _unsupported(repository, f"{key} in {name}")
+    for key in (
+        f"{part}_{suffix}" for part in ("tokenizer", "processor", "config", "model") for suffix in ("args", "kwargs")
+    ):
+        if isinstance(given := config.get(key), dict) and (others := given.keys() - _HARMLESS_ARGUMENTS):
+            raise _unsupported(repository, f"{min(others)} below {key} in {name}")
     if "message" in (config.get("modality_config") or ()):
         raise _unsupported(repository, "a chat template")
     return read(repository, name, Transformer)

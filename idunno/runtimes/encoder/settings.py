@@ -86,6 +86,8 @@ class Settings(msgspec.Struct, frozen=True):
     activation: str = "Identity"
     """Of the logits of a reranker or a text classifier."""
     takes_pairs: bool = False
+    hidden_size: int = 0
+    """0: config.json does not say."""
 
 
 def read(repository: Repository, name: str, type_: type[T]) -> T:

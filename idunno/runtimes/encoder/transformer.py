@@ -20,6 +20,8 @@ TOKENS_DEFAULT: Final = 512
 """For a model that states no limit."""
 TOKENS_MAX: Final = 8_192
 """Attention takes memory and time by the square of the length: 4 GB for 16 heads at this one."""
+TOKENS_QUICK: Final = 2_048
+"""One thread needs about 100 s for twice as many in a model with 24 layers."""
 _TOKENIZER_KEYS: Final = ("do_lower_case", "strip_accents", "tokenize_chinese_chars", "add_prefix_space")
 _DISTILBERT: Final = {"n_layers": "num_hidden_layers", "n_heads": "num_attention_heads", "activation": "hidden_act"}
 
@@ -33,6 +35,9 @@ class Config(msgspec.Struct):
     num_labels: Count = 2
     problem_type: str | None = None
     max_position_embeddings: int | None = None
+    hidden_size: int | None = None
+    d_model: int | None = None
+    dim: int | None = None
     pad_token_id: int | None = None
     tokenizer_class: str | None = None
     sentence_transformers: dict[str, str | None] = {}

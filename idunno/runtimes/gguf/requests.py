@@ -37,6 +37,8 @@ TokenId = Annotated[int, Meta(ge=0, lt=2**31)]
 Share = Annotated[float, Meta(ge=0, le=1)]
 Penalty = Annotated[float, Meta(ge=-2, le=2)]
 Stop = Annotated[str, Meta(max_length=1000)]
+_reads_tools: Final = re.compile(r"""{[{%][^}]*(?<!['".\w])tools\b""").search
+"""Only the variable counts: Phi-4's template reads message['tools'], which no client sends."""
 
 
 class Sampling(Struct, omit_defaults=True):
@@ -202,7 +204,7 @@ def _tools(asked: _Chat, header: Header) -> dict[str, Any]:
         raise ApiError("tool_choice asks for a tool that is not in tools", param="tool_choice")
     tools = [] if choice == "none" else tools
     has_used = any(one.tool_calls or one.role == "tool" for one in asked.messages)
-    if (tools or has_used) and not re.search(r"{[{%][^}]*\btools\b", header.tool_template):
+    if (tools or has_used) and not _reads_tools(header.tool_template):
         raise ApiError(
             "the model's chat template has no tools: deploy a model that was trained for them", param="tools"
         )

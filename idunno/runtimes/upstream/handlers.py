@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.models.openai import EMBEDDINGS, TRANSCRIPTIONS, ApiError, Call, Reply, Steps
+from idunno.models.openai import EMBEDDINGS, TRANSCRIPTIONS, ApiError, Call, Reply, Steps, refuse_token_ids
 from idunno.runtimes.upstream.relay import Relay, Request
 
 SUFFIXES: Final = {b"RIFF": "wav", b"fLaC": "flac", b"OggS": "ogg", b"\x1aE\xdf\xa3": "webm", b"ftyp": "m4a"}
@@ -64,6 +64,8 @@ def request_for(model: str, endpoint: str, call: Call) -> Request:
     streams = call.read(_Streaming).stream
     # Servers in Go read "Model" as "model", which would select another of their models.
     body = {name: value for name, value in call.body.items() if name.lower() != "model"} | {"model": model}
+    if endpoint == EMBEDDINGS:
+        refuse_token_ids(body.get("input"))
     if endpoint == TRANSCRIPTIONS:
         is_text = body.get("response_format") in ("text", "srt", "vtt")
         return Request(endpoint, *_form(body, call.file), streams, is_text)

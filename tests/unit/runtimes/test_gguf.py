@@ -273,6 +273,12 @@ def test_a_template_with_tools_gets_them_and_calls_come_back(tmp_path, monkeypat
     assert model.call(CHAT, messages=later, tools=[WEATHER], **GREEDY)["usage"]["prompt_tokens"] > 200
 
 
+def test_a_template_that_only_looks_for_tools_in_a_message_has_none(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "environ", dict(os.environ))
+    model = served(tmp_path, template="{% for m in messages %}{{ m.content }}{{ m['tools'] }}{{ m.tools }}{% endfor %}")
+    assert refusal(model, CHAT, messages=HI, tools=[WEATHER]).param == "tools"
+
+
 def test_a_model_without_a_template_only_completes(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "environ", dict(os.environ))
     model = served(tmp_path, template="")
@@ -348,6 +354,7 @@ def test_the_rows_of_a_job_are_prompts_or_messages(tiny):
     rows = ["hi", {"prompt": "hi", "id": 1}, {"messages": HI}, HI, {"question": "hi"}]
     assert tiny("\n".join(map(json.dumps, rows)), "jsonl", params=GREEDY) == [output] * 5
     assert tiny("id,prompt\n1,hi\n2,hi\n", "csv", params=GREEDY, keep=("id", "prompt")) == [output] * 2
+    assert tiny('id,messages\n1,"{}"\n'.format(json.dumps(HI).replace('"', '""')), "csv", params=GREEDY) == [output]
     assert tiny("a,b\nx,hi\n", "csv", params=GREEDY, column="b") == [output]
     assert tiny('{"a": "x", "b": "hi"}\n' * 2, "jsonl", params=GREEDY, column="b") == [output] * 2
     short, number = tiny("prompt,max_tokens\nhi,3\n007,\n", "csv", params=GREEDY)

@@ -275,6 +275,7 @@ def test_embeddings_and_reranking(servers, load):
     packed = answer(model, EMBEDDINGS, input="four", encoding_format="base64")["data"][0]["embedding"]
     assert struct.unpack("<2f", base64.b64decode(packed)) == (4, 0.5)
     assert Process(model)(["x" * n for n in range(1, 41)]) == [[[n, 0.5] for n in range(1, 41)]]
+    assert ask(model, EMBEDDINGS, input=[[9906, 1917]])[1].failure.param == "input"
     assert ask(model, RERANK, query="q", documents=["d"])[1].prompt_tokens == 4
     assert Process(load(servers, "rerank"))([{"query": "q", "document": "d"}]) == [[0.25]]
 

@@ -8,6 +8,7 @@ import os
 
 import numpy as np
 import pytest
+from onnx import TensorProto, helper, numpy_helper
 
 from idunno.base.errors import DeadlineExceeded
 from idunno.inputs.tensors.feeds import Group
@@ -211,3 +212,20 @@ def test_broken_weights_fail_the_deploy(serve, folder):
     some = {name: one for name, one in encoders.bert_weights().items() if "layer.1" not in name}
     with pytest.raises(ValueError, match=r"the weights lack encoder\.layer\.1"):
         serve(encoders.write_json(folder, {"model.safetensors": encoders.safetensors(some)}))
+
+
+def test_an_onnx_file_that_returns_no_hidden_state_is_refused(serve, tmp_path):
+    folder = encoders.embedding_model(tmp_path / "given")
+    (folder / "model.safetensors").unlink()
+    logits = numpy_helper.from_array(np.eye(len(VOCABULARY), WIDTH + 1, dtype="float32"), "words")
+    graph = helper.make_graph(
+        [helper.make_node("Gather", ["words", "input_ids"], ["logits"])],
+        "words",
+        [helper.make_tensor_value_info("input_ids", TensorProto.INT64, ["batch", "tokens"])],
+        [helper.make_tensor_value_info("logits", TensorProto.FLOAT, None)],
+        [logits],
+    )
+    model = helper.make_model(graph, opset_imports=[helper.make_opsetid("", 17)], ir_version=8)
+    encoders.write_json(folder, {"onnx/model.onnx": model.SerializeToString()})
+    with pytest.raises(ValueError, match="export=true"):
+        serve(folder, task="embeddings")

@@ -89,6 +89,7 @@ def test_models_of_other_kinds_are_left_to_them(given):
         ({"files": EMBEDDER | {"1/config.json": None}}, "lacks 1/config.json"),
         ({"files": EMBEDDER | {"modules.json": {"a": 1}}}, "modules.json of hf:a/b is not valid"),
         ({"files": EMBEDDER | {"sentence_bert_config.json": {"query_length": 9}}}, "query_length"),
+        ({"files": EMBEDDER | {"sentence_bert_config.json": {"tokenizer_args": {"do_lower_case": 0}}}}, "do_lower"),
         ({"files": after_pooling("sentence_transformers.models.LSTM")}, "the module LSTM"),
         ({"files": after_pooling("theirs.Normalize")}, "the module theirs.Normalize"),
         ({"files": after_pooling("sentence_transformers.models.Dense")}, "lacks 2/model.safetensors"),
