@@ -14,6 +14,7 @@ from idunno.client.serving.model_files import ModelFiles
 from idunno.features.training.api import (
     CANCEL_TRAINING,
     CONVERSION,
+    CONVERSION_S,
     CONVERT,
     ENDED,
     GET_TRAINING,
@@ -27,8 +28,6 @@ from idunno.models.kinds.files import REQUIREMENTS, made_file
 from idunno.models.kinds.repositories import Conversion
 from idunno.scheduler.api.calls import FileVersion
 
-LIMIT_S: Final = 3_600.0
-"""For the function itself. The export of a model of 1.6 GB takes some minutes on one core."""
 CANCEL_S: Final = 3.0
 """Short, because the user has pressed Ctrl-C. A conversion that is not cancelled ends by itself."""
 
@@ -47,7 +46,7 @@ class Conversions(ModelFiles):
             own = await self._put_model(model, name, FoundModel("", [listed]), deadline, None)
             unneeded += own
             given = [*own, *(file for file in files if file.path != REQUIREMENTS)]
-            await self._call(CONVERT, Train(name, model, conversion.function, given, LIMIT_S), deadline)
+            await self._call(CONVERT, Train(name, model, conversion.function, given, CONVERSION_S), deadline)
             made = await self._converted(name, conversion, deadline, report)
             gone = {*conversion.replaces, *(file.path for file in made)}
             unneeded = [file for file in files if file.path in gone]

@@ -15,6 +15,8 @@ CONVERSION: Final = "convert-"
 """The same for a conversion, which keeps the files that it makes and deploys nothing."""
 ENDED: Final = ("success", "failed", "cancelled")
 FILES_MAX: Final = 1_000
+CONVERSION_S: Final = 3_600.0
+"""The time limit of a conversion. The export of a model of 1.6 GB takes some minutes on one core."""
 
 
 class Train(msgspec.Struct, frozen=True):

@@ -20,6 +20,7 @@ from idunno.coordinator.state_machine.state.registry import reason_of
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.models.results import column_labels
 from idunno.models.signature import Signature, rules_of
+from idunno.scheduler.state.unconfined import is_trusted
 from idunno.scheduler.state.views import is_loading
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.storage.signatures import Store, StoredSignature
@@ -78,7 +79,11 @@ class GatewayRoutes:
         first, *others = map(self._build_route, versions.values())
         found = registry.rollout(model)
         rollout = (found.version, found.percent) if found is not None else None
-        return msgspec.structs.replace(first, others=tuple(others), rollout=rollout)
+        owner = versions[first.version].record.owner
+        is_admin = is_trusted(self._machine.roster, owner)
+        return msgspec.structs.replace(
+            first, others=tuple(others), rollout=rollout, owner=owner, owner_is_admin=is_admin
+        )
 
     async def stop(self) -> None:
         await self._tasks.end()

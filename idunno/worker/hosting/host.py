@@ -98,7 +98,7 @@ class ModelHost:
         self._code, self._environment, self._exit_stack = code, "", AsyncExitStack()
         self._network: Network | None = None
         self._files: Sequence[ModelFile] = ()
-        self._listens = False
+        self._listens = self.has_one_process = False
         self._signature_file: StoredSignature | None = None
         self.signature: Signature | None = None  # None: the model's runtime has no signatures
         self._signatures: dict[Runner, Signature] = {}  # the signature that each process uses
@@ -333,7 +333,7 @@ class ModelHost:
         model = self.assignment.model
         try:
             of_kind = kind(self.assignment.runtime)
-            self._listens = of_kind.listens
+            self._listens, self.has_one_process = of_kind.listens, of_kind.one_process
             self._cores = self._cores.for_one_process() if of_kind.one_process else self._cores
             self._files = await self._files_of(self.assignment)
             self._network = await self._code.network(self.assignment, self._files)

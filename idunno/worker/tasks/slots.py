@@ -3,12 +3,15 @@
 # Rule 1: Planning goes first, because a new job has no tasks until it is planned. One job at a time
 #         is planned without taking a slot.
 # Rule 2: Models alternate, so a single task does not wait for all the short tasks of a large job.
+# Rule 3: The tasks of a model with a single process queue for it first. They would hold slots only
+#         to wait, for minutes if the model generates text.
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -31,17 +34,27 @@ class Slots:
         self._is_planning = False  # without a slot
         self._last_turn: dict[Key, int] = {}  # the value of `_turns` when a task of the model last began
         self._turns = 0
+        self._processes: WeakValueDictionary[Key, Slots] = WeakValueDictionary()  # while tasks use them
 
     @asynccontextmanager
-    async def acquire(self, model: Key, *, is_plan: bool) -> AsyncIterator[None]:
+    async def acquire(self, model: Key, *, is_plan: bool, has_one_process: bool = False) -> AsyncIterator[None]:
         """Wait for a slot, and hold it."""
-        if is_plan and not self._is_planning:
+        if has_one_process:
+            process = self._processes.setdefault(model, Slots(1))
+            async with process._slot(model, is_plan), self.acquire(model, is_plan=is_plan):
+                yield
+        elif is_plan and not self._is_planning:
             self._is_planning = True
             try:
                 yield
             finally:
                 self._is_planning = False
-            return
+        else:
+            async with self._slot(model, is_plan):
+                yield
+
+    @asynccontextmanager
+    async def _slot(self, model: Key, is_plan: bool) -> AsyncIterator[None]:
         if self._free:  # then nobody waits for it
             self._occupy(model)
         else:

@@ -196,7 +196,7 @@ class RunningTask:
         attempt.
         """
         lease, context = self.lease, self._context
-        if self._host() is None:
+        if (host := self._host()) is None:
             raise NotReady(f"model {lease.model} version {lease.model_version} is not held here")
         pin = await self._fetch()
         try:
@@ -204,7 +204,8 @@ class RunningTask:
             self._step("fetched")
             path = context.disk.local_path(pin.path)
             # First the model, then the slot: others may compute while the model is loaded.
-            async with self._awake(), context.slots.acquire(self.model, is_plan=lease.task == PLAN):
+            slot = context.slots.acquire(self.model, is_plan=lease.task == PLAN, has_one_process=host.has_one_process)
+            async with self._awake(), slot:
                 self._step("slot")
                 outcome = await self._compute(path)
         finally:

@@ -39,6 +39,8 @@ DOWNLOADS_MAX: Final = 16
 CALL_S: Final = 30.0
 FILES_PAGE_MAX: Final = 500
 BATCHES_PAGE_MAX: Final = 100
+METADATA_BYTES_MAX: Final = 15 * 1024
+"""It is stored in the job's options."""
 CREATE_BYTES_MAX: Final = 1024 * 1024
 
 
@@ -127,7 +129,7 @@ class BatchRoutes:
                 upload = (await _call(cluster, api.GET_FILE, ById(given.input_file_id))).upload
                 if upload is None:
                     raise ApiError("the input must be a file with the purpose `batch`", param="input_file_id") from None
-                model, problems = self._check(upload.summary, given.endpoint)
+                model, problems = self._check(upload.summary, given.endpoint, user)
                 chosen = BatchOptions(upload.id, upload.summary.requests, results_s, given.metadata)
                 batch = await _call(cluster, api.CREATE, NewBatch(job, URLS[given.endpoint], model, chosen, problems))
         if (batch.input_file_id, batch.endpoint, batch.metadata) != (
@@ -138,12 +140,12 @@ class BatchRoutes:
             raise Conflict(f"this key was used for another request, {batch.id}: a new batch needs a new key")
         _respond(request, batch)
 
-    def _check(self, summary: Summary, endpoint: str) -> tuple[str, list[Problem]]:
+    def _check(self, summary: Summary, endpoint: str, user: str) -> tuple[str, list[Problem]]:
         """The model's own name, and why the batch fails. Raises an error that may pass."""
         model, problems = "", problems_for(summary, endpoint)
         try:
             if summary.model_line:
-                route = resolve(self._service, summary.model).route
+                route = resolve(self._service, summary.model, user).route
                 model = route.model
                 check_api(route, URLS[endpoint])
         except IdunnoError as error:
@@ -181,6 +183,8 @@ def _read_create(body: bytes) -> _Create:
     except NOT_JSON as error:
         raise ApiError(f"the body is not a JSON object: {error}") from error
     given = Call(fields).read(_Create)
+    if len(msgspec.json.encode(given.metadata)) > METADATA_BYTES_MAX:
+        raise ApiError(f"the metadata has more than {METADATA_BYTES_MAX:,} bytes", param="metadata")
     if given.endpoint not in URLS:
         raise ApiError(f"the endpoint must be one of {', '.join(URLS)}", param="endpoint")
     return given

@@ -23,6 +23,7 @@ from idunno.coordinator.state_machine.permissions import check_read
 from idunno.features.training.api import (
     CANCEL_TRAINING,
     CONVERSION,
+    CONVERSION_S,
     CONVERT,
     FILES_MAX,
     GET_TRAINING,
@@ -101,6 +102,8 @@ class TrainingService:
             submitted_ms=self._cluster.now_ms(),
         )
         try:
+            if new.is_conversion:  # a worker runs one at a time, and at normal priority
+                new = msgspec.structs.replace(new, limit_s=min(new.limit_s or CONVERSION_S, CONVERSION_S))
             if new.is_conversion and all(one.training != new.training for one in others):
                 new = msgspec.structs.replace(new, digest=self._digest(new))
                 if (earlier := next((one for one in others if self._has_result(one, new)), None)) is not None:

@@ -188,6 +188,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """The other versions that are served, because an application or a rollout names them."""
     rollout: tuple[int, int] | None = msgspec.field(default=None, name="trial")
     """The canary or shadow version, and its percentage of the requests."""
+    owner: str = ""
+    owner_is_admin: bool = False
 
     def of(self, version: int) -> ModelRoute | None:
         """The route of `version` (0: the serving version), or None if it is not served."""

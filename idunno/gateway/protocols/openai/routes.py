@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound
+from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound, NotReady
 from idunno.base.text import NOTE_CHARACTERS_MAX
 from idunno.gateway.http import forms
 from idunno.gateway.http.request import JSON, TEXT, Request
@@ -48,18 +48,27 @@ def routes(service: InferenceService) -> Iterator[HttpRoute]:
     yield HttpRoute("POST", "/v2/rerank", partial(serve, service=service, api=RERANK), Role.USER)  # Cohere's
 
 
-def resolve(service: InferenceService, name: str) -> ModelEndpoint:
-    """The model with this name, or the only one from this repository. Raises IdunnoError."""
+def resolve(service: InferenceService, name: str, user: str) -> ModelEndpoint:
+    """The model with this name, or the one from this repository. Raises IdunnoError."""
     if "/" in name:
-        found = [model for model, route in sorted(service.backend.routes.items()) if _repository(route) == name.lower()]
-        if len(found) > 1:
-            raise Conflict(f"several models are deployed from {name[:80]}: name one of {', '.join(found[:9])}")
-        name = found[0] if found else name
+        name = _from_repository(list(service.backend.routes.values()), name, user)
     try:
         endpoint = service.resolve(name)
     except NotFound as error:
         raise model_not_found(error) from error
     return endpoint
+
+
+def _from_repository(routes: list[ModelRoute], name: str, user: str) -> str:
+    """The user's own model, or else an admin's. Any user can claim any source, and so would get the
+    texts of others. Raises IdunnoError."""
+    found = [route for route in routes if route.state == "deployed" and _repository(route) == name.lower()]
+    chosen = [one.model for one in found if one.owner == user] or [one.model for one in found if one.owner_is_admin]
+    if len(chosen) > 1:
+        raise Conflict(f"several models are deployed from {name[:80]}: name one of {', '.join(sorted(chosen)[:9])}")
+    if not chosen and any(route.signature_pending for route in routes):
+        raise NotReady("this node does not know the sources of all models yet: try again")
+    return chosen[0] if chosen else name
 
 
 def _repository(route: ModelRoute) -> str:
@@ -77,7 +86,7 @@ def _list(request: Request, service: InferenceService) -> None:
 
 
 def _show(request: Request, service: InferenceService, model: str) -> None:
-    route = resolve(service, model).route
+    route = resolve(service, model, request.user).route
     if route.signature_pending:
         return wait_for_signature(request, partial(_show, service=service, model=model))
     if route.signature is None or not route.signature.endpoints:
@@ -110,7 +119,7 @@ def serve(request: Request, service: InferenceService, api: str) -> None:
         is_cut = _HALF_PAIR.search(opening.body)  # the parser's message does not say so
         why = "a string has half of a surrogate pair, as after cutting a text inside an emoji" if is_cut else error
         raise ApiError(f"the body is not valid JSON: {why}") from error
-    endpoint = resolve(service, name)
+    endpoint = resolve(service, name, request.user)
     if endpoint.route.signature_pending:
         return wait_for_signature(request, partial(serve, service=service, api=api))
     call = _Call(service, request, endpoint, Body(encode(opening), "", _OPTIONS[api]))

@@ -15,6 +15,7 @@ from idunno.gateway.channels.channel import _stream_request, finish
 from idunno.gateway.inference.core.request import Chunk, RoundTrip
 from idunno.gateway.inference.core.stream import PAUSE_S
 from idunno.gateway.protocols.openai import errors
+from idunno.gateway.protocols.openai.routes import resolve
 from idunno.models import openai, options
 from idunno.models.openai import WAIT, ApiError, Reply
 from idunno.runner.interface import calls
@@ -33,7 +34,9 @@ class Api(World):
         route = self.predictions.routes["words"]
         endpoints = openai.CHAT, openai.TRANSCRIPTIONS
         signature = msgspec.structs.replace(route.signature, endpoints=endpoints, source="hf:Org/Words@abc")
-        self.predictions.routes["words"] = msgspec.structs.replace(route, signature=signature)
+        self.predictions.routes["words"] = msgspec.structs.replace(
+            route, signature=signature, owner="ana", owner_is_admin=True
+        )
         self.process, self.calls, self.fed, self.closed = calls.Calls(), {}, defaultdict(list), []
 
     def handler(self, call):
@@ -251,6 +254,18 @@ async def test_half_a_surrogate_pair_is_named(api):
     status, body = api.ask("POST", "/v1/chat/completions", rb'{"model": "words", "user": "a \ud83d"}')
     assert status == 400
     assert "half of a surrogate pair" in body["error"]["message"]
+
+
+async def test_a_repositorys_name_never_means_another_users_model(api):
+    routes = api.predictions.routes
+    routes["theirs"] = msgspec.structs.replace(routes["words"], model="theirs", owner="bo", owner_is_admin=False)
+    assert [resolve(api.models, "org/words", user).route.model for user in ("", "cy", "bo")] == ["words"] * 2 + [
+        "theirs"
+    ]
+    routes["words"] = msgspec.structs.replace(routes["words"], signature=None, signature_pending=True)
+    assert error_of(api.post(model="org/words")) == (503, "not_ready", "true")
+    del routes["words"]
+    assert error_of(api.post(model="org/words"))[0] == 404
 
 
 async def test_a_form_reaches_the_handler_with_its_file(api):

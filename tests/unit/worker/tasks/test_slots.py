@@ -8,7 +8,7 @@ from idunno.worker.tasks.slots import Slots
 
 
 async def compute(slots: Slots, what: str, done: list[str], *, ends: asyncio.Event) -> None:
-    async with slots.acquire((what[0], 1), is_plan=what.endswith("plan")):
+    async with slots.acquire((what[0], 1), is_plan=what.endswith("plan"), has_one_process=what[0] == "g"):
         done.append(what)
         await ends.wait()
 
@@ -36,6 +36,10 @@ async def test_a_single_task_does_not_wait_for_the_stock_of_another_model() -> N
 
 async def test_one_job_is_planned_beside_the_tasks_and_further_ones_go_first() -> None:
     assert await order(Slots(1), "a1", "a2", "a plan", "c plan", "b1") == ["a1", "a plan", "c plan", "b1", "a2"]
+
+
+async def test_tasks_that_wait_for_a_single_process_hold_no_slot_and_its_plans_go_first() -> None:
+    assert await order(Slots(2), "g1", "g2", "g plan", "b plan", "b1") == ["g1", "b plan", "b1", "g plan", "g2"]
 
 
 async def test_a_task_that_is_dropped_gives_its_turn_away_whenever_that_happens() -> None:
