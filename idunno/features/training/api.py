@@ -16,7 +16,7 @@ CONVERSION: Final = "convert-"
 ENDED: Final = ("success", "failed", "cancelled")
 FILES_MAX: Final = 1_000
 CONVERSION_S: Final = 3_600.0
-"""The time limit of a conversion. The export of a model of 1.6 GB takes some minutes on one core."""
+"""The time limit of a conversion. The export of a model of 1.6 GB takes minutes on one core."""
 
 
 class Train(msgspec.Struct, frozen=True):
