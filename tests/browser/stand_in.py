@@ -111,6 +111,7 @@ def about(model, mark):
         "pictures": model.startswith("digits"),
         "labels": [],
         "chat": model == "model-3",
+        "audio": model == "model-4",
         "quality": quality,
     }
 

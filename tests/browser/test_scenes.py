@@ -113,6 +113,18 @@ def test_a_chat_keeps_its_turns_shows_text_as_text_and_reports_a_broken_stream(p
     assert [one["content"] for one in json.loads(node.posted[-1])["messages"]] == ["hi", "<b>Héllo</b>", "break"]
 
 
+def test_a_dropped_recording_is_transcribed_and_not_deployed(page, node):
+    show(page, node, "hundred", "models/model-4")
+    page.text(".try .image")
+    page.run("""
+        const transfer = new DataTransfer()
+        transfer.items.add(new File(['RIFF'], 'a.wav', { type: 'audio/wav' }))
+        dispatchEvent(new DragEvent('drop', { dataTransfer: transfer }))
+    """)
+    page.text(".result")
+    assert node.posted == [b"RIFF"]
+
+
 def test_the_keyboard_changes_views_and_reads_a_chart(page, node):
     show(page, node, "calm", "requests")
     page.key("/", 191)

@@ -115,7 +115,7 @@ def _given(data: tuple[str, ...]) -> Any:
             values.append(json.loads(one))
         except ValueError:
             if kind_of_name(one) is not None:
-                raise usage(f"there is no file {one}") from None
+                raise usage(f"there is no file {one}; to send it as text, write it as JSON: '\"TEXT\"'") from None
             values.append(one)
     if len(values) > 1 or isinstance(values[0], str):
         return values

@@ -104,7 +104,7 @@ def _page(found: ModelSignature, days: Drift | None, mismatched: Sequence[str] =
         yield f"  each request gets a call of its own; {HOW_TO_MERGE}"
     elif found.batched and found.merged:
         yield "  different requests may share a call"
-    yield f"  a call may take {call_timeout_s(found):g} s"
+    yield f"  {'each step of a row' if found.stepwise else 'a call'} may take {call_timeout_s(found):g} s"
     if found.batch:
         yield f"  a call takes exactly {render.counted(found.batch, 'row')}"
     if found.execution:

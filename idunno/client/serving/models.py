@@ -195,7 +195,8 @@ class Models(Conversions):
             try:
                 return await asyncio.to_thread(find_model, example_or_path(path), api, choices)
             except FileNotFoundError as error:
-                if hint := suggestion(path):
+                is_url = str(path).startswith(("http:", "https:"))
+                if hint := "write openai:URL for an OpenAI-compatible server" if is_url else suggestion(path):
                     error.strerror = f"{error.strerror} ({hint})"
                 raise
         if api:

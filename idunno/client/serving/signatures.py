@@ -115,7 +115,7 @@ def vectors_notice(model: str, before: int, old: Signature, version: int, new: S
         return how and f"the vectors of version {version} differ slightly from those of version {before}: {how}"
     return (
         f"warning: do not mix the vectors of version {version} with those of version {before}: {how}; embed stored "
-        f"texts again, or go back with `idunno rollback {model}`"
+        f"texts again, or go back with `idunno rollback {model}`, which also ends a canary that mixes them"
     )
 
 

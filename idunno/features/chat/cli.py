@@ -79,7 +79,8 @@ def _interact(conversation: Conversation) -> None:
     from prompt_toolkit import PromptSession
 
     work(lambda cluster: _check(cluster, conversation.model))
-    note(f"Type a message to {conversation.model}. {CLEAR} forgets the conversation, Ctrl-D ends it.")
+    help_ = f"Type a message to {conversation.model}. {CLEAR} forgets the conversation, Ctrl-D ends it."
+    note(help_)
     session: PromptSession[str] = PromptSession()  # its history stays in memory
     while True:
         try:
@@ -88,6 +89,8 @@ def _interact(conversation: Conversation) -> None:
                 return
             if message == CLEAR:
                 conversation.turns.clear()
+            elif message in ("/help", "/?"):
+                note(help_)
             elif message:
                 conversation.say(message)
         except KeyboardInterrupt:

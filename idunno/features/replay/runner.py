@@ -69,7 +69,7 @@ class _Call(msgspec.Struct, frozen=True, array_like=True):
 
 def _digest(outputs: Mapping[str, Any], signature: Signature) -> Digest:
     cells = output_cells(outputs, signature.labels).values()
-    label = next((cell for cell in cells if isinstance(cell, str)), None)
+    label = "" if signature.probes else next((cell for cell in cells if isinstance(cell, str)), "")  # a vector has none
     return label or [cell for cell in cells if not isinstance(cell, str)]
 
 

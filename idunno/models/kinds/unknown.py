@@ -10,6 +10,10 @@ BY_CODE: Final = "put a model.py with load(folder) and predict(batch) beside it,
 _WEIGHTS: Final = f"it holds weights but no model code: {BY_CODE}"
 _HUGGING_FACE: Final = f"deploy the whole folder that save_pretrained has written, with its {CONFIG}; or {BY_CODE}"
 _OWN_CODE: Final = "serve it with a model.py that loads it (`idunno docs python-models`)"
+TASKS: Final = (
+    *("feature-extraction", "text-ranking", "text-classification", "token-classification"),
+    *("zero-shot-classification", "image-classification", "text-generation", "automatic-speech-recognition"),
+)
 _OWN_SERVER: Final = "run it in a server of your own, such as vLLM (`idunno docs own-servers`)"
 _LANGUAGE_MODELS: Final = ("ForCausalLM", "LMHeadModel")
 WORKAROUNDS: Final = {
@@ -72,6 +76,8 @@ def unsupported(repository: Repository, choices: Choices) -> str:
         return why
     if not architecture:
         return ""
+    if choices.task and choices.task not in TASKS:
+        return f"the task {choices.task[:80]} is not one of {', '.join(TASKS)}"
     return (
         f"{architecture}{task and f' for {task[:80]}'} is not among the models that `idunno docs hugging-face` lists: "
         f"{_OWN_CODE}"

@@ -99,7 +99,8 @@ def of_source(source: str, choices: Choices) -> Upstream:
     try:
         return msgspec.convert({**choices.options, "addresses": addresses, "tasks": tasks}, Upstream, strict=False)
     except msgspec.ValidationError as error:
-        raise InvalidArgument(f"{str(error).replace('$.', '')}: see `idunno docs own-servers`") from None
+        text = str(error).replace("$.", "")
+        raise InvalidArgument(text if "own-servers" in text else f"{text}: see `idunno docs own-servers`") from None
 
 
 def decode(content: bytes) -> Upstream:

@@ -40,7 +40,7 @@ export const Drop = part((redraw, signal) => {
     redraw()
     if (!event.dataTransfer.files.length) return
     const dropped = await ofDrop(event.dataTransfer)
-    if (dropped.isImage && imageTarget.current) imageTarget.current(dropped.body)
+    if (imageTarget.current && (imageTarget.takesAudio ? dropped.isAudio : dropped.isImage)) imageTarget.current(dropped.body)
     else if (dropped.isTable && tableTarget.current) tableTarget.current(dropped)
     else deployer.start(dropped)
   }

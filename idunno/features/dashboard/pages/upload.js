@@ -35,12 +35,12 @@ function ofFolder(name, files) {
   return { name, size, body, args: { folder: name }, files: files.size, problem }
 }
 
-// An upload is { name, size, body, args, files, isImage, isTable, problem }. `problem` is why it
-// cannot be sent.
+// An upload is { name, size, body, args, files, isImage, isAudio, isTable, problem }. `problem` is why
+// it cannot be sent.
 export function ofFiles(files) {
   if (files.length > 1) return ofFolder('model', new Map(files.map(file => [file.name, file])))
   const [file] = files, { name, size } = file
-  return { name, size, body: file, args: { file: name }, isImage: file.type.startsWith('image/'), isTable: TABLE.test(name), problem: tooLarge(size) }
+  return { name, size, body: file, args: { file: name }, isImage: file.type.startsWith('image/'), isAudio: /^(audio|video)\//.test(file.type), isTable: TABLE.test(name), problem: tooLarge(size) }
 }
 
 // Call it in the drop handler: afterwards the browser empties `transfer`.

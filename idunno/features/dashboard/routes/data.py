@@ -26,7 +26,7 @@ from idunno.gateway.http.router import Action, HttpRoute
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.openai import routes as openai
-from idunno.models.openai import CHAT
+from idunno.models.openai import CHAT, TRANSCRIPTIONS
 from idunno.wire.calls import Role
 
 SNAPSHOT_S: Final = 10.0
@@ -142,9 +142,11 @@ class Dashboard:
         if (signature := self._service.route(model).signature) is not None:
             body |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
             body |= {"schema": signature.schema, "chat": CHAT in signature.endpoints, "source": signature.source}
+            body["audio"] = TRANSCRIPTIONS in signature.endpoints
         async with self._clients.cluster_of(viewer.name) as cluster:
-            with suppress(PermissionDenied):
-                body["quality"] = await cluster.drift(model)
+            if signature is None or not signature.stepwise:  # its rows are not sampled
+                with suppress(PermissionDenied):
+                    body["quality"] = await cluster.drift(model)
             if signature is not None and not signature.top_k:  # otherwise each prediction has its labels
                 with suppress(IdunnoError, TimeoutError):  # without a quorum, the page shows numbers
                     async with asyncio.timeout(STORE_S):

@@ -124,6 +124,8 @@ def serve(request: Request, service: InferenceService, api: str) -> None:
         return wait_for_signature(request, partial(serve, service=service, api=api))
     call = _Call(service, request, endpoint, Body(encode(opening), "", _OPTIONS[api]))
     call.is_streaming, request.on_disconnect, request.on_drain = False, call.cancel, call.resume
+    if "/" in name and any(_repository(other) != name.lower() for other in endpoint.route.others):
+        call.version = endpoint.route.version  # a canary from another repository is not what was asked for
     return service.call(call, api)
 
 

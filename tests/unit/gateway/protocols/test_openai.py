@@ -268,6 +268,19 @@ async def test_a_repositorys_name_never_means_another_users_model(api):
     assert error_of(api.post(model="org/words"))[0] == 404
 
 
+async def test_a_canary_gets_its_share_but_no_request_for_another_repository(api):
+    route = api.predictions.routes["words"]
+    signature = msgspec.structs.replace(route.signature, source="hf:org/other@abc")
+    canary = msgspec.structs.replace(route, version=route.version + 1, signature=signature)
+    api.predictions.routes["words"] = msgspec.structs.replace(route, others=(canary,), rollout=(canary.version, 50))
+    for model in ["words"] * 4 + ["org/words"] * 4:
+        api.feed(Reply({}))
+        api.post(model=model)
+        api.serve()
+    assert [step.version for step in api.predictions.asked].count(canary.version) == 2
+    assert [one.answered for one in api.models.applications.rollout("words").stats.variants] == [6, 2]
+
+
 async def test_a_form_reaches_the_handler_with_its_file(api):
     parts = [(b"model", b"words"), (b"kinds[]", b"word"), (b"kinds[]", b"segment"), (b"file", b"\x00\r\n\xff")]
     form = b"".join(b'--x\r\ncontent-disposition: form-data; name="%b"\r\n\r\n%b\r\n' % part for part in parts)

@@ -33,7 +33,7 @@ const Details = part((redraw, signal) => {
     const response = await call(`/api/models/${encodeURIComponent(m.model)}`, {}, { signal }).catch(error => ({ error: error.message }))
     if (wanted !== fetchedFor) return
     // The form keeps its values as long as the inputs are the same.
-    const form = JSON.stringify([response.inputs, response.schema, response.labels, response.chat])
+    const form = JSON.stringify([response.inputs, response.schema, response.labels, response.chat, response.audio])
     about = response.error && about ? about : form === about?.form ? { ...about, quality: response.quality, source: response.source } : { ...response, form }
     redraw()
   }
@@ -45,7 +45,7 @@ const Details = part((redraw, signal) => {
         <div><h2>${m.model}</h2><p>${State(m.state)} version ${m.version}</p></div><a class="close" href="#/models" aria-label="Close ${m.model}">✕</a></div>
       <p class="why ${m.state}">${/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why}.</p>
       ${about?.error && html`<p class="bad">✕ ${about.error}</p>`}
-      ${list(m.state === 'deployed' && about?.inputs ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, images: a.pictures, labels: a.labels }))}
+      ${list(m.state === 'deployed' && about?.inputs ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, images: a.pictures, takesAudio: a.audio, labels: a.labels }))}
       ${about?.quality && Drift(about.quality)}
       <dl><dt>Workers</dt><dd>${Machines(m.workers)}</dd><dt>Loaded on</dt><dd>${Machines(m.loaded)}</dd>
         ${about?.inputs && html`<dt>Inputs</dt><dd>${about.inputs.slice(0, 6).map(specOf).join('; ')}${about.inputs.length > 6 && ` and ${about.inputs.length - 6} more`}</dd>`}

@@ -6,8 +6,8 @@ import { Bar, Command, percent, took, quoted, WITH_KEY } from '../ui.js'
 
 const FIELDS_MAX = 40
 
-// Receives dropped images while an image model is open.
-export const imageTarget = { current: null }
+// Receives dropped files while a model of images or recordings is open.
+export const imageTarget = { current: null, takesAudio: false }
 
 function paint(canvas, image) {
   const pen = canvas.getContext('2d'), scale = Math.min(canvas.width / image.width, canvas.height / image.height)
@@ -30,9 +30,10 @@ const ImageInput = part((redraw, signal) => {
   imageTarget.current = take
   signal.onabort = () => { if (imageTarget.current === take) imageTarget.current = null }
   return given => {
+    const isAudio = imageTarget.takesAudio = given.takesAudio
     predict = given.predict
-    return html`<label class="image"><input type="file" accept="image/*" .onchange=${event => take(event.target.files[0])}>
-      ${name ? canvas : ''}<span>${name || html`<b>Drop an image</b> or choose one`}</span></label>`
+    return html`<label class="image"><input type="file" accept=${isAudio ? 'audio/*,video/*' : 'image/*'} .onchange=${event => take(event.target.files[0])}>
+      ${name && !isAudio ? canvas : ''}<span>${name || html`<b>Drop ${isAudio ? 'a recording' : 'an image'}</b> or choose one`}</span></label>`
   }
 })
 
@@ -129,13 +130,13 @@ export const Try = part(redraw => {
     const given = await callExactly(`/api/try/${encodeURIComponent(name)}`, { method: 'POST', body, headers: { 'Content-Type': type } }).catch(error => ({ error: error.message }))
     if (mine === sent) show({ ...given, seconds: (performance.now() - began) / 1000 })
   }
-  return ({ model, inputs, schema = [], images, labels }) => {
+  return ({ model, inputs, schema = [], images, takesAudio, labels }) => {
     name = model
     if (fields === undefined) fields = fieldsOf(inputs)
     const isText = fields?.length === 1 && fields[0].text, takesImages = images || inputs.some(input => input.type === 'bytes' && input.meaning === 'picture')
     const example = exampleOf(inputs, schema), takesTables = !takesImages && inputs.every(input => input.type !== 'bytes')
-    const box = takesImages ? ImageInput({ predict }) : isText ? TextInput('Input text', text => predict(rowOf(fields, [text]))) : fields ? Cells({ fields, predict, fail }) : TextInput('A row as JSON, or rows as CSV', predict, example)
-    const data = takesImages ? '--data-binary @image.png' : fields ? `-d ${quoted(rowOf(fields, blank(fields)))}` : example ? `-d ${quoted(example)}` : '--data-binary @rows.json'
+    const box = takesImages || takesAudio ? ImageInput({ predict, takesAudio }) : isText ? TextInput('Input text', text => predict(rowOf(fields, [text]))) : fields ? Cells({ fields, predict, fail }) : TextInput('A row as JSON, or rows as CSV', predict, example)
+    const data = takesAudio ? '--data-binary @talk.mp3' : takesImages ? '--data-binary @image.png' : fields ? `-d ${quoted(rowOf(fields, blank(fields)))}` : example ? `-d ${quoted(example)}` : '--data-binary @rows.json'
     return html`<section class="try" aria-label="Try it"><h3>Try it</h3>${box}
       <div class="answer" aria-live="polite">${response && (response.error ? html`<p class="bad">✕ ${response.error}</p>` : Prediction(response, labels))}</div>
       ${Command({ text: `curl ${location.origin}/models/${encodeURIComponent(model)} ${WITH_KEY}${data}` })}</section>
