@@ -203,17 +203,18 @@ def as_job(folder: Path, given: argparse.Namespace) -> None:
     def job(model: str, texts: list[str]) -> np.ndarray:
         return np.array([row["output"] for row in cluster.infer(model, texts).results()])
 
-    texts = paragraphs(given.texts)
     with cluster_of(1, given.port) as (cluster, _), processes() as pool:
         cluster.deploy("exact", folder)
         cluster.deploy("int8", folder, quantize="int8")
         script = SentenceTransformer(str(folder), device="cpu").encode
-        race("float32", {"a job": partial(job, "exact"), "sentence-transformers": script}, texts, given.rounds)
+        race(
+            "float32", {"a job": partial(job, "exact"), "sentence-transformers": script}, paragraphs(640), given.rounds
+        )
         contenders = {
             "a job": partial(job, "int8"),
             "the bare engine, processes": in_parts(partial(bare, folder, "int8", 1, 0), 32, pool),
         }
-        race("int8", contenders, texts, given.rounds)
+        race("int8", contenders, paragraphs(640), given.rounds)
 
 
 def by_budget(folder: Path, given: argparse.Namespace) -> None:
@@ -233,7 +234,6 @@ def main() -> None:
     parser.add_argument("--infinity", default="infinity_emb")
     parser.add_argument("--llama-server", default="llama-server")
     parser.add_argument("--port", type=int, default=7700, help="it takes four")
-    parser.add_argument("--texts", type=int, default=2560, help="in a job")
     parser.add_argument("--rounds", type=int, default=3)
     given = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="idunno-bench-") as work:
