@@ -42,6 +42,6 @@ class Registry:
 
 
 def machine_with(registry: Registry) -> ClusterStateMachine:
-    roster = SimpleNamespace(nodes=list, name={ME: "n1", OTHER: "n2", THIRD: "n3"}.get)
+    roster = SimpleNamespace(nodes=list, name={ME: "n1", OTHER: "n2", THIRD: "n3"}.get, user={}.get, find={}.get)
     parts = {"registry": registry, "roster": roster, "applications": Applications()}
     return cast(ClusterStateMachine, SimpleNamespace(**parts, pinned_versions=lambda model: ()))
