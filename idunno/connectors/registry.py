@@ -1,0 +1,61 @@
+# The connectors to outside systems, by the scheme of a URL. Each is one folder and one extra.
+from __future__ import annotations
+
+import importlib
+import importlib.util
+import re
+from typing import Any, Final, NamedTuple
+
+from idunno.base.errors import InvalidArgument
+
+_SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+]*)://")
+_USER_INFO: Final = re.compile(r"(?s)(?<=://).*@")
+
+
+class Connector(NamedTuple):
+    name: str
+    """Of its folder, and of its extra."""
+    library: str
+    """The module that the extra installs."""
+    is_broker: bool = False
+    """It carries streams (features/streams/core/brokers.py). The others hold the data of jobs."""
+
+    def is_installed(self) -> bool:
+        return importlib.util.find_spec(self.library) is not None
+
+    @property
+    def install_command(self) -> str:
+        return f"pip install 'idunno[{self.name}]'"
+
+    def load(self) -> Any:
+        """Its `client` module. Raises InvalidArgument."""
+        if not self.is_installed():
+            raise InvalidArgument(f"the {self.name} connector needs an extra: {self.install_command}")
+        return importlib.import_module(f"idunno.connectors.{self.name}.client")
+
+
+_POSTGRES: Final = Connector("postgres", "adbc_driver_postgresql")
+_REDIS: Final = Connector("redis", "redis", is_broker=True)
+CONNECTORS: Final = {
+    "s3": Connector("s3", "obstore"),
+    "postgresql": _POSTGRES,
+    "postgres": _POSTGRES,
+    "kafka": Connector("kafka", "confluent_kafka", is_broker=True),
+    "redis": _REDIS,
+    "rediss": _REDIS,
+}
+
+
+def connector_of(url: object) -> Connector | None:
+    """None: this is not a string, or not the URL of a connector."""
+    found = _SCHEME.match(url) if isinstance(url, str) else None
+    return CONNECTORS.get(found[1].lower()) if found else None
+
+
+def without_secrets(url: str) -> str:
+    """The URL for messages and logs: without user, password and query. Users do not escape
+    passwords, so all before the last @ is left out."""
+    base, _, query = url.partition("?")
+    if "@" in query:  # either the @ or the ? may be part of a password
+        return url.partition("://")[0] + "://..."
+    return _USER_INFO.sub("", base)

@@ -1,0 +1,56 @@
+# The client RPCs for streams, and their types. They are stable: fields may only be added.
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+from idunno.base.structs import AsDataclass
+from idunno.wire.calls import Empty, Method, Role
+
+BATCH_MESSAGES_MAX: Final = 2_000
+"""The most messages between two commits, and so the most that one takeover repeats."""
+LEASE_S: Final = 10.0
+"""A stream's process stops this long after its node last confirmed that it has the stream."""
+
+
+class StreamSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
+    """What an admin has asked for. It holds no secrets."""
+
+    name: str
+    model: str  # or an application
+    source: str
+    target: str
+    dead_letters: str
+    group: str  # the consumer group, which holds the offsets
+    start: Literal["earliest", "latest"] = "earliest"  # where a group without offsets begins
+
+
+class Progress(msgspec.Struct, frozen=True, kw_only=True):
+    """A report of a stream's process. The counts are those since it started."""
+
+    succeeded: int = 0
+    failed: int = 0  # sent to the dead letters
+    lag: int | None = None  # messages that are not committed; None: unknown
+    problem: str = ""  # what it waits for
+
+
+class PredictEach(msgspec.Struct, frozen=True):
+    """Predict several requests, each by itself. The caller's stream is a list of Input, and the
+    response's a list of Outcome, both as MessagePack."""
+
+    model: str
+
+
+class Input(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    content: bytes
+    content_type: bytes = b""
+
+
+class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    body: bytes
+    """As over HTTP; with a `code`, the error's text."""
+    code: str = ""
+
+
+PREDICT_EACH: Final = Method("stream.predict", PredictEach, Empty, Role.ADMIN, provisional=True)

@@ -1,0 +1,77 @@
+# What a stream needs of a message broker. A connector's `client` module is a Broker.
+#
+# Rule 1: every method blocks for a few seconds at most, and one thread calls them.
+# Rule 2: any method may raise Unavailable, with a reason that users can act on and without secrets.
+#         The same call is then repeated on the same object, which reconnects by itself.
+# Rule 3: a method raises Conflict if the consumer has lost its place: to another node, or with a
+#         broker that lost its data. The stream then opens all again, at the committed offsets.
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol, TypeAlias
+
+import msgspec
+
+from idunno.features.streams.api import StreamSpec
+
+Headers: TypeAlias = Sequence[tuple[str, bytes | None]]
+
+
+class Message(msgspec.Struct, frozen=True, gc=False):
+    value: bytes | None
+    """None: a tombstone."""
+    key: bytes | None = None
+    headers: Headers = ()
+    partition: int = 0
+    """In the source. A producer writes to this one, modulo the number that its topic has."""
+    offset: str = ""
+    """In the source."""
+
+
+class Consumer(Protocol):
+    def poll(self, limit: int, wait_s: float) -> list[Message]:
+        """The next messages, in order within each partition. It waits only while there is none. The
+        first ones are those that an earlier consumer has not committed."""
+        ...
+
+    def commit(self, messages: Sequence[Message]) -> None:
+        """Record that these are done. They are the oldest polled ones that are not committed."""
+        ...
+
+    def keep_alive(self) -> None:
+        """Called about once a second while the stream waits for something else."""
+        ...
+
+    def lag(self) -> int:
+        """The number of messages that are not committed."""
+        ...
+
+    def close(self) -> None:
+        """Commits nothing, and raises nothing."""
+        ...
+
+
+class Producer(Protocol):
+    def send(self, messages: Sequence[Message]) -> None:
+        """Take these for the next `flush`. Raises nothing."""
+        ...
+
+    def flush(self) -> dict[int, str]:
+        """Return when the broker has acknowledged all that was sent, in order within a partition.
+        A repeated call writes no message twice. Returns the messages that the broker will never
+        take, such as too large ones: the reason by the index in `send`."""
+        ...
+
+    def close(self) -> None:
+        """Drops what is not acknowledged, and raises nothing."""
+        ...
+
+
+class Broker(Protocol):
+    """Both also raise InvalidArgument, for settings that cannot work."""
+
+    def consumer(self, stream: StreamSpec, attempt: int) -> Consumer:
+        """`attempt` increases with each node that takes the stream."""
+        ...
+
+    def producer(self, url: str) -> Producer: ...
