@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 from idunno.base.errors import InvalidArgument
 
 _SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+]*)://")
-_USER_INFO: Final = re.compile(r"(?s)(?<=://).*@")
 
 
 class Connector(NamedTuple):
@@ -55,7 +54,7 @@ def connector_of(url: object) -> Connector | None:
 def without_secrets(url: str) -> str:
     """The URL for messages and logs: without user, password and query. Users do not escape
     passwords, so all before the last @ is left out."""
-    base, _, query = url.partition("?")
-    if "@" in query:  # either the @ or the ? may be part of a password
-        return url.partition("://")[0] + "://..."
-    return _USER_INFO.sub("", base)
+    scheme, (base, *query) = url.partition(":")[0], re.split("[?#;]", url, maxsplit=1)
+    if query and "@" in query[0]:  # either the @ or the ? may be part of a password
+        return f"{scheme}://..."
+    return f"{scheme}://{base.rpartition('@')[2]}" if "@" in base else base

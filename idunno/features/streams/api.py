@@ -10,6 +10,8 @@ from idunno.wire.calls import Empty, Method, Role
 
 BATCH_MESSAGES_MAX: Final = 2_000
 """The most messages between two commits, and so the most that one takeover repeats."""
+BATCH_BYTES: Final = 8 * 1024 * 1024
+"""A batch ends with the message that reaches this size."""
 LEASE_S: Final = 10.0
 """A stream's process stops this long after its node last confirmed that it has the stream."""
 
@@ -24,6 +26,16 @@ class StreamSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
     dead_letters: str
     group: str  # the consumer group, which holds the offsets
     start: Literal["earliest", "latest"] = "earliest"  # where a group without offsets begins
+    max_failures: int = 100  # if the model fails on more messages in a row, the stream waits; 0: never
+
+
+class Assignment(msgspec.Struct, frozen=True, kw_only=True):
+    """A line from a node to a stream's process, which it sends again with each confirmation."""
+
+    spec: StreamSpec
+    attempt: int  # increases with each claim, also beyond the removal of a stream
+    owners: list[str]  # the users whose models may see the messages
+    until_s: float  # the end of the lease, by time.monotonic
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,6 +45,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     failed: int = 0  # sent to the dead letters
     lag: int | None = None  # messages that are not committed; None: unknown
     problem: str = ""  # what it waits for
+    is_local: bool = False  # it cannot reach a broker, which another node may
 
 
 class PredictEach(msgspec.Struct, frozen=True):
@@ -40,6 +53,8 @@ class PredictEach(msgspec.Struct, frozen=True):
     response's a list of Outcome, both as MessagePack."""
 
     model: str
+    stream: str
+    owners: list[str]
 
 
 class Input(msgspec.Struct, frozen=True, array_like=True, gc=False):

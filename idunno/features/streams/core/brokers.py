@@ -31,7 +31,8 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 class Consumer(Protocol):
     def poll(self, limit: int, wait_s: float) -> list[Message]:
         """The next messages, in order within each partition. It waits only while there is none. The
-        first ones are those that an earlier consumer has not committed."""
+        first ones are those that an earlier consumer has not committed. Their size is bounded by
+        about BATCH_BYTES, or else by the consumer's prefetch."""
         ...
 
     def commit(self, messages: Sequence[Message]) -> None:
@@ -59,7 +60,8 @@ class Producer(Protocol):
     def flush(self) -> dict[int, str]:
         """Return when the broker has acknowledged all that was sent, in order within a partition.
         A repeated call writes no message twice. Returns the messages that the broker will never
-        take, such as too large ones: the reason by the index in `send`."""
+        take, such as too large ones: the reason by the index in `send`. A fault that is not the
+        message's own, such as a missing permission, raises Unavailable."""
         ...
 
     def close(self) -> None:
