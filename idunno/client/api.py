@@ -16,8 +16,8 @@ from idunno.client.admin.operations import Operations
 from idunno.client.connection.base import Deadline
 from idunno.client.connection.locate import Place, locate
 from idunno.client.connection.session import Dial, Session
+from idunno.client.jobs.jobs import Job, Jobs
 from idunno.client.serving.declarations import Declarations
-from idunno.client.serving.jobs import Job, Jobs
 from idunno.client.serving.predictions import Predictions
 from idunno.features.dashboard.client import Dashboard
 from idunno.features.doctor.client import Doctor

@@ -34,10 +34,10 @@ from idunno.client.admin.operations import Matches
 from idunno.client.api import Cluster as AsyncCluster
 from idunno.client.api import connect_async
 from idunno.client.files.folders import FolderDeleted, FolderGot, FolderPut, FolderRestored
+from idunno.client.jobs.control import HasId
+from idunno.client.jobs.jobs import Job as AsyncJob
 from idunno.client.serving.declarations import Change
 from idunno.client.serving.failures import Failure, FinishedJob
-from idunno.client.serving.jobs import HasId
-from idunno.client.serving.jobs import Job as AsyncJob
 from idunno.client.serving.predictions import Prediction
 from idunno.client.serving.signatures import ModelSignature
 from idunno.client.sync import Cluster, Job, connect

@@ -18,6 +18,8 @@ class Connector(NamedTuple):
     """The module that the extra installs."""
     is_broker: bool = False
     """It carries streams (features/streams/core/brokers.py). The others hold the data of jobs."""
+    is_database: bool = False
+    """An input is a query, and an output is a table."""
 
     def is_installed(self) -> bool:
         return importlib.util.find_spec(self.library) is not None
@@ -33,7 +35,7 @@ class Connector(NamedTuple):
         return importlib.import_module(f"idunno.connectors.{self.name}.client")
 
 
-_POSTGRES: Final = Connector("postgres", "adbc_driver_postgresql")
+_POSTGRES: Final = Connector("postgres", "adbc_driver_postgresql", is_database=True)
 _REDIS: Final = Connector("redis", "redis", is_broker=True)
 CONNECTORS: Final = {
     "s3": Connector("s3", "obstore"),
@@ -45,10 +47,15 @@ CONNECTORS: Final = {
 }
 
 
+def scheme_of(url: object) -> str:
+    """In lower case. Empty if this is not a string, or not a URL."""
+    found = _SCHEME.match(url) if isinstance(url, str) else None
+    return found[1].lower() if found else ""
+
+
 def connector_of(url: object) -> Connector | None:
     """None: this is not a string, or not the URL of a connector."""
-    found = _SCHEME.match(url) if isinstance(url, str) else None
-    return CONNECTORS.get(found[1].lower()) if found else None
+    return CONNECTORS.get(scheme_of(url))
 
 
 def without_secrets(url: str) -> str:

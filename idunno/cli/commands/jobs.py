@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 import time
 from collections.abc import Sequence
@@ -13,7 +14,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from idunno.base.errors import ModelFailed, TooLarge
+from idunno.base.errors import IdunnoError, ModelFailed, TooLarge
 from idunno.base.os_errors import naming
 from idunno.cli.common import render
 from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, Section, command, settings
@@ -22,22 +23,25 @@ from idunno.cli.common.table_options import (
     STREAM,
     Output,
     check_keeps,
-    chosen_output,
+    chosen_target,
     column_option,
     format_option,
     formulas_option,
     keep_option,
     output_option,
     param_option,
+    table_option,
 )
 from idunno.cli.common.wait_reason import WaitReason
+from idunno.client.jobs.connectors import Target, source_of
 from idunno.client.tables.formats import JSON_LINES
+from idunno.connectors.registry import scheme_of, without_secrets
 from idunno.features.training.cli import cancel_training, refuse_training, trainings_as_jobs
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
+    from idunno.client.jobs.jobs import Job
     from idunno.client.serving.failures import FinishedJob
-    from idunno.client.serving.jobs import Job
     from idunno.scheduler.api.calls import JobInfo
 
 
@@ -50,7 +54,9 @@ if TYPE_CHECKING:
 @click.argument("model", type=MODEL)
 @click.argument("data", type=LOCAL, nargs=-1, required=True, metavar="INPUT...")
 @click.option("--batch-size", type=BATCH, metavar="B", help="Rows per task. [default: the model's]")
+@click.option("--query", default="", metavar="SQL", help="The rows to read, if INPUT is a database.")
 @output_option
+@table_option
 @format_option
 @keep_option
 @click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table.")
@@ -62,7 +68,9 @@ def infer(
     model: str,
     data: tuple[str, ...],
     batch_size: int | None,
+    query: str,
     output: str | None,
+    table: str,
     format: str | None,
     keep: list[str],
     keep_all: bool,
@@ -74,7 +82,8 @@ def infer(
     """Run a batch job that passes INPUT through MODEL. The result of a single row is printed.
 
     INPUT is a table, an array, a folder, an archive, several files that are one row each, or
-    sdfs:NAME for a file that is already stored.
+    sdfs:NAME for a file that is already stored. INPUT and --output may also be s3://BUCKET/KEY or
+    postgresql://HOST/DATABASE, which this machine reads and writes with its own credentials.
     """
     if no_wait and (output or format):
         raise usage("--output needs the results: leave out --no-wait, or fetch them later with `idunno results`")
@@ -82,19 +91,24 @@ def infer(
         raise usage("--output - and --json both write to standard output: `idunno results JOB --json` prints an array")
     if keep and keep_all:
         raise usage("give either --keep or --keep-all")
-    target = chosen_output(output, format, no_escape_formulas, data)
+    target = chosen_target(output, format, no_escape_formulas, table, data)
     if keep or keep_all:
         check_keeps(target)
     given = _input(data)
+    source = source_of(given, query=query)
     began = time.monotonic()
 
     async def submit(cluster: Cluster) -> Job:
-        with render.bar(f"{data[0]}: sending", in_bytes=True) as sent:
+        if isinstance(target, Target):
+            await target.check(source=source, keep=None if keep_all else keep)
+        with render.bar(f"{source.name if source else data[0]}: sending", in_bytes=True) as sent:
             return await cluster.infer(
                 model,
                 given,
                 batch_size=batch_size or 0,
                 sent=sent,
+                query=query,
+                received=sent,
                 keep=keep,
                 keep_all=keep_all,
                 column=column,
@@ -138,13 +152,16 @@ def _input(data: tuple[str, ...]) -> str | list[Path]:
         return data[0]
     for one in data:
         is_one_row = kind_of_name(one) in (None, "image") or one.lower().endswith(".txt")
-        if stored_name(one) or os.path.isdir(one) or not is_one_row:
-            raise usage(f"{one} is not a local image or document: give several of those, or one input of another kind")
+        if stored_name(one) or scheme_of(one) or os.path.isdir(one) or not is_one_row:
+            shown = without_secrets(one) if scheme_of(one) else one
+            raise usage(
+                f"{shown} is not a local image or document: give several of those, or one input of another kind"
+            )
         os.stat(one)
     return list(map(Path, data))
 
 
-async def _finished(cluster: Cluster, job: str, output: Output | None) -> tuple[FinishedJob, bytes]:
+async def _finished(cluster: Cluster, job: str, output: Output | Target | None) -> tuple[FinishedJob, bytes]:
     """Wait for a job, and write its results to `output`. Without `output`, returns the line of its
     only row."""
     from asyncio import CancelledError
@@ -161,7 +178,8 @@ async def _finished(cluster: Cluster, job: str, output: Output | None) -> tuple[
         note(f"job {job} keeps running: `idunno results {job}` waits for it, `idunno cancel {job}` stops it")
         raise
     except (OSError, TooLarge) as error:
-        if getattr(error, "filename", "") is not None:  # the error is about FILE, not about a connection
+        # Only if the error is about FILE, not about a connection.
+        if isinstance(output, Output) and getattr(error, "filename", "") is not None:
             note(f"job {job} is finished and its results are kept: `idunno results {job} --output FILE`")
         raise
     return info, only_line.getvalue()
@@ -189,9 +207,20 @@ def _report(why: WaitReason, info: JobInfo) -> None:
     why.update((info.state, info.done, info.tasks.success, info.tasks.failed), "" if goes_on else info.reason)
 
 
-async def _write_results(cluster: Cluster, job: str, output: Output, keep: Sequence[str] = ()) -> None:
+async def _write_results(cluster: Cluster, job: str, output: Output | Target, keep: Sequence[str] = ()) -> None:
     from idunno.client.files.local_files import in_thread
+    from idunno.client.jobs.saving import Results
 
+    if isinstance(output, Target):
+        try:
+            with render.bar(f"{output.name}: writing", in_bytes=not output.table) as bar:
+                await output.write(Results(cluster, job, keep=keep, warn=note), bar)
+        except (IdunnoError, OSError):
+            table = f" --table {shlex.quote(output.table)}" if output.table else ""
+            again = f"idunno results {job} --output {'URL' if table else shlex.quote(output.name)}{table}"
+            note(f"job {job} is finished and its results are kept: `{again}` writes them without a new job")
+            raise
+        return
     with output.open() as file:
         if not output.is_table:
             await _copy_results(cluster, job, file)
@@ -341,12 +370,19 @@ def forget(job: str) -> None:
 )
 @click.argument("job", type=JOB)
 @output_option
+@table_option
 @format_option
 @keep_option
 @formulas_option
 @click.option("--list", "listed", is_flag=True, help="List the job's output files in the file store instead.")
 def results(
-    job: str, output: str | None, format: str | None, keep: list[str], no_escape_formulas: bool, listed: bool
+    job: str,
+    output: str | None,
+    table: str,
+    format: str | None,
+    keep: list[str],
+    no_escape_formulas: bool,
+    listed: bool,
 ) -> None:
     """Print the results of JOB, one JSON line per row, in input order. Waits for rows that are not
     finished.
@@ -358,8 +394,8 @@ def results(
         names = [part.name for part in work(lambda cluster: cluster.outputs(job)) if part.name]
         result(names, lambda: click.echo("\n".join(names), nl=bool(names)))
         return
-    is_printed = output in (None, STREAM) and format in (None, JSON_LINES)
-    target = None if is_printed else chosen_output(output, format, no_escape_formulas)
+    is_printed = output in (None, STREAM) and format in (None, JSON_LINES) and not table
+    target = None if is_printed else chosen_target(output, format, no_escape_formulas, table)
     if keep:
         check_keeps(target or Output(STREAM, JSON_LINES))
     if target is None:
@@ -369,7 +405,9 @@ def results(
     began = time.monotonic()
 
     async def body(cluster: Cluster) -> FinishedJob:
-        if target.name != STREAM and await cluster._is_input_of(job, Path(target.name)):
+        if isinstance(target, Target):
+            await target.check(keep=keep or None)
+        elif target.name != STREAM and await cluster._is_input_of(job, Path(target.name)):
             raise usage(f"writing to {output} would overwrite the input of job {job}: name another file")
         info = await _wait(cluster, job)
         if _has_results(info):

@@ -14,6 +14,7 @@ import click
 from idunno.base.os_errors import naming
 from idunno.cli.common.options import LOCAL, settings
 from idunno.cli.common.running import STDOUT, protect_inputs, usage
+from idunno.client.jobs.connectors import Target, target_of
 from idunno.client.tables.formats import FORMATS, JSON_LINES, format_of
 
 STREAM: Final = "-"
@@ -64,6 +65,9 @@ output_option: Final = click.option(
     help="Write the results to FILE: a table if it ends in .csv, .parquet or .xlsx, else JSON Lines. - prints them.",
 )
 format_option: Final = click.option("--format", type=click.Choice(FORMATS), help="The format, whatever FILE is called.")
+table_option: Final = click.option(
+    "--table", default="", metavar="NAME", help="The table that gets the results, if --output is a database."
+)
 formulas_option: Final = click.option(
     "--no-escape-formulas", is_flag=True, help="In CSV, put no apostrophe before text that a spreadsheet would run."
 )
@@ -93,6 +97,14 @@ class Output:
                 yield file
 
 
+def chosen_target(
+    name: str | None, format: str | None, no_escape: bool, table: str, inputs: Sequence[str] = ()
+) -> Output | Target | None:
+    """Like `chosen_output`, for the results of a job, which may also go to a URL."""
+    target = target_of(name, table=table, format=format or "", escape_formulas=not no_escape)
+    return target or chosen_output(name, format, no_escape, inputs)
+
+
 def chosen_output(name: str | None, format: str | None, no_escape: bool, inputs: Sequence[str] = ()) -> Output | None:
     """None if neither a file nor a format was given. Raises UsageError if the file is one of
     `inputs`, OSError if it cannot be written."""
@@ -113,7 +125,7 @@ def chosen_output(name: str | None, format: str | None, no_escape: bool, inputs:
     return output
 
 
-def check_keeps(output: Output | None) -> None:
+def check_keeps(output: Output | Target | None) -> None:
     """Raises UsageError."""
     if output is not None and not output.is_table:
         raise usage("JSON Lines has no kept columns: write a .csv, .parquet or .xlsx file, or add --format")

@@ -75,8 +75,13 @@ class ResultTable:
         """Give a table without rows the columns that the signature declares."""
         self._form, self._has_outputs = outputs.declared_form(signature.outputs), bool(signature.outputs)
 
+    @property
+    def kept(self) -> list[str]:
+        """The names of the kept columns. Without any, the table begins with the column QUERY."""
+        return [name for name in self._keep or self._kept if name in self._kept]
+
     def to_arrow(self) -> Any:
-        schema, batches = self._batches(typed=True)
+        schema, batches = self.batches(typed=True)
         return pa.Table.from_batches(batches, schema)
 
     def to_pandas(self, index: Any = None) -> Any:
@@ -94,7 +99,7 @@ class ResultTable:
     def preview(self, rows: int) -> list[list[str | None]]:
         """The header and some of the first rows, as short texts. Of a wide table: the first and the
         last columns."""
-        schema, batches = self._batches(typed=False)
+        schema, batches = self.batches(typed=False)
         shown = [at for at in range(len(schema)) if at < 1 or at >= len(schema) - PREVIEW_COLUMNS]
         first = [
             [cells.to_text(batch.column(at)[:rows]).to_pylist() for at in shown] for batch in islice(batches, rows)
@@ -104,7 +109,7 @@ class ResultTable:
 
     def write(self, file: IO[bytes], format: str, *, escape_formulas: bool = True) -> None:
         """Raises TooLarge for a sheet, InvalidArgument, OSError."""
-        schema, batches = self._batches(typed=format != "csv")
+        schema, batches = self.batches(typed=format != "csv")
         if format == "parquet":
             writers.write_parquet(file, schema, batches)
         elif format == "xlsx":
@@ -115,14 +120,14 @@ class ResultTable:
                 "`--no-escape-formulas` or `escape_formulas=False` leaves them as they are"
             )
 
-    def _batches(self, *, typed: bool) -> tuple[Any, Iterator[Any]]:
-        """`typed`: kept text becomes numbers where that loses nothing."""
+    def batches(self, *, typed: bool) -> tuple[Any, Iterator[Any]]:
+        """The schema and the batches. `typed`: kept text becomes numbers if nothing is lost."""
         if (unknown := [name for name in self._keep if name not in self._kept]) and self._has_outputs:
             raise InvalidArgument(
                 f"the job has kept {listed(list(self._kept)) or 'no columns'}, not {listed(unknown)}: "
                 "name them in `idunno infer --keep`"
             )
-        kept = {name: self._kept[name] for name in self._keep or self._kept if name in self._kept}
+        kept = {name: self._kept[name] for name in self.kept}
         numbers = self._numbers([name for name, kind in kept.items() if kind is None]) if typed else {}
         kept = {name: numbers.get(name, pa.string()) if kind is None else kind for name, kind in kept.items()}
         if self.wants_kept and self._rows_without_kept:

@@ -12,7 +12,7 @@ from blake3 import blake3
 
 from idunno.base.errors import Cancelled, Conflict, IdunnoError, InvalidArgument
 from idunno.client.connection.base import REQUEST_S
-from idunno.client.serving.jobs import Jobs
+from idunno.client.jobs.jobs import Jobs
 from idunno.coordinator.state_machine.schema.names import input_name
 from idunno.features.durable.api import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest, StoredResponse
 from idunno.scheduler.api.calls import JobInfo

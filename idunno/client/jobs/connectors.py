@@ -1,0 +1,134 @@
+# What jobs need from a connector: a URL as their input, and as the target of their results
+# (docs/internals/decisions/0034-connectors-run-where-their-secrets-are.md).
+#
+# Rule 1: only a `str` can be a URL, never a `Path`. A gateway, which acts for users, passes only
+#         paths, so it opens no connector.
+# Rule 2: a URL may hold a password, so messages show `name` and never `url`.
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import IO, TYPE_CHECKING, Protocol, TypeAlias, cast
+
+from idunno.base.errors import DeadlineExceeded, InvalidArgument
+from idunno.client.tables.formats import JSON_LINES, format_of
+from idunno.connectors.registry import connector_of, scheme_of, without_secrets
+
+if TYPE_CHECKING:
+    from idunno.client.connection.base import Deadline
+    from idunno.client.jobs.saving import Results
+
+Progress: TypeAlias = Callable[[int, int], None]
+"""Gets what is done and the total, which is 0 if it is not known. Call it on the event loop."""
+
+
+class JobConnector(Protocol):
+    """The `client` module of a connector that holds the data of jobs.
+
+    Its functions raise only IdunnoError, or OSError for local files, and no message has a secret.
+    They never block the event loop, end soon when they are cancelled, and give up on a silent
+    server.
+    """
+
+    async def open_input(self, source: Source, *, any_files: bool) -> tuple[IO[bytes], str]:
+        """The whole input as a temporary file at its beginning, which the caller closes, and its
+        kind (inputs/common/detection.py). `any_files`: the model takes files of any format."""
+
+    async def check_target(self, target: Target, *, source: Source | None, keep: Sequence[str] | None) -> None:
+        """Raise now what `write_results` would raise after the job, as far as that can be known.
+        `source`: the job's input. `keep`: the kept columns. Each is None if it is not known."""
+
+    async def write_results(self, target: Target, results: Results, progress: Progress | None) -> None:
+        """Write all results or none. `progress` counts rows for a database, and else bytes."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Remote:
+    url: str = field(repr=False)
+
+    @property
+    def name(self) -> str:
+        return without_secrets(self.url)
+
+    @property
+    def _connector(self) -> JobConnector:
+        connector = connector_of(self.url)
+        assert connector is not None
+        return cast(JobConnector, connector.load())
+
+
+@dataclass(frozen=True, slots=True)
+class Source(_Remote):
+    query: str = ""
+    """SQL. Only a database gets one."""
+    progress: Progress | None = None
+    """Of the bytes that are read."""
+
+    async def open(self, *, any_files: bool, deadline: Deadline) -> tuple[IO[bytes], str]:
+        import asyncio
+
+        what = f"reading {self.name}"
+        try:
+            async with asyncio.timeout(deadline.left_s(what)) as limit:
+                opened = await self._connector.open_input(self, any_files=any_files)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise DeadlineExceeded(f"{what} took more than {deadline.total_s:g} s: give a longer timeout") from None
+        deadline.renew_default()
+        return opened
+
+
+@dataclass(frozen=True, slots=True)
+class Target(_Remote):
+    table: str = ""
+    """A database always gets one, and nothing else does. Its key is the kept columns."""
+    format: str = ""
+    """Of a file; empty for a database."""
+    escape_formulas: bool = True
+
+    @property
+    def is_table(self) -> bool:
+        return self.format != JSON_LINES
+
+    async def check(self, *, source: Source | None = None, keep: Sequence[str] | None = None) -> None:
+        await self._connector.check_target(self, source=source, keep=keep)
+
+    async def write(self, results: Results, progress: Progress | None = None) -> None:
+        await self._connector.write_results(self, results, progress)
+
+
+def source_of(data: object, *, query: str = "", progress: Progress | None = None) -> Source | None:
+    """None if `data` is not a URL, or names a stored file. Raises InvalidArgument."""
+    is_url = scheme_of(data) not in ("", "idunno")
+    if not (is_url and _is_database(str(data))) and query:
+        raise InvalidArgument("a query needs a database as the input: give postgresql://HOST/DATABASE")
+    return Source(str(data), query, progress) if is_url else None
+
+
+def target_of(path: object, *, table: str = "", format: str = "", escape_formulas: bool = True) -> Target | None:
+    """None if `path` is not a URL. Raises InvalidArgument."""
+    is_url, url = bool(scheme_of(path)), str(path)
+    if not (is_url and _is_database(url)):
+        if table:
+            raise InvalidArgument("a table's name needs a database as the output: give postgresql://HOST/DATABASE")
+        return Target(url, "", format_of(url, format), escape_formulas) if is_url else None
+    if not table:
+        raise InvalidArgument(f"{without_secrets(url)} is a database: name the table with `--table NAME` or `table=`")
+    if format:
+        raise InvalidArgument(f"{without_secrets(url)} is a database, which has no file format: leave out {format}")
+    return Target(url, table)
+
+
+def _is_database(url: str) -> bool:
+    """Raises InvalidArgument if jobs cannot use this URL."""
+    connector = connector_of(url)
+    if connector is None:
+        raise InvalidArgument(
+            f"jobs cannot use {scheme_of(url)}:// URLs here: give a local path, s3://BUCKET/KEY or "
+            "postgresql://HOST/DATABASE"
+        )
+    if connector.is_broker:
+        raise InvalidArgument(f"{without_secrets(url)} has no end, so it is not for a job: use `idunno stream add`")
+    connector.load()
+    return connector.is_database

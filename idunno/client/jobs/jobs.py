@@ -1,0 +1,268 @@
+# Submits jobs.
+#
+# Rule 1: the client makes the job's id before it sends anything, so that a retry finds the job.
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from pathlib import Path
+from typing import IO, Any, Final
+
+import msgspec
+
+from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
+from idunno.client.connection.base import TRANSFER_S, Deadline, new_request
+from idunno.client.files.local_files import find_same_file, in_thread
+from idunno.client.files.sources import local_path
+from idunno.client.jobs.connectors import Source, source_of, target_of
+from idunno.client.jobs.control import input_name
+from idunno.client.jobs.saving import Results, Saving
+from idunno.client.serving.documents import FILE_COLUMN, TEXT_COLUMN, documents_of, pack_documents
+from idunno.client.serving.failures import FinishedJob, check_deployed
+from idunno.client.serving.job_input import kind_of_stored, stored_name
+from idunno.client.serving.python_input import index_of, open_path, open_value
+from idunno.features.tracing.client import join_trace
+from idunno.models import options, parameters
+from idunno.models.options import Options
+from idunno.models.signature import takes_files
+from idunno.scheduler.api.calls import (
+    GET_MODEL,
+    MODELS,
+    SUBMIT,
+    SUBMIT_WITH_OPTIONS,
+    GetModel,
+    JobInfo,
+    ListModels,
+    ModelInfo,
+    Submit,
+)
+from idunno.sdfs.core.api import STAT, Stat
+
+STR_IS_A_PATH: Final = "a str is taken as a local path; to send the string itself, give it in a list"
+
+log = logging.getLogger("idunno.client")
+
+
+class Job:
+    """A submitted job."""
+
+    def __init__(self, cluster: Jobs, info: JobInfo, index: Any = None, source: Path | Source | None = None) -> None:
+        """`index`: of an input from pandas. `source`: where the input came from."""
+        self._cluster, self._index, self._source = cluster, index, source
+        self.id = info.job
+        self.model = info.model
+        self._info = info
+
+    def __repr__(self) -> str:
+        """The last known state of the job. This sends no request."""
+        on_info = self._info
+        counts = f" {on_info.done}/{on_info.queries}" if on_info.queries else ""
+        errors = f", {on_info.errors} with an error" if on_info.errors else ""
+        return f"<Job {self.id[:8]} {on_info.state}{counts}{errors}>"
+
+    def _update(self, info: JobInfo) -> JobInfo:
+        if info.note and not self._info.note:  # once
+            log.warning("job %s: %s", self.id[:8], info.note)
+        self._info = info
+        return info
+
+    async def info(self) -> JobInfo:
+        """Return the job's state and progress.
+
+        >>> (await job.info()).done
+        """
+        return self._update(await self._cluster.job(self.id))
+
+    async def wait(self, progress: Callable[[JobInfo], None] | None = None) -> FinishedJob:
+        """Wait until the job succeeds, fails or is cancelled.
+
+        `progress` is called on every change. `failures` of the result lists why rows failed. Raises
+        DeadlineExceeded; the job keeps running.
+
+        >>> (await job.wait()).state
+        """
+
+        def on_info(info: JobInfo) -> None:
+            self._update(info)
+            if progress is not None:
+                progress(info)
+
+        return await self._cluster.wait(self.id, on_info)
+
+    def results(self) -> AsyncGenerator[dict[str, Any], None]:
+        """Iterate over the result of each row in input order, as results become available.
+
+        A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. Raises
+        ModelFailed if the input could not be read.
+
+        >>> async for row in job.results():
+        ...     print(row["query"], row.get("output"), row.get("error"))
+        """
+        return self._cluster.results(self.id, self._update)
+
+    def _result_batches(self) -> AsyncGenerator[list[dict[str, Any]], None]:
+        return self._cluster._result_batches(self.id, self._update)
+
+    async def to_arrow(self) -> Any:
+        """Wait for the results, and return them as a pyarrow Table (see `idunno docs tables`).
+
+        Raises ModelFailed if the input could not be read.
+
+        >>> (await job.to_arrow()).column_names
+        """
+        async with self._cluster._table(self.id, self._update) as table:
+            return await in_thread(table.to_arrow)
+
+    async def to_pandas(self) -> Any:
+        """Like `to_arrow`, as a DataFrame. If the input came from pandas, it has that index.
+
+        >>> (await job.to_pandas())["label"]
+        """
+        async with self._cluster._table(self.id, self._update) as table:
+            return await in_thread(table.to_pandas, self._index)
+
+    async def save(
+        self, path: str | os.PathLike[str], *, format: str = "", escape_formulas: bool = True, table: str = ""
+    ) -> None:
+        """Wait for the results, and write them to a file or URL, like `cluster.save_results`.
+
+        >>> await job.save("scored.csv")
+        """
+        target = target_of(path, table=table, format=format, escape_formulas=escape_formulas)
+        inputs = [self._source] if target is None and isinstance(self._source, Path) else []
+        if inputs and await asyncio.to_thread(find_same_file, Path(path), inputs) is not None:
+            raise InvalidArgument(f"writing to {path} would overwrite the input of job {self.id}: name another file")
+        source = self._source if isinstance(self._source, Source) else None
+        results = Results(self._cluster, self.id, self._update)
+        await self._cluster._save(results, target or path, format, escape_formulas, source)
+
+    async def cancel(self) -> JobInfo:
+        """Cancel the job. Existing results are kept.
+
+        >>> await job.cancel()
+        """
+        return self._update(await self._cluster.cancel(self.id))
+
+    async def forget(self) -> None:
+        """Delete the finished job with its input and results. Raises NotFound, Conflict.
+
+        >>> await job.forget()
+        """
+        await self._cluster.forget(self.id)
+
+
+class Jobs(Saving):
+    async def infer(
+        self,
+        model: str,
+        data: Any,
+        *,
+        batch_size: int = 0,
+        sent: Callable[[int, int], None] | None = None,
+        keep: str | Sequence[str] = (),
+        keep_all: bool = False,
+        column: str = "",
+        params: Mapping[str, Any] | None = None,
+        columnar: bool = False,
+        query: str = "",
+        received: Callable[[int, int], None] | None = None,
+    ) -> Job:
+        """Upload `data` and submit a batch job that runs `model` on each row.
+
+        `data` is a path (a file, or a folder of images), "sdfs:NAME" or "idunno://NAME" for a
+        stored file, or an in-memory value: an array or tensor whose first axis is the rows, a
+        pandas, polars or pyarrow table, rows as lists or dicts, a dict of arrays by input name, an
+        image, or a list of images, image paths or strings (if the model takes text). `batch_size`
+        is the rows per task; 0 uses the model's. `sent(done, total)` is called with the bytes
+        uploaded. The job is durable once this returns.
+
+        `data` may also be "s3://BUCKET/KEY" (an object or a prefix), or the URL of a PostgreSQL
+        database with an SQL `query`. This machine reads it, with its own credentials, and calls
+        `received(done, total)` with the bytes read; `total` is 0 if it is not known.
+
+        `keep` names the input columns that `to_pandas`, `to_arrow` and `save` repeat; `keep_all`
+        keeps all. `column` is the one that a text model gets. `params` are passed to the model.
+        `columnar` stores the results as columns, from which a table is made several times faster;
+        keeping columns implies it. Raises NotFound, NotReady (the model is not deployed, with the
+        reason), InvalidArgument, OSError.
+
+        >>> job = await cluster.infer("digits", "digits.zip")
+        >>> job = await cluster.infer("digits", ["a.png", "b.png"], batch_size=64)
+        >>> job = await cluster.infer("iris", [{"petal_length": 1.4, "petal_width": 0.2}])
+        >>> job = await cluster.infer("churn", "customers.csv", keep="customer_id")
+        """
+        deadline = self._deadline(TRANSFER_S)
+        kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
+        if kept and keep_all:
+            raise InvalidArgument("give either the columns to keep, or keep all")
+        chosen = Options(dict(params or {}), column, kept, keep_all, columnar or keep_all or bool(kept))
+        options.decode(options.encode(chosen))  # before the upload
+        stored = stored_name(data)
+        source: Path | Source | None = source_of(data, query=query, progress=received)
+        if source is not None:
+            data = source
+        elif stored is not None:
+            kind_of_stored(stored)
+        elif isinstance(data, (str, os.PathLike)):
+            with local_path(data, STR_IS_A_PATH) as path:
+                path.stat()  # before the model is looked up, so that a mistyped path is reported first
+                source = path.absolute()
+        serving = await self._check_deployed(model, deadline)
+        if params and (declared := await self._stored_signature(serving, deadline)) is not None and declared.typed:
+            parameters.bind(declared.parameters, params)  # before the upload
+        job = new_request()
+        if stored is not None:
+            kind = kind_of_stored(stored)
+            found = await self._call(STAT, Stat(stored), deadline)
+            name, version = stored, found.versions[0].version
+        else:
+            file, kind, chosen = await self._open_input(serving, data, chosen, deadline)
+            name = input_name(job)
+            with file:
+                put = await self._put_file(file, name, deadline=deadline, system=True, progress=sent)
+            version = put.version
+        try:
+            # A node of an earlier release may ignore `columnar`, but nothing else.
+            method = SUBMIT if chosen == Options(columnar=chosen.columnar) else SUBMIT_WITH_OPTIONS
+            request = Submit(job, model, name, version, kind, batch_size, options.encode(chosen))
+            info = await self._call(method, request, deadline)
+        except IdunnoError as error:
+            if stored is None:
+                await self._discard(name, error)
+            raise
+        await join_trace(self.session, job)
+        return Job(self, info, index_of(data), source)
+
+    async def _open_input(
+        self, serving: ModelInfo, data: Any, chosen: Options, deadline: Deadline
+    ) -> tuple[IO[bytes], str, Options]:
+        """The input as a file, its kind, and the options for reading that."""
+        if isinstance(data, Source):
+            file, kind = await data.open(any_files=await self._takes_files(serving, deadline), deadline=deadline)
+            return file, kind, chosen
+        is_path = isinstance(data, (str, os.PathLike))
+        if is_path and not await asyncio.to_thread(os.path.isdir, data):
+            any_files = await self._takes_files(serving, deadline)
+            return *await asyncio.to_thread(open_path, Path(data), any_files=any_files), chosen
+        signature = await self._stored_signature(serving, deadline)
+        if (documents := await asyncio.to_thread(documents_of, data, signature)) is not None:
+            if chosen.columnar:
+                chosen = msgspec.structs.replace(chosen, column=TEXT_COLUMN, keep=chosen.keep or (FILE_COLUMN,))
+            return await asyncio.to_thread(pack_documents, documents, named=chosen.columnar), "jsonl", chosen
+        if is_path:
+            return *await asyncio.to_thread(open_path, Path(data), any_files=takes_files(signature)), chosen
+        return *await asyncio.to_thread(open_value, data, signature, chosen), chosen
+
+    async def _check_deployed(self, model: str, deadline: Deadline) -> ModelInfo:
+        try:
+            info = await self._call(GET_MODEL, GetModel(model), deadline)
+        except NotFound:
+            known = sorted(found.model for found in (await self._call(MODELS, ListModels(), deadline)).models)
+            names = ", ".join(known[:20]) if known else "none"
+            raise NotFound(
+                f"there is no model {model!r}; the models are: {names}; see `idunno deploy --help`"
+            ) from None
+        check_deployed(info)
+        return info

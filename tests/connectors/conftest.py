@@ -1,0 +1,28 @@
+from __future__ import annotations
+
+import os
+import uuid
+from types import SimpleNamespace
+
+import pytest
+
+from tests.connectors import seaweed
+
+
+@pytest.fixture(scope="session")
+def s3_server(tmp_path_factory):
+    """Shared by all tests of a process, so none may kill it."""
+    with seaweed.Seaweed(tmp_path_factory.mktemp("seaweed")) as server:
+        yield server
+
+
+@pytest.fixture
+def s3(s3_server, monkeypatch):
+    """An empty prefix: its `url`, without a slash at the end, and a `store` whose paths are below
+    it. The environment leads to the server."""
+    for name in filter(seaweed.is_foreign, list(os.environ)):
+        monkeypatch.delenv(name)
+    for name, value in seaweed.environment(s3_server.endpoint).items():
+        monkeypatch.setenv(name, value)
+    prefix = uuid.uuid4().hex[:12]
+    return SimpleNamespace(url=f"s3://{seaweed.BUCKET}/{prefix}", prefix=prefix, store=s3_server.store(prefix=prefix))
