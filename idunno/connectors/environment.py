@@ -1,0 +1,39 @@
+# What a node's environment holds for a broker: IDUNNO_KAFKA_PASSWORD and the like.
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from idunno.base.errors import InvalidArgument
+from idunno.features.streams.core.addresses import Address
+
+
+def read_environment(address: Address, usual: dict[str, str | None]) -> dict[str, str]:
+    """The settings that are set. `usual` has each setting's name, and the variable in which the
+    broker's own tools look for it. Raises InvalidArgument."""
+    found = {}
+    for name, fallback in usual.items():
+        variable = address.variable(name)
+        value = os.environ.get(variable)
+        if not value and (path := os.environ.get(f"{variable}_FILE")):
+            value = read_file(path, f"{variable}_FILE").rstrip("\r\n")
+        if not value and fallback and "profile" not in address.settings:
+            value = os.environ.get(fallback)
+        if value:
+            found[name] = value
+    if "profile" in address.settings and not found:
+        raise InvalidArgument(
+            f"this node has no profile {address.settings['profile']}: "
+            f"set {' or '.join(map(address.variable, usual))} in its environment"
+        )
+    return found
+
+
+def read_file(path: str, variable: str) -> str:
+    """The error omits the path, which may be a secret in the wrong variable."""
+    try:
+        return Path(path).read_text("utf-8-sig")
+    except OSError as error:
+        raise InvalidArgument(f"cannot read the file that {variable} names: {error.strerror}") from None
+    except UnicodeDecodeError:
+        raise InvalidArgument(f"the file that {variable} names must be UTF-8 text") from None
