@@ -39,7 +39,7 @@ from idunno.gateway.http.tls import http_context, reload_on_change
 from idunno.gateway.inference.core.request import InferenceRequest
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.rpc import RpcRequests
+from idunno.gateway.protocols.rpc.requests import RpcRequests
 from idunno.gateway.reader_process import ReaderProcess
 from idunno.gateway.server import HttpServer
 from idunno.ipc.packets import Packets

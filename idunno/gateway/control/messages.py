@@ -93,6 +93,8 @@ class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):
     read_s: float = 0.0
     """How long the node took to receive the data."""
     options: bytes = b""
+    each: bool = False
+    """The data is a list of requests (features/streams/api.py)."""
 
 
 class RpcControl(msgspec.Struct, frozen=True, tag="rpc-control"):

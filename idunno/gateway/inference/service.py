@@ -338,7 +338,8 @@ class ClientRequest(StreamedRequest):
         order = history.next_number()
         self.number = self.number or order
         endpoint.stats.add_failure(now - self.started, error.code)
-        if not has_streamed and endpoint.breaker.record_failure(error, now - self.started, now):
+        counts = not (has_streamed or self.is_background)
+        if counts and endpoint.breaker.record_failure(error, now - self.started, now):
             log.warning("model keeps failing: circuit breaker open", extra={"model": self.model, "code": error.code})
         self.refuse(error)
         text = without_lines(str(error))[:ERROR_CHARACTERS_MAX]

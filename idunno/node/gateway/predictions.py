@@ -1,5 +1,5 @@
 # `model.predict`: passes a client's prediction to this node's gateway, whose inference service
-# serves it like a request over HTTP (gateway/protocols/rpc.py).
+# serves it like a request over HTTP (gateway/protocols/rpc/).
 from __future__ import annotations
 
 import asyncio
@@ -8,16 +8,18 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, Protocol
 
-from idunno.base.errors import DeadlineExceeded, NotReady, Unavailable, from_code
+from idunno.base.errors import DeadlineExceeded, NotReady, PermissionDenied, Unavailable, from_code
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import variants
+from idunno.features.streams.api import PREDICT_EACH, PredictEach
+from idunno.features.streams.service.owners import owners_of
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, ModelRoute, deadline_s
 from idunno.models import options
 from idunno.node.gateway.relay import receive_all, send_all
 from idunno.scheduler.api.calls import CHUNK_NOTE, PREDICT, PREDICT_WITH_OPTIONS, PredictFile, Prediction
-from idunno.wire.calls import Call, Registrar, Role, left_s
+from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 
 CHECK_S: Final = 0.5
 """How often a waiting request checks that the gateway still runs."""
@@ -93,8 +95,24 @@ class GatewayRpcs:
 class RpcPredictions:
     def __init__(self, machine: ClusterStateMachine, gateway: Gateway, rpcs: GatewayRpcs, server: Registrar) -> None:
         self._machine, self._gateway, self._rpcs = machine, gateway, rpcs
+        server.register(PREDICT_EACH, self._predict_each)
         server.register(PREDICT, self._predict)
         server.register(PREDICT_WITH_OPTIONS, self._predict)
+
+    async def _predict_each(self, call: Call[PredictEach]) -> Empty:
+        self._gateway.check_caught_up()
+        request, inputs = call.request, await receive_all(call.receive)
+        if others := owners_of(self._machine, request.model).difference(request.owners):
+            raise PermissionDenied(
+                f"{request.model} now has code of {', '.join(sorted(others))}, which would see all messages: to allow "
+                f"that, run `idunno stream resume {request.stream}`"
+            )
+        number, caller = next(self._rpcs.numbers), f"stream {request.stream}"
+        _, outcomes = await self._rpcs.call(
+            RpcRequest(number, request.model, left_s=left_s(call), caller=caller, each=True), inputs
+        )
+        await send_all(call.send, outcomes)
+        return Empty()
 
     async def _predict(self, call: Call[PredictFile]) -> Prediction:
         try:

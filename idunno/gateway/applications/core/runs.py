@@ -161,6 +161,9 @@ class Run:
 
     def begin(self) -> None:
         plan = self.plan
+        if not plan.stages and self._parent.is_background:
+            self._end(NotReady(f"application {plan.application.name} has no model"))
+            return
         if not plan.stages:
             self._end_with_default("it has no model")
             return
@@ -170,7 +173,7 @@ class Run:
         except InvalidArgument as error:
             self._end(InvalidArgument(f"application {plan.application.name}: {error}"))
             return
-        if plan.slo_s:
+        if plan.slo_s and not self._parent.is_background:
             self._timer = self.applications.later(plan.slo_s, self._on_slo_timeout)
         self._begin_stage(())
 
@@ -228,7 +231,7 @@ class Run:
     def on_failed(self, request: _StageRequest, error: IdunnoError) -> None:
         if self._parent.finished:
             return
-        if self.plan.default and isinstance(error, UNAVAILABLE_ERRORS):
+        if self.plan.default and isinstance(error, UNAVAILABLE_ERRORS) and not self._parent.is_background:
             self._end_with_default(str(self._stage_error(error, request)), is_late=isinstance(error, DeadlineExceeded))
         else:
             self._end(self._stage_error(error, request))

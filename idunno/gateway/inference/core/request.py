@@ -134,6 +134,9 @@ class InferenceRequest:
     fails, and its sender submits them one by one."""
     can_read_logs = False
     """Whether an error may quote what a crashed process has printed (printed_lines.py)."""
+    is_background = False
+    """No client waits for it. So an application's SLO and default do not apply, and its failure
+    does not count for the circuit breaker."""
 
     def __init__(
         self,

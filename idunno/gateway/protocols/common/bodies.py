@@ -64,7 +64,6 @@ def _form(request: Request) -> list[Field]:
 
 
 def _body(request: Request, found: list[Field], signature: Signature | None) -> Body:
-    content, kind = request.body, request.headers.get(b"content-type", b"")
     if found:
         files = [field for field in found if field.is_file]
         if len(files) > 1:
@@ -74,9 +73,18 @@ def _body(request: Request, found: list[Field], signature: Signature | None) -> 
         if not files and _takes_a_string(signature):
             with suppress(UnicodeDecodeError):  # the file reader reports the error
                 return Body(json.dumps(found[0].content.decode()).encode(), "json")
-        content, kind = (files or found)[0].content, (files or found)[0].type
-    elif not _hint(content, kind.lower()) and (text := _plain_string(content, signature)) is not None:
+        return _file((files or found)[0].content, (files or found)[0].type)
+    return plain_body(request.body, request.headers.get(b"content-type", b""), signature)
+
+
+def plain_body(content: bytes, kind: bytes, signature: Signature | None) -> Body:
+    """A body that is not a form. `kind`: its content type. Raises InvalidArgument."""
+    if not _hint(content, kind.lower()) and (text := _plain_string(content, signature)) is not None:
         return Body(json.dumps(text).encode(), "json")
+    return _file(content, kind)
+
+
+def _file(content: bytes, kind: bytes) -> Body:
     if not content.strip():
         raise InvalidArgument(f"the request has no body: {WHAT_TO_SEND}")
     return Body(content, _hint(content, kind.lower()))

@@ -137,15 +137,7 @@ class _Values(HttpPrediction):
         if CSV in (accept := self.request.headers.get(b"accept", b"")) and prefers_csv(accept):
             respond_csv(self.request, outputs, labels_of(self.service, self.model, outputs))
             return
-        note = b',"note":%b' % msgspec.json.encode(outputs.note) if outputs.note else b""
-        if type(outputs) is ApplicationResponse:
-            note += b',"variants":%b' % msgspec.json.encode(outputs.variants)
-            note += b',"default":true,"why":%b' % msgspec.json.encode(outputs.default) if outputs.default else b""
-            note += b',"job":"%b"' % outputs.job.encode() if outputs.job else b""
-        self.request.respond(
-            b'{"model":%b,"version":%d,"outputs":[%b]%b}'
-            % (self.endpoint.name, outputs.version, b",".join(outputs.values), note)
-        )
+        self.request.respond(json_response(self.endpoint, outputs))
 
     def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
         content, self.note = content_of(self.service, self.request, endpoint)
@@ -221,6 +213,16 @@ def _summary(route: ModelRoute) -> dict[str, Any]:
         "loading": route.loading,
         "reason": route.reason,
     }
+
+
+def json_response(endpoint: ModelEndpoint, outputs: Outputs) -> bytes:
+    note = b',"note":%b' % msgspec.json.encode(outputs.note) if outputs.note else b""
+    if type(outputs) is ApplicationResponse:
+        note += b',"variants":%b' % msgspec.json.encode(outputs.variants)
+        note += b',"default":true,"why":%b' % msgspec.json.encode(outputs.default) if outputs.default else b""
+        note += b',"job":"%b"' % outputs.job.encode() if outputs.job else b""
+    values = b",".join(outputs.values)
+    return b'{"model":%b,"version":%d,"outputs":[%b]%b}' % (endpoint.name, outputs.version, values, note)
 
 
 def _respond(request: Request, value: object) -> None:

@@ -11,6 +11,7 @@ from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.labels import labels_of
 from idunno.gateway.inference.parameters import attach, joined
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
+from idunno.gateway.protocols.rpc.batches import RequestBatch
 from idunno.ipc.calls import Opening, encode
 from idunno.ipc.packets import Bytes
 from idunno.models import options
@@ -20,7 +21,7 @@ from idunno.scheduler.api.calls import Prediction
 class RpcRequests:
     def __init__(self, service: InferenceService, send: Callable[[RpcResponse, Sequence[Bytes]], None]) -> None:
         self.service, self.send = service, send
-        self.open: dict[int, _RpcPrediction] = {}
+        self.open: dict[int, _RpcPrediction | RequestBatch] = {}
 
     def receive(self, message: RpcRequest | RpcControl, data: bytes) -> None:
         if isinstance(message, RpcControl):
@@ -31,7 +32,10 @@ class RpcRequests:
             self.send(RpcResponse(message.id, stats=plan.stats if plan is not None else None), ())
         else:
             try:
-                self._predict(message, Body(data, message.kind, message.options))
+                if message.each:
+                    self._predict_each(message, data)
+                else:
+                    self._predict(message, Body(data, message.kind, message.options))
             except IdunnoError as error:
                 self.send(RpcResponse(message.id, code=error.code, text=str(error)), ())
 
@@ -52,6 +56,14 @@ class RpcRequests:
         if body.kind == "json" and not (message.is_replay or may_stream or body.options):
             request.content = endpoint.pack(body.content) or body
         service.submit(request, streaming=message.streaming)
+
+    def _predict_each(self, message: RpcRequest, data: bytes) -> None:
+        def respond(outcomes: bytes) -> None:
+            del self.open[message.id]
+            self.send(RpcResponse(message.id), [outcomes])
+
+        batch = self.open[message.id] = RequestBatch(self.service, message, data, respond)
+        batch.resume()
 
     def _control(self, message: RpcControl) -> None:
         if message.id not in self.open:  # it ended meanwhile
