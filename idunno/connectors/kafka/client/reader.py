@@ -20,9 +20,9 @@ from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.connectors.kafka.client import connection
+from idunno.connectors.kafka.client.owner import Owner
 from idunno.features.streams.api import StreamSpec
-from idunno.features.streams.core.brokers import Headers, Message
-from idunno.features.streams.core.owners import Owner
+from idunno.features.streams.core.brokers import Headers, Message, taken_by
 
 RENEW_S: Final = 600.0
 """A broker forgets an offset a week after its commit by default, also while the stream runs."""
@@ -145,10 +145,14 @@ class KafkaConsumer:
         group = self._stream.group
         if len(commits) < len(self._read):
             raise Conflict(self._connection.about("the topic was created again"))
+        if self._stream.start == "latest":  # the next consumer would skip to the end
+            self._commit(
+                {one.partition: self._done[one.partition] for one in commits[: len(self._read)] if one.offset < 0}
+            )
         for commit in commits:
             owner = Owner.read(commit.metadata or "")
             if owner is not None and owner.stream != self._owner.stream:
-                raise InvalidArgument(self._connection.about(owner.has_group(group)))
+                raise InvalidArgument(self._connection.about(taken_by(owner.stream, group)))
             if commit.partition in self._read and (owner is None or owner.replaces(self._owner)):
                 raise Conflict(
                     self._connection.about(f"the offsets of group {group} were lost, or changed by another consumer")

@@ -26,6 +26,16 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     """In the source. A producer writes to this one, modulo the number that its topic has."""
     offset: str = ""
     """In the source."""
+    fault: str = ""
+    """Why the consumer cannot read it as a request, which makes it a dead letter."""
+
+
+def taken_by(stream: str, group: str) -> str:
+    """Why a consumer refuses the group of another stream."""
+    return (
+        f"the group {group} belongs to the stream {stream}: use another group, "
+        "or see `idunno docs brokers` for how to hand it over"
+    )
 
 
 class Consumer(Protocol):

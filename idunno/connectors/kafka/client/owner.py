@@ -1,5 +1,5 @@
-# The name by which a stream's consumer is known in its group. Two streams in one group would each
-# skip what the other has committed, so a consumer looks at the names that it finds there.
+# The metadata of a stream's commits. Two streams in one group would each skip what the other has
+# committed, so a consumer looks at whose commits it finds there.
 from __future__ import annotations
 
 import re
@@ -24,9 +24,3 @@ class Owner(NamedTuple):
     def replaces(self, other: Owner) -> bool:
         """A late write of an earlier attempt does not."""
         return self != other and self.attempt >= other.attempt
-
-    def has_group(self, group: str) -> str:
-        return (
-            f"the group {group} belongs to the stream {self.stream}: "
-            "use another group, or see `idunno docs brokers` for how to hand it over"
-        )
