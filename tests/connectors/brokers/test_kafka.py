@@ -1,0 +1,187 @@
+import logging
+import ssl
+import struct
+import time
+
+import confluent_kafka
+import pytest
+from confluent_kafka import KafkaError, TopicPartition
+
+from idunno.base.errors import Conflict, InvalidArgument, Unavailable
+from idunno.connectors.kafka import client
+from idunno.connectors.kafka.client import connection, reader
+from idunno.features.streams.core.brokers import Message
+from tests.connectors.brokers.support import PASSWORD, make_certificate, persist, proxy, spec, take, values
+from tests.connectors.mock_kafka import FETCH, OFFSET_COMMIT, PRODUCE, MockKafka
+
+pytestmark = pytest.mark.slow
+API_VERSIONS, SASL_HANDSHAKE, SASL_AUTHENTICATE = 18, 17, 36
+
+
+def reason(call, *arguments, expected):
+    """On a busy machine, the first tries may only time out."""
+    deadline = time.monotonic() + 20
+    while True:
+        with pytest.raises(Unavailable) as error:
+            call(*arguments)
+        if expected in str(error.value):
+            return str(error.value)
+        assert time.monotonic() < deadline, error.value
+
+
+def committed(kafka, topic, replace=None):
+    with confluent_kafka.Consumer(kafka.settings | {"group.id": "g", "enable.auto.commit": False}) as other:
+        if replace is not None:
+            other.commit(offsets=[TopicPartition(topic, 0, replace)], asynchronous=False)
+        return other.committed([TopicPartition(topic, 0)], 20)[0].offset
+
+
+def test_a_refused_batch_is_not_overtaken_and_only_its_culprit_is_refused(clients, kafka, topic):
+    kafka.create(topic, 2)
+    producer, large = clients.producer(kafka.url(topic)), KafkaError.MSG_SIZE_TOO_LARGE
+    sent = [Message(bytes([n]) * 200_000, partition=1 + 2 * n) for n in range(9)]  # four make a batch
+    kafka.fail(PRODUCE, large, large, 0, large, large)  # refuses 0-3, 0-1, then 1-2 and 1
+    producer.send([*sent[:6], Message(bytes(2_000_000), partition=1), *sent[6:]])
+    refused = persist(producer.flush)
+    assert sorted(refused) == [1, 6]
+    assert "too large" in refused[1]
+    kafka.fail(PRODUCE, KafkaError.TOPIC_AUTHORIZATION_FAILED, KafkaError.NOT_ENOUGH_REPLICAS)
+    producer.send([Message(b"\x09", partition=1), Message(b"\x0a", partition=1)])
+    reason(producer.flush, expected="not authorized to use the topic")
+    assert persist(producer.flush) == {}
+    assert [(one.partition, one.value[0]) for one in kafka.read(topic, 10)] == [(1, n) for n in range(11) if n != 1]
+
+
+def test_a_missing_source_is_reported_and_not_created(kafka, topic):
+    for _ in range(2):
+        reason(client.consumer, spec(kafka.url(topic)), 1, expected="the topic does not exist")
+
+
+def test_a_partition_that_is_added_is_read_from_its_start(clients, kafka, topic, monkeypatch):
+    kafka.create(topic, 2)
+    kafka.write(topic, [Message(b"old"), Message(b"new", partition=1)])
+    with monkeypatch.context() as patch:  # the mock cannot add one
+        patch.setattr(connection.Connection, "count_partitions", lambda *_: 1)
+        consumer = clients.consumer(kafka.url(topic), start="latest")
+    assert (values(take(consumer, 1)), persist(consumer.lag)) == ([b"new"], 1)
+
+
+def test_retention_does_not_make_it_skip_what_is_left(clients, kafka, topic):
+    kafka.create(topic)
+    clients.consumer(kafka.url(topic), start="latest").close()
+    kafka.write(topic, [Message(bytes([n]) * 900_000) for n in range(8)])
+    consumer = clients.consumer(kafka.url(topic), 2, start="latest")
+    assert persist(consumer.lag) == 5
+    assert [value[0] for value in values(take(consumer, 5))] == [3, 4, 5, 6, 7]
+
+
+def test_offsets_are_renewed_and_a_reset_by_a_tool_is_followed(clients, kafka, topic, monkeypatch):
+    monkeypatch.setattr(reader, "RENEW_S", 0)
+    kafka.create(topic)
+    kafka.write(topic, [Message(b"0"), Message(b"1")])
+    consumer = clients.consumer(kafka.url(topic))
+    take(consumer, 2)
+    kafka.fail(OFFSET_COMMIT, KafkaError.UNKNOWN_MEMBER_ID)
+    reason(consumer.keep_alive, expected="other consumers are in the group")
+    persist(consumer.keep_alive)
+    assert committed(kafka, topic) == 0
+    committed(kafka, topic, replace=1)
+    with pytest.raises(Conflict, match="changed by another consumer"):
+        persist(consumer.keep_alive)
+    assert values(take(clients.consumer(kafka.url(topic), name="renamed"), 1)) == [b"1"]
+
+
+def test_a_failed_fetch_is_reported_and_skips_nothing(clients, kafka, topic):
+    kafka.create(topic)
+    kafka.write(topic, [Message(b"0")])
+    kafka.fail(FETCH, KafkaError.TOPIC_AUTHORIZATION_FAILED)
+    consumer = clients.consumer(kafka.url(topic))
+    reason(consumer.poll, 1, 20, expected="not authorized")
+    assert values(take(consumer, 1)) == [b"0"]
+
+
+def test_the_file_cannot_weaken_delivery(clients, kafka, topic, tmp_path, monkeypatch):
+    lines = ["# mine", "", "request.required.acks = 0", "enable.auto.commit=true", "auto.commit.interval.ms=1"]
+    lines += ["transactional.id=t", "group.id=x", "metadata.broker.list=127.0.0.1:1", "message.max.bytes=4000000"]
+    (tmp_path / "kcat.conf").write_text("\r\n".join(lines))
+    monkeypatch.setenv("KCAT_CONFIG", str(tmp_path / "kcat.conf"))
+    kafka.create(topic)
+    assert clients.write(kafka.url(topic), [Message(bytes(3_000_000))]) == {}
+    consumer = clients.consumer(kafka.url(topic))
+    take(consumer, 1)
+    consumer.close()
+    assert committed(kafka, topic) == 0
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        (f"sasl.password=\n{PASSWORD}", "line 2"),
+        (f'sasl.jaas.config=Module required password="{PASSWORD}";', "JAAS"),
+        (f"sasl.password={PASSWORD}\nsecurity.protocol={PASSWORD}", "security.protocol"),
+        (None, "cannot read the file that IDUNNO_KAFKA_CONFIG names"),
+    ],
+)
+def test_bad_settings_are_refused_without_their_secrets(kafka, tmp_path, monkeypatch, text, advice):
+    monkeypatch.setenv("IDUNNO_KAFKA_CONFIG", str(tmp_path / PASSWORD))
+    if text:
+        (tmp_path / PASSWORD).write_text(text)
+    with pytest.raises(InvalidArgument, match=advice) as error:
+        client.producer(kafka.url("t"))
+    assert PASSWORD not in str(error.value)
+    with pytest.raises(InvalidArgument, match="IDUNNO_KAFKA_EU_PASSWORD"):
+        client.producer(kafka.url("t?profile=eu"))
+
+
+def tls_and_sasl(context):
+    """The mock has neither. This relay adds TLS and SASL PLAIN, and repeats a wrong password."""
+
+    def frame(file):
+        return file.read(int.from_bytes(file.read(4)))
+
+    def relay(plain, upstream):
+        with context.wrap_socket(plain, server_side=True) as peer, peer.makefile("rb") as requests:
+            while request := frame(requests):
+                api, version, number, name_bytes = struct.unpack_from(">hh4sh", request)
+                if api == SASL_HANDSHAKE:
+                    response = number + struct.pack(">hih5s", 0, 1, 5, b"PLAIN")
+                elif api == SASL_AUTHENTICATE:
+                    _, user, password = request[14 + name_bytes :].split(b"\0")
+                    code = (
+                        0 if (user, password) == (b"me", PASSWORD.encode()) else KafkaError.SASL_AUTHENTICATION_FAILED
+                    )
+                    response = number + struct.pack(">hh", code, len(password)) + password + bytes(4)
+                else:
+                    upstream.sendall(len(request).to_bytes(4) + request)
+                    with upstream.makefile("rb") as responses:
+                        response = frame(responses)
+                    if api == API_VERSIONS and version < 3:
+                        added = struct.pack(
+                            ">i6h", int.from_bytes(response[6:10]) + 2, SASL_HANDSHAKE, 0, 1, SASL_AUTHENTICATE, 0, 0
+                        )
+                        response = response[:6] + added + response[10:]
+                peer.sendall(len(response).to_bytes(4) + response)
+
+    return relay
+
+
+def test_tls_and_sasl_work_and_their_failures_are_told_apart(clients, tmp_path, monkeypatch, caplog, capfd):
+    caplog.set_level(logging.DEBUG)
+    certificate, stranger = make_certificate(tmp_path, "broker"), make_certificate(tmp_path, "stranger")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*certificate)
+    (tmp_path / "eu").write_text("security.protocol=SASL_SSL\nsasl.mechanisms=PLAIN\nsasl.password=stale\ndebug=all")
+    monkeypatch.setenv("IDUNNO_KAFKA_EU_CONFIG", str(tmp_path / "eu"))
+    monkeypatch.setenv("IDUNNO_KAFKA_EU_PASSWORD", "wrong horse")
+    with MockKafka() as kafka, proxy(int(kafka.servers.split(":")[1]), tls_and_sasl(context)) as port, clients:
+        kafka.call("broker_set_host_port", 1, b"127.0.0.1", port)
+        kafka.create("t")
+        url = f"kafka://127.0.0.1:{port}/t?profile=eu&sasl.username=me&ssl.ca.location="
+        assert "certificate verify failed" in reason(client.producer, f"{url}{stranger[0]}", expected="TLS failed")
+        url += str(certificate[0])
+        assert "horse" not in reason(client.consumer, spec(url), 1, expected="authentication failed")
+        monkeypatch.setenv("IDUNNO_KAFKA_EU_PASSWORD", PASSWORD)
+        clients.write(url, [Message(b"0")])
+        assert values(take(clients.consumer(url), 1)) == [b"0"]
+    assert "SASL" in caplog.text
+    assert "horse" not in caplog.text + capfd.readouterr().err
