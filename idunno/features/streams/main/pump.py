@@ -13,7 +13,7 @@ from typing import Final, Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from idunno.base.errors import IdunnoError, ModelFailed, TooLarge, Unavailable
+from idunno.base.errors import DecodeError, IdunnoError, ModelFailed, TooLarge, Unavailable
 from idunno.features.streams.api import BATCH_BYTES, BATCH_MESSAGES_MAX, Input, Outcome, Progress, StreamSpec
 from idunno.features.streams.core.brokers import Consumer, Message, Producer
 from idunno.features.streams.core.messages import OWN_FAULTS, dead_letter_of, output_of, request_of, stub_of
@@ -28,6 +28,12 @@ SLOW_S: Final = 15.0
 PAUSE_S: Final = 0.1
 PAUSE_MAX_S: Final = 2.0
 _TOMBSTONE: Final = Outcome(b"")
+
+
+def _outcome_without_model(message: Message) -> Outcome | None:
+    if message.fault:
+        return Outcome(message.fault.encode(), DecodeError.code)
+    return _TOMBSTONE if message.value is None else None
 
 
 class Host(Protocol):
@@ -67,7 +73,7 @@ class Pump:
         unreachable = self._measure_lag()
         if not self._messages:
             self._messages = self._persist(lambda: self._source.poll(self._limit, POLL_S))
-            self._outcomes = [_TOMBSTONE if message.value is None else None for message in self._messages]
+            self._outcomes = [_outcome_without_model(message) for message in self._messages]
         problem = self._predict()
         count, held = self._finished()
         if count:

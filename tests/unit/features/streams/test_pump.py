@@ -123,6 +123,12 @@ def test_a_bad_message_becomes_a_dead_letter_with_its_reason():
     assert world.progress == Progress(succeeded=2, failed=2, lag=0)
 
 
+def test_a_message_that_its_consumer_cannot_read_is_not_predicted():
+    world = World([])
+    world.source = [Message(b"", fault="ambiguous")]
+    assert (dict(world.run().dead.messages[0].headers)["idunno-error"], world.batches) == (b"ambiguous", [])
+
+
 def test_what_the_broker_refuses_leaves_a_dead_letter_and_does_not_block():
     world = World([b"long", b"very long", b"a"])
     world.target.bytes_max, world.dead.bytes_max = 3, 4
