@@ -136,7 +136,7 @@ def test_clients_use_only_promised_calls() -> None:
 def test_every_package_has_its_place() -> None:
     found = {path.name for path in TOP.iterdir() if (path / "__init__.py").exists()}
     assert found == {*ORDER, *PLUGGABLE}
-    parts = {path.stem for name in PLUGGABLE for path in TOP.glob(f"{name}/*/[!_]*")}
+    parts = {path.stem for name in PLUGGABLE for path in TOP.glob(f"{name}/[!_]*/[!_]*")}
     assert parts <= {"api", "core", "pages", *LAYER_OF_PART}
 
 
