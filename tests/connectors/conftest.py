@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import os
 import uuid
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -14,6 +15,14 @@ def s3_server(tmp_path_factory):
     """Shared by all tests of a process, so none may kill it."""
     with seaweed.Seaweed(tmp_path_factory.mktemp("seaweed")) as server:
         yield server
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _s3_server_early(request):
+    """Other tests run while it warms up."""
+    if any("s3_server" in item.fixturenames for item in request.session.items):
+        with suppress(pytest.skip.Exception):  # only its own tests are skipped
+            request.getfixturevalue("s3_server")
 
 
 @pytest.fixture

@@ -1,18 +1,20 @@
 # SeaweedFS as an S3 server on loopback. The fixtures are in conftest.py.
 from __future__ import annotations
 
+import http.client
 import json
 import os
 from pathlib import Path
 
 from obstore.store import S3Store
 
-from tests.cluster.harness import free_ports, until
+from tests.cluster.harness import free_ports
 from tests.connectors.servers import Server, program
 
 KEY, SECRET = "test-key-id", "test-secret-value"
 READER_KEY, READER_SECRET = "reader-key-id", "reader-secret-value"
 BUCKET, PUBLIC_BUCKET = "data", "public"
+PARTS = ("master", "volume", "filer", "s3")
 
 
 def _identity(name, key, secret, *actions):
@@ -46,18 +48,20 @@ def is_foreign(variable):
 
 
 class Seaweed(Server):
-    """It has the buckets BUCKET and PUBLIC_BUCKET, which anybody may read."""
+    """It has the buckets BUCKET and PUBLIC_BUCKET, which anybody may read. In version 4.18, all
+    writes but the first wait until the server has run for 15 s."""
 
     def __init__(self, folder: Path):
         first = free_ports(8)
-        ports = (f"-{part}.port{grpc}" for part in ("master", "volume", "filer", "s3") for grpc in ("", ".grpc"))
+        ports = (f"-{part}.port{grpc}" for part in PARTS for grpc in ("", ".grpc"))
+        self._grpc_ports = {part: first + 2 * at + 1 for at, part in enumerate(PARTS)}
         (folder / "s3.json").write_text(json.dumps({"identities": IDENTITIES}))
         command = [
             *(program("weed"), "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"),
             *(f"{flag}={first + at}" for at, flag in enumerate(ports)),
             *("-filer", "-filer.localSocket=filer.sock", "-s3", "-s3.localSocket=s3.sock", "-s3.port.iceberg=0"),
             *("-s3.config=s3.json", "-master.volumeSizeLimitMB=1024", "-volume.max=40"),
-            *("-master.electionTimeout=50ms", "-master.heartbeatInterval=10ms"),
+            "-master.peers=none",  # no election
         ]
         variables = {name: value for name, value in os.environ.items() if not is_foreign(name)}
         super().__init__(command, first + 6, folder / "weed.log", cwd=folder, env=variables)
@@ -67,13 +71,19 @@ class Seaweed(Server):
         super().start()
         for bucket in (BUCKET, PUBLIC_BUCKET):
             self.filer("POST", f"/buckets/{bucket}/")
-        until(lambda: self.store().put("started", b"x" * 4096), "SeaweedFS to take an object")
         return self
+
+    def kill(self):
+        super().kill()
+        for part, port in self._grpc_ports.items():  # no option moves these sockets
+            Path(f"/tmp/seaweedfs-{part}-grpc-{port}.sock").unlink(missing_ok=True)
+
+    def uploads(self):
+        """The multipart uploads that are neither completed nor aborted."""
+        return self.filer("GET", f"/buckets/{BUCKET}/.uploads/").get("Entries") or []
 
     def filer(self, method, path):
         """The response of the file server behind the S3 API, as JSON."""
-        import http.client
-
         connection = http.client.HTTPConnection("127.0.0.1", self.filer_port, timeout=30)
         try:
             connection.request(method, path, headers={"Accept": "application/json"})
