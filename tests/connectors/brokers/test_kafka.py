@@ -2,6 +2,7 @@ import logging
 import ssl
 import struct
 import time
+from contextlib import contextmanager
 
 import confluent_kafka
 import pytest
@@ -133,11 +134,40 @@ def test_bad_settings_are_refused_without_their_secrets(kafka, tmp_path, monkeyp
         client.producer(kafka.url("t?profile=eu"))
 
 
+def frame(file):
+    return file.read(int.from_bytes(file.read(4)))
+
+
+def forward(request, upstream):
+    upstream.sendall(len(request).to_bytes(4) + request)
+    with upstream.makefile("rb") as responses:
+        return frame(responses)
+
+
+@contextmanager
+def mock_behind(relay):
+    """Yields the URL of an empty topic."""
+    with MockKafka() as kafka, proxy(int(kafka.servers.split(":")[1]), relay) as port:
+        kafka.call("broker_set_host_port", 1, b"127.0.0.1", port)
+        kafka.create("t")
+        yield f"kafka://127.0.0.1:{port}/t"
+
+
+def test_a_header_name_that_is_not_text_does_not_stop_the_stream(clients):
+    def relay(peer, upstream):
+        with peer.makefile("rb") as requests:
+            while request := frame(requests):
+                response = forward(request, upstream).replace(b"damaged", b"\xff" * 7)
+                peer.sendall(len(response).to_bytes(4) + response)
+
+    with mock_behind(relay) as url, clients:
+        clients.write(url, [Message(b"", headers=[(name, b"")]) for name in ["good"] * 200 + ["damaged", "good"]])
+        names = [message.headers[0][0] for message in take(clients.consumer(url), 202)]
+    assert names[199:] == ["good", "idunno-headers-dropped", "good"]
+
+
 def tls_and_sasl(context):
     """The mock has neither. This relay adds TLS and SASL PLAIN, and repeats a wrong password."""
-
-    def frame(file):
-        return file.read(int.from_bytes(file.read(4)))
 
     def relay(plain, upstream):
         with context.wrap_socket(plain, server_side=True) as peer, peer.makefile("rb") as requests:
@@ -152,9 +182,7 @@ def tls_and_sasl(context):
                     )
                     response = number + struct.pack(">hh", code, len(password)) + password + bytes(4)
                 else:
-                    upstream.sendall(len(request).to_bytes(4) + request)
-                    with upstream.makefile("rb") as responses:
-                        response = frame(responses)
+                    response = forward(request, upstream)
                     if api == API_VERSIONS and version < 3:
                         added = struct.pack(
                             ">i6h", int.from_bytes(response[6:10]) + 2, SASL_HANDSHAKE, 0, 1, SASL_AUTHENTICATE, 0, 0
@@ -173,10 +201,8 @@ def test_tls_and_sasl_work_and_their_failures_are_told_apart(clients, tmp_path, 
     (tmp_path / "eu").write_text("security.protocol=SASL_SSL\nsasl.mechanisms=PLAIN\nsasl.password=stale\ndebug=all")
     monkeypatch.setenv("IDUNNO_KAFKA_EU_CONFIG", str(tmp_path / "eu"))
     monkeypatch.setenv("IDUNNO_KAFKA_EU_PASSWORD", "wrong horse")
-    with MockKafka() as kafka, proxy(int(kafka.servers.split(":")[1]), tls_and_sasl(context)) as port, clients:
-        kafka.call("broker_set_host_port", 1, b"127.0.0.1", port)
-        kafka.create("t")
-        url = f"kafka://127.0.0.1:{port}/t?profile=eu&sasl.username=me&ssl.ca.location="
+    with mock_behind(tls_and_sasl(context)) as url, clients:
+        url += "?profile=eu&sasl.username=me&ssl.ca.location="
         assert "certificate verify failed" in reason(client.producer, f"{url}{stranger[0]}", expected="TLS failed")
         url += str(certificate[0])
         assert "horse" not in reason(client.consumer, spec(url), 1, expected="authentication failed")

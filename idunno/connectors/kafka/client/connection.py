@@ -43,7 +43,7 @@ _CAUSES: Final = {
     KafkaError.CLUSTER_AUTHORIZATION_FAILED: "not authorized to write as an idempotent producer",
     KafkaError.UNKNOWN_MEMBER_ID: "other consumers are in the group; stop them, or give the stream another group",
 }
-_SYMPTOMS: Final = (KafkaError._TRANSPORT, KafkaError._TIMED_OUT, KafkaError._WAIT_COORD)
+_SYMPTOMS: Final = (KafkaError._TRANSPORT, KafkaError._TIMED_OUT, KafkaError._WAIT_COORD, KafkaError._UNKNOWN_PARTITION)
 """A call fails with these whatever is wrong with the connection."""
 
 Handle = TypeVar("Handle", Consumer, Producer)

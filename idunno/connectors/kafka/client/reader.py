@@ -10,9 +10,9 @@ from __future__ import annotations
 import secrets
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import Future, wait
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
+from operator import methodcaller
 from typing import Any, Final
 
 import confluent_kafka as kafka
@@ -41,9 +41,12 @@ _FIXED: Final = {
     "isolation.level": "read_committed",
     "allow.auto.create.topics": False,
     "enable.partition.eof": True,
-    "session.timeout.ms": 6_000,  # without a session, only how long a commit waits for a coordinator
+    "session.timeout.ms": 2_000,  # without a session, only how long a commit waits for a coordinator
     "message.max.bytes": 1_000_000,  # a file's value is for producers, and may exceed fetch.max.bytes
 }
+_call_headers: Final = methodcaller("headers")
+"""For a name that is not UTF-8, the library sets an exception and returns a broken list. This call
+checks for that; the interpreter's optimized one does not."""
 
 
 class KafkaConsumer:
@@ -54,9 +57,10 @@ class KafkaConsumer:
         self._done: dict[int, int] = {}  # and after what was committed
         self._uncommitted = 0
         self._refresh_at, self._renew_at = 0.0, time.monotonic() + RENEW_S
-        self._committing: Future[Any] | None = None
+        self._committing = False
+        self._commit_error: KafkaError | None = None
         self._failure: KafkaError | None = None
-        fixed = _FIXED | {"group.id": stream.group}
+        fixed = _FIXED | {"group.id": stream.group, "on_commit": self._note_commit}
         with ExitStack() as opened:
             # On the fetcher, requests would wait behind long polls, and errors behind messages.
             self._control = self._connection.open(kafka.Consumer, _DEFAULTS, fixed)
@@ -117,13 +121,10 @@ class KafkaConsumer:
         return self._uncommitted + sum(max(0, end[p] - max(first[p], read)) for p, read in self._read.items())
 
     def close(self) -> None:
-        committing = self._committing
-
-        def close() -> None:
-            wait([committing] if committing else [])  # a handle must outlive its calls
-            self._opened.close()
-
-        wait([_in_background(close)], connection.WAIT_S)
+        # librdkafka waits for an unanswered commit, for as long as its requests take to time out.
+        closing = threading.Thread(target=self._opened.close, daemon=True)
+        closing.start()
+        closing.join(connection.WAIT_S)
 
     def _messages(self, events: list[Any]) -> list[Message]:
         messages, read = [], self._read
@@ -176,19 +177,28 @@ class KafkaConsumer:
         return {one.partition: one.offset for one in found}
 
     def _commit(self, offsets: dict[int, int]) -> None:
-        """librdkafka's synchronous commit has no timeout, so a thread makes it: one at a time, or
-        an old one could arrive last."""
+        """Waits for the result itself, since librdkafka's synchronous commit has no timeout."""
         if not offsets:
             return
-        if self._committing is None or wait([self._committing], connection.WAIT_S).done:
-            commits = [TopicPartition(self._connection.topic, *pair, str(self._owner)) for pair in offsets.items()]
-            self._committing = _in_background(lambda: self._control.commit(offsets=commits, asynchronous=False))
-            wait([self._committing], connection.WAIT_S)
-            if self._committing.done():
-                _checked(self._committing.result())
-                self._done |= offsets
-                return
-        raise KafkaException(KafkaError(KafkaError._TIMED_OUT, "a commit is not acknowledged"))
+        deadline = time.monotonic() + connection.WAIT_S
+        self._await_commit(deadline)  # an earlier one that has timed out must not arrive last
+        commits = [TopicPartition(self._connection.topic, *pair, str(self._owner)) for pair in offsets.items()]
+        self._control.commit(offsets=commits, asynchronous=True)
+        self._committing = True
+        self._await_commit(deadline)
+        if self._commit_error is not None:
+            raise KafkaException(self._commit_error)
+        self._done |= offsets
+
+    def _await_commit(self, deadline: float) -> None:
+        while self._committing:
+            if time.monotonic() > deadline:
+                raise KafkaException(KafkaError(KafkaError._TIMED_OUT, "a commit is not acknowledged"))
+            self._control.poll(0.001)  # a callback does not end its wait
+
+    def _note_commit(self, error: KafkaError | None, partitions: list[TopicPartition]) -> None:
+        errors = [error, *(partition.error for partition in partitions)]
+        self._committing, self._commit_error = False, next((one for one in errors if one is not None), None)
 
     def _at(self, offsets: dict[int, int]) -> list[TopicPartition]:
         return [TopicPartition(self._connection.topic, *pair) for pair in offsets.items()]
@@ -203,20 +213,6 @@ def _checked(partitions: list[TopicPartition]) -> list[TopicPartition]:
 
 def _headers(event: Any) -> Headers:
     try:
-        return event.headers() or ()
-    except (SystemError, UnicodeDecodeError):  # the library returns all or none
+        return _call_headers(event) or ()
+    except SystemError:  # the library returns all or none
         return [("idunno-headers-dropped", b"a header's name is not UTF-8")]
-
-
-def _in_background(call: Callable[[], Any]) -> Future[Any]:
-    """An executor's thread would delay the exit of the process."""
-    future: Future[Any] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(call())
-        except Exception as error:  # noqa: BLE001 - raised by future.result()
-            future.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return future
