@@ -63,6 +63,7 @@ EXPECTED: Final = {
         'the date columns of a DataFrame: a list, as in dates = ["signup"], or each with its format, as in '
         'dates = { signup = "%d/%m/%Y" }'
     ),
+    "integers": 'the columns of a Spark ML pipeline that held integers in Spark: a list, as in integers = ["age"]',
     "timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long one call may take (default {CALL_S:g})",
     "load_timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long loading may take (default {LOAD_S:g})",
     "labels": 'a list of strings, or the name of a text file in the model\'s folder, such as "labels.txt"',
@@ -129,6 +130,7 @@ _TOP_KEYS: Final = (
     "accelerate",
     "parameters",
     "dates",
+    "integers",
     "timeout",
     "load_timeout",
     "labels",
@@ -188,6 +190,7 @@ def read(content: bytes) -> Parts:
         load_timeout_s=_read_value(table, "load_timeout", _Seconds, ""),
         parameters=_read_value(table, "parameters", tuple[str, ...], "") or (),
         dates=_read_dates(table),
+        integers=_read_value(table, "integers", tuple[str, ...], "") or (),
         accelerate=_read_value(table, "accelerate", bool, "") is not False,
     )
 
@@ -227,6 +230,8 @@ def write(signature: Signature) -> str:
     if signature.sources.get("dates") == NAME:
         dates = (one for one in signature.schema if one.type == DATETIME)
         lines += [f"dates.{toml_value(one.name)} = {toml_value(one.format)}" for one in dates]
+    if signature.sources.get("integers") == NAME:
+        lines.append(_format_list("integers", [str(one.name) for one in signature.schema if one.type == "int64"]))
     for key, seconds, default_s, what in (
         ("timeout", signature.timeout_s, CALL_S, "one call"),
         ("load_timeout", signature.load_timeout_s, LOAD_S, "loading"),

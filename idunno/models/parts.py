@@ -36,4 +36,5 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     load_timeout_s: float | None = None
     parameters: tuple[str, ...] = ()  # the names of arguments that callers may pass
     dates: dict[str, str] = {}  # each date column's format; "": it is inferred
+    integers: tuple[str, ...] = ()  # the inputs of a Spark ML pipeline that were integer columns
     accelerate: bool = True

@@ -85,7 +85,7 @@ class Served:
         for first in range(0, counted.queries, step):
             rows = first, min(first + step, counted.queries)
             self._handle(Run(str(path), kind, *rows, f"{path}.out", counted.rules, options=options, plan=counted.plan))
-            lines += map(json.loads, Path(f"{path}.out").read_text().splitlines())
+            lines += map(json.loads, Path(f"{path}.out").read_bytes().splitlines())
         return [line["output"] if "output" in line else f"error: {line['error']}" for line in lines]
 
 

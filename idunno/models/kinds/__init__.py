@@ -30,6 +30,7 @@ from idunno.models.kinds.unknown import incomplete, refusal, unsupported
 GROUP: Final = "idunno.kinds"
 BUILT_IN: Final = {
     "mlserver": "idunno.runtimes.mlserver.find:KIND",
+    "sparkml": "idunno.runtimes.sparkml.find:KIND",
     "mlflow": "idunno.runtimes.mlflow.find:KIND",
     "bentoml": "idunno.runtimes.bentoml.find:KIND",
     "torchserve": "idunno.runtimes.torchserve.find:KIND",

@@ -86,6 +86,15 @@ class Invoked:
     """The names of those that the request has given."""
 
 
+class RowsRejected(Exception):
+    """`predict` raises it if it knows which rows it cannot take. They get row errors, and it is
+    called again with the others. `reasons`: by position in the batch."""
+
+    def __init__(self, reasons: Mapping[int, str]) -> None:
+        super().__init__(reasons[min(reasons)])
+        self.reasons = reasons
+
+
 @dataclass(frozen=True, slots=True)
 class Truncation:
     count: Callable[..., int]

@@ -138,11 +138,14 @@ class BatchedModel(ABC):
             rows = {name: array[first:last] for name, array in group.rows.items()}
             return outputs.json_rows(self._columns(rows, group.shared, last - first))
 
+        def predict_only(rows: list[int]) -> list[object]:
+            return outputs.json_rows(self._columns(invariance.take(group.rows, rows), group.shared, len(rows)))
+
         def output(results: list[RowOutput | Bad], i: int) -> list[object]:
             return [one.output] if isinstance(one := results[i], RowOutput) else []
 
         def bisect(first: int, last: int) -> list[RowOutput | Bad]:
-            results, is_split = rejections.predict_rows(predict, first, last)
+            results, is_split = rejections.predict_rows(predict, first, last, predict_only)
             if is_split and self.signature.whole and not is_request and self._fails_together(group, first, results):
                 raise InvalidArgument(FOUND_LATE)
             return results

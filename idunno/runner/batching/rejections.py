@@ -1,7 +1,7 @@
 # Finds the rows for which a model rejects a whole batch, so that the others get their outputs.
 #
 # Rule 1: a rejected batch is bisected until the model accepts the parts. A row that it rejects
-#         alone gets a row error.
+#         alone gets a row error. If the model names the rows, they are left out at once.
 # Rule 2: an error is a row error only if the model succeeds on other rows. So a task whose rows are
 #         all rejected fails (runner/jobs/tally.py), and a large batch of which ALONE_MAX rows are
 #         rejected alone is not searched further.
@@ -23,12 +23,16 @@ OOM_MESSAGES: Final = ("Failed to allocate memory", "bad_alloc", "out of memory"
 
 
 def predict_rows(
-    predict: Callable[[int, int], Sequence[object]], first: int, last: int
+    predict: Callable[[int, int], Sequence[object]],
+    first: int,
+    last: int,
+    predict_only: Callable[[list[int]], Sequence[object]] | None = None,
 ) -> tuple[list[RowOutput | Bad], bool]:
     """The outputs or row errors of the rows [first, last), and whether they were rejected together
     although there was memory for them.
 
-    `predict` runs a part of them as one batch. Raises BatchRejected if no row seems good.
+    `predict` runs a part of them as one batch, and `predict_only` any of them. Raises
+    BatchRejected if no row seems good.
     """
     try:
         return list(map(RowOutput, predict(first, last))), False
@@ -36,6 +40,8 @@ def predict_rows(
         count, has_memory = last - first, not is_oom(error.reason)
         if count == 1:
             return [_row_error(error)], False
+        if error.rows and predict_only and (found := _without_named(predict_only, list(range(first, last)), error)):
+            return found, False
         if count > ALONE_MAX and all(_is_rejected(predict, first + i * count // ALONE_MAX) for i in range(ALONE_MAX)):
             raise
     return list(_bisect(predict, first, last)), has_memory
@@ -52,6 +58,22 @@ def blame(
         if isinstance(result, Bad):
             return [*[RowOutput(None)] * row, *[result] * (count - row)]
     raise error
+
+
+def _without_named(
+    predict_only: Callable[[list[int]], Sequence[object]], rows: list[int], error: BatchRejected
+) -> list[RowOutput | Bad]:
+    """[]: the model has also rejected rows that it does not name."""
+    found: dict[int, RowOutput | Bad] = {}
+    while named := {row: _rejected(error.rows[at]) for at, row in enumerate(rows) if at in error.rows}:
+        found |= named
+        rows = [row for row in rows if row not in named]
+        try:
+            found |= zip(rows, map(RowOutput, predict_only(rows) if rows else ()), strict=True)
+            return [found[row] for row in sorted(found)]
+        except BatchRejected as again:
+            error = again
+    return []
 
 
 def _bisect(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> Iterator[RowOutput | Bad]:
@@ -81,4 +103,8 @@ def is_oom(reason: str) -> bool:
 
 
 def _row_error(error: BatchRejected) -> Rejected:
-    return Rejected(one_line(f"the model rejects this row: {error.reason}"), error.reason, is_oom(error.reason))
+    return _rejected(error.reason, not error.rows and is_oom(error.reason))
+
+
+def _rejected(reason: str, lacks_memory: bool = False) -> Rejected:
+    return Rejected(one_line(f"the model rejects this row: {reason}"), reason, lacks_memory)

@@ -26,10 +26,13 @@ class RowOutput(msgspec.Struct, frozen=True, gc=False):
 class BatchRejected(ModelFailed):
     """The model rejected a batch of `count` rows, for `reason`."""
 
-    def __init__(self, count: int, reason: str, columns: Columns | None = None) -> None:
-        """`columns`: its outputs, if only their number is wrong."""
+    def __init__(
+        self, count: int, reason: str, columns: Columns | None = None, rows: Mapping[int, str] | None = None
+    ) -> None:
+        """`columns`: its outputs, if only their number is wrong. `rows`: the reasons by position,
+        if the model names the rows."""
         super().__init__(f"the model rejected a batch of {count}: {reason}")
-        self.reason, self.columns = reason, columns
+        self.reason, self.columns, self.rows = reason, columns, rows or {}
         self.outputs = 0 if columns is None else len(next(iter(columns.values())))
 
 

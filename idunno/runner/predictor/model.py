@@ -30,7 +30,7 @@ from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.models import model_toml
 from idunno.models.invocations import encode_error
 from idunno.models.kinds import entry_of, import_object, kind, settings_of
-from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, Setup
+from idunno.models.kinds.interface import IMAGE_FORMS, Kind, Predictor, RowsRejected, Setup
 from idunno.models.kinds.requirements import excluded_by_python
 from idunno.models.openai import finish
 from idunno.models.signature import IMAGE, JSON, UNTRIED, Signature, takes_frame, takes_raw
@@ -237,6 +237,8 @@ class PredictorModel(BatchedModel):
                 if not self.signature.whole or not error.found:
                     raise
                 wrong = BatchRejected(count, str(error), columns_of(result, error.found))
+        except RowsRejected as error:
+            raise BatchRejected(count, str(error), rows=error.reasons) from error
         except (Exception, SystemExit) as error:
             is_in_steps = self._predictor.stream_only or self._predictor.stepwise or self._predictor.yields
             if is_in_steps and isinstance(error, DeadlineExceeded):  # from `before_call`

@@ -70,7 +70,7 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
     sources = made.sources | {"inputs": model_toml.NAME if settings.inputs else MODEL if predictor.inputs else DEFAULT}
     if labels and not settings.labels:
         sources["labels"] = MODEL
-    sources |= {key: model_toml.NAME for key in ("parameters", "dates") if getattr(settings, key)}
+    sources |= {key: model_toml.NAME for key in ("parameters", "dates", "integers") if getattr(settings, key)}
     if whole:
         sources[IMAGE] = "the model gets them whole, upright and in RGB"
     outputs = tuple(replace(ANY_OUTPUT, name=part.name) for part in settings.outputs)
@@ -90,6 +90,10 @@ def _schema(predictor: Predictor, signature: Signature, settings: Parts) -> tupl
     if settings.dates and not takes_frame(signature):
         raise InvalidArgument(f"{model_toml.NAME}: dates are for a model that takes a DataFrame with untyped columns")
     columns, names = {one.name: one for one in predictor.schema}, signature.inputs[0].columns
+    if unknown := [name for name in settings.integers if name not in columns or columns[name].type != "int64"]:
+        raise InvalidArgument(
+            f"{model_toml.NAME}: integers names {listed(unknown)}: name only numeric inputs of a Spark ML pipeline"
+        )
     for name, format_ in settings.dates.items():
         if names and name not in names:
             raise InvalidArgument(

@@ -83,11 +83,16 @@ class Walk:
             level = children[level].reshape(-1)
             self._depth, level = self._depth + 1, level[~is_leaf[level]]
 
-        # A split by category gets a column of its own, which says whether to go right.
+        # Each distinct split by category gets a column of its own, which says whether to go right.
         sets = {root + at: one for root, tree in zip(roots, trees, strict=True) for at, one in tree.categories.items()}
         nodes = np.array(list(sets), np.intp)
-        self._categorical, self._sides = feature[nodes], _sides(list(sets.values()), missing_left[nodes])
-        feature[nodes], threshold[nodes], missing_left[nodes] = 2 * width + np.arange(len(nodes)), 0.5, True
+        splits = list(
+            zip(feature[nodes].tolist(), map(tuple, sets.values()), missing_left[nodes].tolist(), strict=True)
+        )
+        columns = {split: 2 * width + at for at, split in enumerate(dict.fromkeys(splits))}
+        self._categorical = np.array([split[0] for split in columns], np.intp)
+        self._sides = _sides([split[1] for split in columns], np.array([split[2] for split in columns], bool))
+        feature[nodes], threshold[nodes], missing_left[nodes] = [columns[split] for split in splits], 0.5, True
 
         # NaN is greater than nothing, so it goes left. Where it must go right, the node is
         # mirrored: it tests the negated column, and its children change places.

@@ -1,0 +1,59 @@
+# Recognises a folder that Spark ML has saved, also inside an MLflow model.
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.models import model_toml
+from idunno.models.columns import listed
+from idunno.models.kinds.contents import head, yaml_value
+from idunno.models.kinds.files import FILES_MAX, model_file, toml_files
+from idunno.models.kinds.interface import Found, Kind
+from idunno.models.parts import Parts
+from idunno.runtimes.sparkml.folder import Folder, Stage, is_saved, parts
+
+TABLES: Final = ("data", "treesMetadata")
+
+
+def find(path: Path, api: str) -> Found | None:
+    root = _root(path)
+    if root is None:
+        return None
+    folder = Folder(root)
+    paths = [*folder.metadata, *(one for stage in folder.stages for name in TABLES for one in parts(stage.path / name))]
+    if len(paths) > FILES_MAX - 2:
+        raise InvalidArgument(f"{path} has {len(paths):,} part files: save a pipeline with fewer stages")
+    files = [model_file(one, one.relative_to(root).as_posix()) for one in paths]
+    files += toml_files(path / model_toml.NAME)
+    return Found(files, notes=list(_notes(folder.stages, settings_in(path))))
+
+
+def _root(path: Path) -> Path | None:
+    if (path / "model.py").exists():
+        return None
+    if (path / "MLmodel").is_file() and yaml_value(head(path / "MLmodel", 1 << 20), "loader_module") == "mlflow.spark":
+        path /= "sparkml"
+    return path if is_saved(path) else None
+
+
+def settings_in(folder: Path) -> Parts:
+    """Raises InvalidArgument."""
+    return model_toml.read((folder / model_toml.NAME).read_bytes()) if (folder / model_toml.NAME).is_file() else Parts()
+
+
+def _notes(stages: Sequence[Stage], settings: Parts) -> Iterator[str]:
+    declared, unsure = {*settings.integers, *(one.name for one in settings.inputs if one.type)}, []
+    for stage in stages:
+        if stage.kind == "ImputerModel" and stage.params.get("strategy") == "mean":
+            unsure += [name for name in stage.inputs() if name not in declared]
+        declared.update(stage.outputs())
+    if unsure:
+        yield (
+            f"a missing value of {listed(unsure)} becomes the mean. In an integer column Spark drops its fraction, and "
+            f'the folder has no types: name such columns in {model_toml.NAME}, as in integers = ["{unsure[0][:40]}"]'
+        )
+
+
+KIND: Final = Kind("sparkml", find, "idunno.runtimes.sparkml.load:load", runs_code=False)
