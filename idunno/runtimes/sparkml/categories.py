@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from idunno.inputs.common.cells import number
 from idunno.inputs.common.rows import Array
 from idunno.runtimes.sparkml import tables, vectors
 from idunno.runtimes.sparkml.columns import (
@@ -26,7 +27,7 @@ from idunno.runtimes.sparkml.vectors import DENSE_WIDTH_MAX, Vectors
 
 UNKNOWN: Final = "__unknown"
 """Spark's label for the extra index of handleInvalid = keep."""
-BOOLEANS: Final = {"false": 0.0, "true": 1.0}
+BOOLEANS: Final = ("false", "true")
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,14}")
 _DOUBLE: Final = re.compile(r"-?(0|[1-9][0-9]*)\.[0-9]+(E-?[0-9]+)?|NaN|-?Infinity")
 
@@ -54,11 +55,10 @@ def labels_of(graph: Graph, name: str, before: int) -> list[str]:
     )
 
 
-def _as_numbers(labels: Sequence[str]) -> list[float]:
-    """The values of a numeric column that Spark has cast to these strings; else []."""
-    if not any(all(map(pattern.fullmatch, labels)) for pattern in (_INTEGER, _DOUBLE)):
-        return []
-    return list(map(float, labels)) if len(set(map(float, labels))) == len(labels) else []
+def _are_numbers(labels: Sequence[str]) -> bool:
+    """Whether they are spelled as Spark spells the values of a numeric column."""
+    is_spelled = any(all(map(pattern.fullmatch, labels)) for pattern in (_INTEGER, _DOUBLE))
+    return is_spelled and 0 < len(labels) == len(set(map(float, labels)))
 
 
 class _Lookup:
@@ -80,12 +80,11 @@ def _string_indexer(slot: Slot) -> Column:
         _labels(slot.graph, slot.index, slot.position),
         slot.stage.choice("handleInvalid", *INVALID) == "keep",
     )
-    numbers = _as_numbers(labels)
-    source = slot.source(NUMBERS, STRINGS) if numbers else slot.source(STRINGS, NUMBERS)
+    source = slot.source(NUMBERS, STRINGS) if _are_numbers(labels) else slot.source(STRINGS, NUMBERS)
     keys: Sequence[Any] = labels
     if source.form == NUMBERS:
-        keys = numbers or [BOOLEANS[label] for label in labels if label in BOOLEANS]
-        if len(keys) != len(labels):
+        keys = list(map(number, labels))
+        if len(set(keys) - {None}) != len(labels):
             raise slot.stage.unsupported(f"strings as the labels of the numbers in {source.name}", "declare it as text")
     codes = {key: code for code, key in enumerate(keys)}
     if source.form == NUMBERS:  # the label of a 32-bit float is its shortest spelling

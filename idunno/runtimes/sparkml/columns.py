@@ -54,13 +54,6 @@ class Column:
     """Of an input: its categories, if a stage accepts new ones without an error."""
 
 
-class Retype(Exception):
-    """An input was taken for strings, and a later stage needs its numbers."""
-
-    def __init__(self, name: str) -> None:
-        self.name = name
-
-
 @dataclass(frozen=True, slots=True)
 class Slot:
     """An output column of a stage, while it is built."""
@@ -83,11 +76,9 @@ class Slot:
 
     def source(self, *forms: Form, width: int | None = None, name: str = "") -> Column:
         """The stage's input. A new input of the model gets the first of `forms`. Raises
-        InvalidArgument, Retype."""
+        InvalidArgument."""
         column = self.graph.column(name or self.input, self.index, forms[0], width)
         if column.form not in forms:
-            if column.compute is None and column.form == STRINGS and NUMBERS in forms:
-                raise Retype(column.name)
             raise InvalidArgument(
                 f"{self.stage} takes {' or '.join(forms)}, but {column.name} holds {column.form}: check its type and "
                 f"shape in {model_toml.NAME}"
@@ -114,12 +105,8 @@ Builder: TypeAlias = Callable[[Slot], Column]
 
 
 class Graph:
-    """`numbers`: inputs that are known to hold numbers."""
-
-    def __init__(
-        self, stages: Sequence[Stage], builders: Mapping[str, Builder], settings: Parts, numbers: set[str]
-    ) -> None:
-        self.stages, self._builders, self._integers, self._numbers = stages, builders, settings.integers, numbers
+    def __init__(self, stages: Sequence[Stage], builders: Mapping[str, Builder], settings: Parts) -> None:
+        self.stages, self._builders, self._integers = stages, builders, settings.integers
         self._declared = {part.name: part for part in settings.inputs}
         self._built: dict[tuple[int, str], Column] = {}
         self._makers: dict[str, list[tuple[int, int]]] = {}
@@ -136,20 +123,19 @@ class Graph:
     def is_open(self, name: str, before: int) -> bool:
         """Whether it is an input of which nothing says yet that it holds numbers, or vectors."""
         is_declared = name in self._declared and self._declared[name].shape is not None
-        is_typed = is_declared or name in self._integers or name in self._numbers or (-1, name) in self._built
+        is_typed = is_declared or name in self._integers or (-1, name) in self._built
         return not is_typed and self.maker(name, before) is None
 
     def column(self, name: str, before: int, form: Form = VECTORS, width: int | None = None) -> Column:
-        """Raises InvalidArgument, Retype."""
+        """Raises InvalidArgument."""
         index, position = self.maker(name, before) or (-1, 0)
         if (index, name) not in self._built:
             if index < 0:
                 self._built[index, name] = self._input(name, form, width)
             else:
-                with reading(self.stages[index]):
-                    self._built[index, name] = self._builders[self.stages[index].kind](
-                        Slot(self, index, position, width)
-                    )
+                slot = Slot(self, index, position, width)
+                with reading(slot.stage):
+                    self._built[index, name] = self._builders[slot.stage.kind](slot)
         return self._built[index, name]
 
     def _input(self, name: str, form: Form, width: int | None) -> Column:
@@ -161,7 +147,7 @@ class Graph:
             return Column(name, WORDS if shape or form == WORDS else STRINGS)
         if shape:
             form, width = VECTORS, shape[0] or width
-        elif (shape == () and form == VECTORS) or (form == STRINGS and (type_ or name in self._integers or name in self._numbers)):
+        elif (shape == () and form == VECTORS) or (form == STRINGS and (type_ or name in self._integers)):
             form = NUMBERS
         if form == VECTORS and width is None:
             raise InvalidArgument(

@@ -13,13 +13,12 @@ from idunno.inputs.common.rows import Array
 from idunno.models import model_toml, signature
 from idunno.models.columns import new_categories
 from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
-from idunno.models.parts import Parts
 from idunno.models.signature import JSON, TEXT, TensorSpec
 from idunno.runtimes.sparkml import categories, numbers, predictors, tables, text, vectors
-from idunno.runtimes.sparkml.columns import NUMBERS, STRINGS, VECTORS, WORDS, Column, Graph, Retype, in_order
+from idunno.runtimes.sparkml.columns import NUMBERS, STRINGS, VECTORS, WORDS, Column, Graph, in_order
 from idunno.runtimes.sparkml.find import settings_in
-from idunno.runtimes.sparkml.folder import Folder, Stage
-from idunno.runtimes.sparkml.outputs import Outputs, choose
+from idunno.runtimes.sparkml.folder import Folder
+from idunno.runtimes.sparkml.outputs import choose
 
 BUILDERS: Final = categories.BUILDERS | numbers.BUILDERS | predictors.BUILDERS | text.BUILDERS
 BLOCK_CELLS: Final = 1 << 21
@@ -32,7 +31,7 @@ def load(setup: Setup) -> Predictor:
     stages, settings = Folder(setup.folder).stages, settings_in(setup.folder)
     try:
         with np.errstate(all="ignore"):
-            outputs = _build(stages, settings)
+            outputs = choose(Graph(stages, BUILDERS, settings), [one.name for one in settings.outputs if one.name])
     except RecursionError:
         raise InvalidArgument("the pipeline has too many stages that each take the one before: use fewer") from None
     pipeline = Pipeline(outputs.columns)
@@ -49,24 +48,9 @@ def load(setup: Setup) -> Predictor:
     )
 
 
-def _build(stages: Sequence[Stage], settings: Parts) -> Outputs:
-    retyped: set[str] = set()
-    while True:
-        try:
-            return choose(
-                Graph(stages, BUILDERS, settings, retyped), [one.name for one in settings.outputs if one.name]
-            )
-        except Retype as error:
-            if error.name in retyped:
-                raise InvalidArgument(
-                    f"{model_toml.NAME}: {error.name} is text, but a stage takes its numbers: omit its type"
-                ) from None
-            retyped.add(error.name)
-
-
 def _input_spec(column: Column) -> TensorSpec:
     if column.form == STRINGS:
-        truths = tuple(categories.BOOLEANS) if column.holds_booleans else ()
+        truths = categories.BOOLEANS if column.holds_booleans else ()
         return TensorSpec(column.name, TEXT, (None,), 0, "text", truths=truths)
     if column.form == WORDS:
         return TensorSpec(column.name, TEXT, (None, None), 0, "text")

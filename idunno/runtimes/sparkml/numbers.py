@@ -90,7 +90,9 @@ def _binarizer(slot: Slot) -> Column:
     is_sparse = source.is_sparse and threshold >= 0
 
     def compute(given: Vectors) -> Vectors:
-        return vectors.mapped(given if is_sparse else vectors.dense(given), lambda values: (values > threshold) * 1.0)
+        if source.form == VECTORS and threshold < 0:  # Spark starts from ones here, so NaN becomes one
+            return ~(vectors.dense(given) <= threshold) * 1.0
+        return vectors.mapped(given, lambda values: (values > threshold) * 1.0)
 
     return slot.made(source.form, compute, source, width=source.width, is_sparse=is_sparse, is_compressed=True)
 

@@ -32,7 +32,7 @@ class Outputs:
 
 
 def choose(graph: Graph, wanted: Sequence[str]) -> Outputs:
-    """`wanted`: by model.toml. Raises InvalidArgument, Retype."""
+    """`wanted`: by model.toml. Raises InvalidArgument."""
     end, unused = len(graph.stages), _unused(graph)
     last = max((index for index, stage in enumerate(graph.stages) if stage.kind in PREDICTORS), default=None)
     if last is None:

@@ -148,7 +148,7 @@ class Results:
 
 
 def results(slot: Slot) -> Results:
-    """Raises InvalidArgument, Retype, and what `reading` takes."""
+    """Raises InvalidArgument, and what `reading` takes."""
     graph, stage = slot.graph, slot.stage
     if slot.index not in graph.cache:
         head, names = _HEADS[stage.kind](stage), stage.outputs()

@@ -21,6 +21,9 @@ HASHES_KEPT: Final = 1 << 16
 KEPT_LENGTH_MAX: Final = 40
 """Longer words are rare, and would let the cache of hashes grow without a bound."""
 _SPACE: Final = re.compile(r"\s", re.ASCII)
+_LETTERS: Final = r"(?:[^\W\d_\u3005\u3041-\u30ff\u4e00-\u9fff][\u0300-\u036f]*)+"
+_WORD: Final = re.compile(rf"""(?:{_LETTERS}(?:[-_.'"\u2010-\u2015\u2027]{_LETTERS})*|\d+(?:[.,'"]\d+)*)+""")
+"""What Java's BreakIterator keeps together."""
 _OWN_CASE_RULES: Final = ("tr", "az", "lt")
 _MASK: Final = 0xFFFF_FFFF
 
@@ -36,8 +39,20 @@ def split(pattern: re.Pattern[str], text: str) -> list[str]:
     return parts
 
 
+def lower(text: str) -> str:
+    """As Java does: a sigma is final if it is the last of several cased letters in its word. Python
+    looks only at its neighbours."""
+    return (_WORD.sub(_with_final_sigma, text).replace("Σ", "σ") if "Σ" in text else text).lower()
+
+
+def _with_final_sigma(match: re.Match[str]) -> str:
+    word = match[0]
+    cased = [at for at, letter in enumerate(word) if letter.islower() or letter.istitle()]
+    return f"{word[: cased[-1]]}ς{word[cased[-1] + 1 :]}" if len(cased) > 1 and word[cased[-1]] == "Σ" else word
+
+
 def _tokenizer(slot: Slot) -> Column:
-    return slot.made(WORDS, lambda texts: [split(_SPACE, text.lower()) for text in texts], slot.source(STRINGS))
+    return slot.made(WORDS, lambda texts: [split(_SPACE, lower(text)) for text in texts], slot.source(STRINGS))
 
 
 def _regex_tokenizer(slot: Slot) -> Column:
@@ -50,7 +65,7 @@ def _regex_tokenizer(slot: Slot) -> Column:
             f"the pattern {given[:80]}", f"it has {error}; see `idunno docs spark-ml` for what a pattern may have"
         ) from None
     tokens = partial(split, pattern) if stage.param("gaps", bool) else pattern.findall
-    case: Callable[[str], str] = str.lower if stage.param("toLowercase", bool) else str
+    case: Callable[[str], str] = lower if stage.param("toLowercase", bool) else str
 
     def words(text: str) -> list[str]:
         return [word for word in tokens(case(text)) if len(word) >= shortest or _utf16_length(word) >= shortest]
@@ -67,7 +82,7 @@ def _stop_words(slot: Slot) -> Column:
     is_exact, locale = stage.param("caseSensitive", bool), stage.param("locale", str)
     if not is_exact and re.split("[-_]", locale.lower())[0] in _OWN_CASE_RULES:
         raise stage.unsupported(f"the locale {locale[:20]}", "set another locale, or caseSensitive")
-    case: Callable[[str], str] = str if is_exact else str.lower
+    case: Callable[[str], str] = str if is_exact else lower
     stops = frozenset(map(case, stage.param("stopWords", list[str])))
 
     def compute(rows: Words) -> Words:

@@ -13,15 +13,32 @@ SCHEMA = (
     "x double, y double, age double, count int, grade double, colour string, city string, flag boolean, text string, "
     "kind string, two double, target double"
 )
-WORDS = (
-    ["the", "a", "good", "bad", "Fine", "AWFUL", "film", "plot", "actor", "naïve", "Straße", "İstanbul", "東京", "😀", "it's", "co-op", "x", "ab", "abc", "abcd", "abcde", "42"]
-)
+WORDS = [
+    *("the", "a", "good", "bad", "Fine", "AWFUL", "film", "plot", "actor", "naïve", "Straße", "İstanbul", "東京", "😀"),
+    *("it's", "co-op", "x", "ab", "abc", "abcd", "abcde", "42"),
+]
 TEXTS = [
     *("", " ", "  good  film ", "good\tbad\nplot\x0bx\x0cab\rabc", "good\u00a0bad\u2003plot\x1cx\x85ab", "The THE the"),
     *("ΟΔΟΣ ΣΟΦΟΣ, Σ ΑΣ1Α Α1Σ ΑΣ-Α ΑΣ.Α ΑΣ:Α", "İI ǅ ẞ", "😀 😀😀 é 𝒜b", "a,b;;c,", ",a", "x_y 4.2 ٤٢ [a]^b\\c&d"),
 ]
 NUMBERS = ["x", "y", "count"]
-NAMES = ["logistic", "logistic_thresholds", "logistic_sparse_weights", "multinomial", "multinomial_of_two", "svc", "linear", "tree", "stump", "forest", "boosted", "tree_regressor", "forest_regressor", "boosted_regressor", "text", "text_forest", "bayes", "stacked", "nested", "cross_validated", "validated", "words", "ngrams", "hashes", "old_hashes", "wide_scalers", "pattern_gaps", "pattern_long", "pattern_matches", "pattern_letters", "scalers", "imputers", "indexer_error", "indexer_skip", "indexer_keep", "buckets_error", "buckets_skip", "buckets_keep", "one_hot_error", "one_hot_keep", "vector_indexer_error", "vector_indexer_skip", "vector_indexer_keep"]
+INVALID = ("error", "skip", "keep")
+NAMES = [
+    *(
+        "logistic",
+        "logistic_thresholds",
+        "logistic_sparse_weights",
+        "multinomial",
+        "multinomial_of_two",
+        "svc",
+        "linear",
+    ),
+    *("tree", "stump", "forest", "boosted", "tree_regressor", "forest_regressor", "boosted_regressor"),
+    *("text", "text_forest", "bayes", "stacked", "nested", "cross_validated", "validated"),
+    *("words", "sigmas", "ngrams", "hashes", "old_hashes", "wide_scalers", "scalers", "imputers"),
+    *("pattern_gaps", "pattern_long", "pattern_matches", "pattern_letters", "one_hot_error", "one_hot_keep"),
+    *(f"{stage}_{invalid}" for stage in ("indexer", "buckets", "vector_indexer") for invalid in INVALID),
+]
 """Those of `cases`, which needs a session."""
 CUTS = [-math.inf, -1.0, 0.0, 0.5, math.inf]
 
@@ -71,7 +88,7 @@ def cases() -> dict[str, Case]:
         return f.VectorAssembler(inputCols=columns, outputCol=made, **params)
 
     def index(invalid):
-        sources = ["colour", "count", "grade", "flag"]
+        sources = ["colour", "count", "grade", "city"]
         return f.StringIndexer(inputCols=sources, outputCols=[f"{one}_i" for one in sources], handleInvalid=invalid)
 
     def tokens(pattern, **params):
@@ -84,12 +101,14 @@ def cases() -> dict[str, Case]:
         return kind(estimator=pipeline, estimatorParamMaps=grid, evaluator=evaluator, seed=1, **params)
 
     label, words = step(f.StringIndexer, "kind", "label"), step(f.Tokenizer, "text", "words")
-    indexed = ["colour_i", "count_i", "grade_i", "flag_i"]
+    indexed = ["colour_i", "count_i", "grade_i", "city_i"]
     mixed = [index("keep"), assemble(["x", "y", *indexed], handleInvalid="keep")]
-    new = odd(("colour", "pink"), ("colour", None), ("count", 9), ("count", None), ("grade", 0.5), ("flag", None))
+    new = odd(("colour", "pink"), ("colour", None), ("count", 9), ("count", None), ("grade", 0.5), ("city", "C1"))
     missing = odd(("x", None), ("y", math.nan), ("x", 0.0), ("y", 1e300))
     texts = odd(*(("text", text) for text in TEXTS))
     classes, value = ["prediction", "probability"], ["prediction"]
+    norms, chance = [f"norm{at}" for at in range(4)], random.Random(1)
+    greek = ["".join(chance.choices("ΣΣΣΑαa1-.,'_: \u0301東א", k=chance.randint(1, 6))) for _ in range(3000)]
     few = {"maxIter": 5}
     found = {
         "logistic": Case([assemble(), c.LogisticRegression(labelCol="two", threshold=0.3, **few)], classes, missing),
@@ -177,6 +196,7 @@ def cases() -> dict[str, Case]:
         "cross_validated": Case([tuned(CrossValidator, numFolds=2)], value),
         "validated": Case([tuned(TrainValidationSplit)], value),
         "words": Case([words], ["words"], texts),
+        "sigmas": Case([words], ["words"], odd(*(("text", text) for text in greek))),
         "ngrams": Case(
             [
                 step(f.RegexTokenizer, "text", "words", toLowercase=False),
@@ -215,7 +235,7 @@ def cases() -> dict[str, Case]:
                 step(f.VectorSlicer, "v", "sliced", indices=[2, 0]),
                 step(f.PCA, "v", "components", k=2),
             ],
-            ["standard", "range", "largest", "robust", "norm0", "norm1", "norm2", "norm3", "signs", "sign", "sliced", "components"],
+            ["standard", "range", "largest", "robust", "signs", "sign", "sliced", "components", *norms],
             missing[:3],
         ),
         "imputers": Case(
@@ -228,7 +248,7 @@ def cases() -> dict[str, Case]:
             toml='integers = ["count"]',
         ),
     }
-    for invalid in ("error", "skip", "keep"):
+    for invalid in INVALID:
         found[f"indexer_{invalid}"] = Case([index(invalid)], indexed, new)
         found[f"buckets_{invalid}"] = Case(
             [

@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.models.sparkml import pipelines
-from tests.support.python_models import serve  # noqa: F401
+from tests.support import python_models
+
+serve = python_models.serve
 
 pytestmark = pytest.mark.skipif(shutil.which("java") is None, reason="Spark needs Java")
 
@@ -23,7 +25,7 @@ def spark():
 
 @pytest.fixture
 def saved(request, name, tmp_path) -> Path:
-    """IDUNNO_SPARK_MODELS names a folder that keeps the models between runs, so that Spark rests."""
+    """IDUNNO_SPARK_MODELS names a folder that keeps the models between runs."""
     folder = Path(os.environ.get("IDUNNO_SPARK_MODELS") or tmp_path) / name
     if not folder.with_suffix(".json").exists():
         pipelines.record(request.getfixturevalue("spark"), pipelines.cases()[name], folder)
