@@ -30,6 +30,7 @@ from idunno.cli.overview import Root
 from idunno.features.chat import cli as chat
 from idunno.features.dashboard import cli as dashboard
 from idunno.features.doctor import cli as doctor
+from idunno.features.streams import cli as streams
 from idunno.features.tracing import cli as trace
 from idunno.features.training import cli as trainings
 
@@ -70,6 +71,7 @@ for _module in (
     jobs,
     trainings,
     applications,
+    streams,
     local_nodes,
     members,
     top,

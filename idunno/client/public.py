@@ -61,6 +61,7 @@ from idunno.features.dashboard.api import DashboardLink
 from idunno.features.doctor.api import Finding
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay
 from idunno.features.replay.api import Replay
+from idunno.features.streams.api import StreamInfo
 from idunno.features.tracing.api import Span, Trace
 from idunno.features.training.api import TrainingInfo
 from idunno.grep.messages import CopyUsed, Line
@@ -228,6 +229,7 @@ __all__ = [
     "StoreNode",
     "StoreResponse",
     "StoreRow",
+    "StreamInfo",
     "TaskCounts",
     "TensorSpec",
     "Times",

@@ -208,6 +208,13 @@ class Cluster(_Mirror[api.Cluster]):
     trainings = _waits(api.Cluster.trainings)
     cancel_training = _waits(api.Cluster.cancel_training)
 
+    # streams
+    add_stream = _waits(api.Cluster.add_stream)
+    streams = _waits(api.Cluster.streams)
+    pause_stream = _waits(api.Cluster.pause_stream)
+    resume_stream = _waits(api.Cluster.resume_stream)
+    remove_stream = _waits(api.Cluster.remove_stream)
+
     # the cluster itself
     members = _waits(api.Cluster.members)
     member_events = _waits(api.Cluster.member_events)

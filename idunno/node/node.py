@@ -130,6 +130,9 @@ class Node(Parts):
         await self.agent.start()
         self.user_code.start()
         self._to_stop.add("trainings", self.user_code.stop)
+        if self.streams is not None:
+            self.streams.keeper.start()
+            self._to_stop.add("streams", self.streams.keeper.stop)
         self._tasks.begin(self.clocks.watch(), "clocks")
         self._tasks.begin(self._introduce(), "introduce")
         meeting = meet_newcomers(
@@ -163,6 +166,8 @@ class Node(Parts):
         steps = self._to_stop
         steps.begin()
         if not hurry:
+            if self.streams is not None:  # first, because their batches need the gateway
+                await steps.take("batches of streams", self.streams.keeper.drain())
             if self.serving is not None:
                 await steps.take("requests", self.serving.drain())
             await steps.take("agent", self.agent.stop(TASKS_GRACE_S), TASKS_GRACE_S + STEP_S)

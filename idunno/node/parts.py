@@ -28,6 +28,7 @@ from idunno.features.dashboard.service.service import DashboardService
 from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
 from idunno.features.replay.service import ReplayService
+from idunno.features.streams.service.handlers import StreamService
 from idunno.features.tracing.service.traces import TraceService
 from idunno.gateway.control.node_api import STOP_NODE
 from idunno.grep.copy_store import CopyStore
@@ -93,6 +94,7 @@ class Parts:
         self.loop_delay = LoopDelay()
         self.serving: Serving | None = None
         self.dashboard: DashboardService | None = None
+        self.streams: StreamService | None = None
 
     # -- building ----------------------------------------------------------------------------------
 
@@ -281,6 +283,10 @@ class Parts:
                 rng=rng,
                 certificate=platform.certificate_paths,
                 store=FileClient(lambda: self.local, offload=platform.offload, rng=rng),
+            )
+        if (processes := platform.stream_processes) is not None:
+            self.streams = StreamService(
+                me, self.boot, self.coordinator, applier, self.peers, self.server, files=stored, processes=processes
             )
         GrepService(
             self.server,

@@ -22,6 +22,7 @@ from idunno.base.garbage import lasting
 from idunno.base.open_files import shortage
 from idunno.coordinator.api import Succession
 from idunno.features.doctor.core.findings import Facts
+from idunno.features.streams.service.processes import Processes, RealProcesses
 from idunno.features.tracing.service.export import collector_url
 from idunno.grep.log_tail import LogTail
 from idunno.grep.process import Spawn, spawn_child
@@ -82,6 +83,8 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     """None: the log of this node is not copied to others."""
     spawn_gateway: SpawnGateway | None = None
     """None: this node has no gateway, and serves no predictions."""
+    stream_processes: Processes | None = None
+    """None: this node ignores streams."""
     packet_pair: Pair = pair
     """Makes the connection to a gateway."""
     channels: ProcessChannels = msgspec.field(default_factory=ProcessChannels)
@@ -158,6 +161,7 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         spawn_runner=ChildFactory(sandboxes, channels),
         sandboxes=sandboxes,
         spawn_gateway=spawn_gateway,
+        stream_processes=RealProcesses(directory),
         channels=channels,
         spawn_search=spawn_child,
         count_lines=count_lines,

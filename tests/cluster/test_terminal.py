@@ -62,6 +62,12 @@ NO_JOB = "0123456789abcdef" * 2
 LARGE = "datasets/customers/2026/part-0001.bin"
 
 ANY_CLUSTER = [
+    table("stream ls", "name +model +state"),
+    fails(
+        "stream add scores absent --from redis://127.0.0.1:{spare_port}/a --to redis://127.0.0.1:{spare_port}/b",
+        "absent",
+    ),
+    *(fails(f"stream {name} scores", "no stream scores") for name in ("pause", "resume", "rm")),
     Step("--help", r"(?s)deploy.*members|members.*deploy"),
     Step("docs", r"reference/errors +Errors"),
     Step("docs platforms", r"(?s)Supported platforms.*───"),

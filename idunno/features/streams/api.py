@@ -14,6 +14,11 @@ BATCH_BYTES: Final = 8 * 1024 * 1024
 """A batch ends with the message that reaches this size."""
 LEASE_S: Final = 10.0
 """A stream's process stops this long after its node last confirmed that it has the stream."""
+STOP_S: Final = 5.0
+"""A stream's process has this long to finish its batch when it is told to stop."""
+STREAMS_MAX: Final = 64
+"""Each stream is a process, and one node may have to run them all."""
+MAX_FAILURES: Final = 100
 
 
 class StreamSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
@@ -26,7 +31,40 @@ class StreamSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
     dead_letters: str
     group: str  # the consumer group, which holds the offsets
     start: Literal["earliest", "latest"] = "earliest"  # where a group without offsets begins
-    max_failures: int = 100  # if the model fails on more messages in a row, the stream waits; 0: never
+    max_failures: int = MAX_FAILURES  # if the model fails on more messages in a row, the stream waits; 0: never
+
+
+class StreamInfo(StreamSpec, frozen=True, kw_only=True):
+    """A stream's settings and its state."""
+
+    state: str  # starting | running | waiting | paused
+    node: str = ""  # the name of the one that has it
+    lag: int | None = None  # messages that are not committed; None: unknown
+    succeeded: int = 0  # since its node took it
+    failed: int = 0  # the dead letters since then
+    takeovers: int = 0  # how often it has moved, or its node has restarted
+    reason: str = ""  # why it waits, or is paused
+
+    @property
+    def spec(self) -> StreamSpec:
+        return StreamSpec(**{name: getattr(self, name) for name in StreamSpec.__struct_fields__})
+
+
+class AddStream(msgspec.Struct, frozen=True):
+    spec: StreamSpec
+
+
+class ByName(msgspec.Struct, frozen=True):
+    name: str
+
+
+class StreamList(msgspec.Struct, frozen=True):
+    streams: list[StreamInfo]
+    own: list[str] = []  # the names of those that the caller has added
+
+
+class Stopped(msgspec.Struct, frozen=True):
+    silent: str = ""  # the node that has not confirmed the end of the stream's process
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,4 +106,9 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     code: str = ""
 
 
+ADD_STREAM: Final = Method("stream.add", AddStream, Empty, Role.ADMIN, known_by="spec")
+STREAMS: Final = Method("stream.ls", Empty, StreamList, Role.READER)
+PAUSE_STREAM: Final = Method("stream.pause", ByName, Stopped, Role.ADMIN, known_by="name")
+RESUME_STREAM: Final = Method("stream.resume", ByName, Empty, Role.ADMIN, known_by="name")
+REMOVE_STREAM: Final = Method("stream.remove", ByName, Stopped, Role.ADMIN)
 PREDICT_EACH: Final = Method("stream.predict", PredictEach, Empty, Role.ADMIN, provisional=True)

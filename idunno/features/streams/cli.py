@@ -1,0 +1,125 @@
+# The commands for streams.
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from idunno.cli.common import render
+from idunno.cli.common.options import MODEL, TEXT, Count, Section, command, group
+from idunno.cli.common.running import result, work
+
+if TYPE_CHECKING:
+    from idunno.features.streams.api import StreamInfo
+
+
+@group("stream", section=Section.MODELS, brief="models between topics", example="idunno stream ls")
+def stream() -> None:
+    """Manage streams: models that run between two topics of Kafka or Redis."""
+
+
+@command("add", example="idunno stream add scores digits --from kafka://k1/images --to kafka://k1/labels")
+@click.argument("name", type=TEXT)
+@click.argument("model", type=MODEL, metavar="MODEL_OR_APP")
+@click.option(
+    "--from",
+    "source",
+    type=TEXT,
+    required=True,
+    metavar="URL",
+    help="The topic to read: kafka://HOST/TOPIC or redis://HOST/STREAM.",
+)
+@click.option("--to", "target", type=TEXT, required=True, metavar="URL", help="The topic for the responses.")
+@click.option(
+    "--dead-letters", type=TEXT, metavar="URL", help="The topic for bad messages. [default: the target with .dlq]"
+)
+@click.option("--group", type=TEXT, metavar="G", help="The consumer group. [default: idunno-NAME]")
+@click.option(
+    "--start",
+    type=click.Choice(["earliest", "latest"]),
+    help="Where a group without offsets begins. [default: earliest]",
+)
+@click.option(
+    "--max-failures",
+    type=Count(min=0),
+    metavar="N",
+    help="Wait if the model fails on more than N messages in a row; 0: never. [default: 100]",
+)
+def add(name: str, model: str, **options: Any) -> None:
+    """Create or update the stream NAME, which sends each message of a topic to a model or
+    application, and writes the responses to another topic.
+
+    The nodes connect to the brokers, with passwords from their own environment: see `idunno docs
+    brokers`.
+    """
+    given = {key: value for key, value in options.items() if value is not None}
+    _say(work(lambda cluster: cluster.add_stream(name, model, **given)))
+
+
+@command("ls", example="idunno stream ls")
+def ls() -> None:
+    """List the streams, with their lag and what they wait for. The counts are those since a
+    stream's node took it."""
+    found = work(lambda cluster: cluster.streams())
+    result(found, lambda: _show(found))
+
+
+@command("pause", example="idunno stream pause scores")
+@click.argument("name", type=TEXT)
+def pause(name: str) -> None:
+    """Stop the stream NAME after its current batch, until it is resumed."""
+    work(lambda cluster: cluster.pause_stream(name))
+    result({"name": name}, lambda: click.echo(f"{name} paused"))
+
+
+@command("resume", example="idunno stream resume scores")
+@click.argument("name", type=TEXT)
+def resume(name: str) -> None:
+    """Continue the stream NAME from its committed offsets. This also lets the present owners of
+    its model see the messages."""
+    _say(work(lambda cluster: cluster.resume_stream(name)))
+
+
+@command("rm", example="idunno stream rm scores")
+@click.argument("name", type=TEXT)
+def rm(name: str) -> None:
+    """Remove the stream NAME. Its topics and offsets stay in the broker."""
+    work(lambda cluster: cluster.remove_stream(name))
+    result({"name": name}, lambda: click.echo(f"{name} removed"))
+
+
+def summary(info: StreamInfo) -> str:
+    """One line, which begins with the stream's name."""
+    node = f" on {info.node}" if info.node and info.state != "paused" else ""
+    lag = f", lag {info.lag:,}" if info.lag is not None else ""
+    return render.printable(f"{info.name} is {info.state}{node}{lag}{info.reason and f': {info.reason}'}")
+
+
+def _say(info: StreamInfo) -> None:
+    result(info, lambda: click.echo(summary(info)))
+
+
+def _show(streams: Sequence[StreamInfo]) -> None:
+    columns = ["name", "model", "state", "node", "lag", "succeeded", "dead letters", "takeovers", "reason"]
+    rows = [
+        (
+            one.name,
+            one.model,
+            one.state,
+            one.node or None,
+            one.lag,
+            one.succeeded,
+            one.failed,
+            one.takeovers,
+            one.reason,
+        )
+        for one in streams
+    ]
+    render.table(columns, rows, spare=["reason", "takeovers", "model"], reason="reason")
+
+
+for _command in (add, ls, pause, resume, rm):
+    stream.add_command(_command)
+
+COMMANDS = (stream,)
