@@ -17,6 +17,8 @@ from idunno.connectors.registry import connector_of, scheme_of, without_secrets
 if TYPE_CHECKING:
     from idunno.client.connection.base import Deadline
     from idunno.client.jobs.saving import Results
+    from idunno.models.options import Options
+    from idunno.models.signature import Signature
 
 Progress: TypeAlias = Callable[[int, int], None]
 """Gets what is done and the total, which is 0 if it is not known. Call it on the event loop."""
@@ -63,6 +65,9 @@ class Source(_Remote):
     """SQL. Only a database gets one."""
     progress: Progress | None = None
     """Of the bytes that are read."""
+    signature: Signature | None = None
+    options: Options | None = None
+    """These tell a database which columns the model gets, and which are only kept."""
 
     async def open(self, *, any_files: bool, deadline: Deadline) -> tuple[IO[bytes], str]:
         import asyncio

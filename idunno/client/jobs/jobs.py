@@ -7,6 +7,7 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import IO, Any, Final
 
@@ -240,6 +241,7 @@ class Jobs(Saving):
     ) -> tuple[IO[bytes], str, Options]:
         """The input as a file, its kind, and the options for reading that."""
         if isinstance(data, Source):
+            data = replace(data, signature=await self._stored_signature(serving, deadline), options=chosen)
             file, kind = await data.open(any_files=await self._takes_files(serving, deadline), deadline=deadline)
             return file, kind, chosen
         is_path = isinstance(data, (str, os.PathLike))

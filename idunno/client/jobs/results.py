@@ -173,7 +173,8 @@ class JobResults(JobControl):
             check_was_read(last.job)
             signature = await self._signature_of(last.job.model, last.model_version, deadline)
             table.labels = () if signature is None else results.column_labels(signature)
-            table.wants_kept = options.decode(last.options).keeps_columns
+            chosen = options.decode(last.options)
+            table.wants_kept, table.keeps_all = chosen.keeps_columns, chosen.keep_all and not keep
             yield table
         for note in table.notes:
             warn(note)

@@ -134,6 +134,13 @@ def merge(one: Form, other: Form) -> Form:
     return "mixed"
 
 
+def joined(form: Form, columns_max: int) -> Form:
+    """The form in which no vector gets more columns than this."""
+    if isinstance(form, dict):
+        return {key: joined(part, columns_max) for key, part in form.items()}
+    return form._replace(length=None) if isinstance(form, Vector) and _size(form) > columns_max else form
+
+
 def _members(form: Form) -> dict[Any, Form]:
     """The keys or positions that get columns of their own. Empty: the value is one column."""
     if isinstance(form, dict):

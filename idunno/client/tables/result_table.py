@@ -36,14 +36,16 @@ class ResultTable:
     def __init__(self, keep: Sequence[str] = ()) -> None:
         """`keep`: only these of the kept columns."""
         self.labels: Sequence[str] = ()
-        self.wants_kept = False
-        self.rows = 0
+        self.wants_kept = self.keeps_all = False
+        self.rows = self.rows_without_kept = 0
+        self.has_outputs = False
+        self.first_error = ""
+        self.kept_metadata: dict[str, dict[bytes, bytes]] = {}  # of each column's Arrow field
         self.notes: list[str] = []
         self._keep = keep
         self._form: outputs.Form = "null"
         self._kept: dict[str, Any] = {}  # each column's type; None: text that may be numbers
-        self._rows_without_kept = 0
-        self._has_outputs = self._has_errors = self._has_names = False
+        self._has_errors = self._has_names = False
         self._spool = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 - closed by __exit__
         self._spool.write(results.MAGIC)
 
@@ -60,9 +62,11 @@ class ResultTable:
             for name, (field, _) in _kept_columns(block).items():
                 kind = None if UNTYPED in (field.metadata or {}) else field.type
                 self._kept[name] = _common_type(self._kept.get(name, pa.null()), kind)
-            self._rows_without_kept += 0 if block.kept else block.count
-            self._has_outputs |= bool(block.outputs)
+                self.kept_metadata[name] = field.metadata or {}
+            self.rows_without_kept += 0 if block.kept else block.count
+            self.has_outputs |= bool(block.outputs)
             self._has_errors |= bool(block.errors)
+            self.first_error = self.first_error or next(iter(block.errors.values()), "")
             self._has_names |= any(isinstance(one, str) or not 0 <= one < 2**63 for one in block.ids)
             self.rows += block.count
             self._spool.write(results.encode(block))
@@ -73,12 +77,21 @@ class ResultTable:
 
     def expect(self, signature: Signature) -> None:
         """Give a table without rows the columns that the signature declares."""
-        self._form, self._has_outputs = outputs.declared_form(signature.outputs), bool(signature.outputs)
+        self._form, self.has_outputs = outputs.declared_form(signature.outputs), bool(signature.outputs)
 
     @property
     def kept(self) -> list[str]:
         """The names of the kept columns. Without any, the table begins with the column QUERY."""
         return [name for name in self._keep or self._kept if name in self._kept]
+
+    @property
+    def error_column(self) -> str:
+        """Its name. The table has it only if a row failed."""
+        return _unique(ERROR, set(self.kept))
+
+    def join_vectors(self, columns_max: int) -> None:
+        """Make one column of lists of each vector that would get more columns than this."""
+        self._form = outputs.joined(self._form, columns_max)
 
     def to_arrow(self) -> Any:
         schema, batches = self.batches(typed=True)
@@ -122,7 +135,7 @@ class ResultTable:
 
     def batches(self, *, typed: bool) -> tuple[Any, Iterator[Any]]:
         """The schema and the batches. `typed`: kept text becomes numbers if nothing is lost."""
-        if (unknown := [name for name in self._keep if name not in self._kept]) and self._has_outputs:
+        if (unknown := [name for name in self._keep if name not in self._kept]) and self.has_outputs:
             raise InvalidArgument(
                 f"the job has kept {listed(list(self._kept)) or 'no columns'}, not {listed(unknown)}: "
                 "name them in `idunno infer --keep`"
@@ -130,17 +143,16 @@ class ResultTable:
         kept = {name: self._kept[name] for name in self.kept}
         numbers = self._numbers([name for name, kind in kept.items() if kind is None]) if typed else {}
         kept = {name: numbers.get(name, pa.string()) if kind is None else kind for name, kind in kept.items()}
-        if self.wants_kept and self._rows_without_kept:
+        if self.wants_kept and self.rows_without_kept:
             self.notes.append(
-                f"{self._rows_without_kept:,} rows have no values in the kept columns, because their tasks failed or "
+                f"{self.rows_without_kept:,} rows have no values in the kept columns, because their tasks failed or "
                 "never ran; all rows are in the input's order"
             )
         first = kept or {QUERY: pa.string() if self._has_names else pa.int64()}
-        taken = set(first)
-        error = _unique(ERROR, taken)  # even if there is none, so that other names do not depend on that
-        names = [_unique(name, taken) for name in outputs.names(self._form, self.labels)] if self._has_outputs else []
-        types = [array.type for array in outputs.arrays(self._form, [])] if self._has_outputs else []
-        last = [(error, pa.string())] if self._has_errors else []
+        taken = {*first, self.error_column}  # even if no row failed, so that other names do not depend on that
+        names = [_unique(name, taken) for name in outputs.names(self._form, self.labels)] if self.has_outputs else []
+        types = [array.type for array in outputs.arrays(self._form, [])] if self.has_outputs else []
+        last = [(self.error_column, pa.string())] if self._has_errors else []
         schema = pa.schema([*first.items(), *zip(names, types, strict=True), *last])
         return schema, (self._batch(block, kept, schema) for block in results.blocks(self._spool))
 
@@ -168,7 +180,7 @@ class ResultTable:
             columns = [pa.array(list(map(str, block.ids)) if self._has_names else block.ids)]
         else:
             columns = [pa.array(np.arange(block.first, block.first + block.count)).cast(schema.types[0])]
-        values = list(outputs.arrays(self._form, outputs.values_of(block))) if self._has_outputs else []
+        values = list(outputs.arrays(self._form, outputs.values_of(block))) if self.has_outputs else []
         errors = pa.nulls(block.count, pa.string())
         if block.errors:
             failed = np.zeros(block.count, bool)

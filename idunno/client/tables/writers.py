@@ -82,13 +82,14 @@ def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> None:
     repeating = [field.name for field in schema if not cells.is_number(field.type)]
     try:
         with pyarrow.parquet.ParquetWriter(file, schema, use_dictionary=repeating) as writer:
-            for group in _groups(batches):
+            for group in in_groups(batches):
                 writer.write_table(pa.Table.from_batches(group))
     except pa.ArrowNotImplementedError as error:
         raise InvalidArgument(f"a column cannot be written as Parquet: {error}; use CSV") from error
 
 
-def _groups(batches: Iterable[Any]) -> Iterator[list[Any]]:
+def in_groups(batches: Iterable[Any]) -> Iterator[list[Any]]:
+    """Each of about GROUP_BYTES."""
     group, size = [], 0
     for batch in batches:
         group.append(batch)

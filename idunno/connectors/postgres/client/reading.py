@@ -1,0 +1,96 @@
+# Writes the rows of a query to a Parquet file, as the input of a job.
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from itertools import chain
+from typing import IO, Any, Final
+
+import pyarrow as pa
+
+from idunno.base.errors import InvalidArgument
+from idunno.client.tables.writers import write_parquet
+from idunno.connectors.postgres.client.session import Session
+from idunno.connectors.postgres.core.columns import SOURCE_TYPE, Column, Selected, select
+from idunno.connectors.postgres.core.sql import as_subquery, quoted
+from idunno.inputs.common.column_matching import bare_name, find_column
+from idunno.models.options import Options
+from idunno.models.signature import Signature
+
+DRIVER_TYPE: Final = b"POSTGRESQL:type"
+ENUMS: Final = "SELECT typname FROM pg_catalog.pg_type WHERE typtype = 'e'"
+
+
+def read_query(
+    session: Session,
+    query: str,
+    signature: Signature | None,
+    options: Options,
+    file: IO[bytes],
+    progress: Callable[[int], None],
+) -> None:
+    """`progress` gets the bytes that were read. Raises IdunnoError, OSError."""
+    session.begin("READ ONLY")
+    enums = {name for (name,) in session.rows(ENUMS)}
+    columns = _columns(session.schema(query), enums, signature, options)
+    references = [f"c{at}" for at in range(len(columns))]
+    selected = list(map(select, columns, references))
+    refusals = "".join(f" WHEN {one.refused_if} THEN {at}" for at, one in enumerate(selected) if one.refused_if)
+    values = [*(one.value for one in selected), f"CASE{refusals} END" if refusals else "NULL::int"]
+    statement = f"SELECT {', '.join(values)} FROM {as_subquery(query)} AS query ({', '.join(references)})"
+    with closing(session.batches(statement)) as batches:
+        checked = _checked(batches, columns, selected, progress)
+        if (first := next(checked, None)) is None:
+            raise InvalidArgument(f"the query returned no rows from {session.name}, so no job was started")
+        write_parquet(file, first.schema, chain([first], checked))
+
+
+def _columns(schema: Any, enums: set[str], signature: Signature | None, options: Options) -> list[Column]:
+    """Raises InvalidArgument."""
+    names: list[str] = schema.names
+    if not names:
+        raise InvalidArgument("the query returns no columns: give a SELECT")
+    name, count = Counter(names).most_common(1)[0]
+    if count > 1:
+        raise InvalidArgument(
+            f"the query has {count} columns named {quoted(name)}: leave one out, or rename it with AS"
+        )
+    kept = {names[find_column(names, name)] for name in options.keep}
+    named = set(map(bare_name, [*_names_in(signature), options.column]))
+    types = [field.metadata[DRIVER_TYPE].decode() for field in schema]
+    return [
+        Column(
+            name,
+            kind,
+            is_enum=kind.removeprefix("_") in enums,
+            is_kept=options.keep_all or name in kept,
+            is_input=name not in kept or bare_name(name) in named,
+        )
+        for name, kind in zip(names, types, strict=True)
+    ]
+
+
+def _names_in(signature: Signature | None) -> Iterator[str]:
+    """The names by which a model asks for a column. It gets no other kept ones."""
+    if signature is not None:
+        yield from (name for spec in signature.inputs for name in spec.columns or (spec.name,))
+        yield from (str(column.name) for column in signature.schema)
+
+
+def _checked(
+    batches: Iterator[Any], columns: Sequence[Column], selected: Sequence[Selected], progress: Callable[[int], None]
+) -> Iterator[Any]:
+    """The batches with their names, and without the last column, which flags refused rows."""
+    read_bytes = 0
+    for batch in filter(len, batches):
+        *arrays, refused = batch.columns
+        if refused.null_count < len(refused):
+            raise InvalidArgument(selected[refused.drop_null()[0].as_py()].why)
+        fields = [
+            pa.field(column.name, array.type, metadata={SOURCE_TYPE: column.type})
+            for column, array in zip(columns, arrays, strict=True)
+        ]
+        read_bytes += batch.nbytes
+        progress(read_bytes)
+        yield pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))
