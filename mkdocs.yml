@@ -52,6 +52,7 @@ nav:
           - guides/command-line.md
           - guides/batch-jobs.md
           - guides/tables.md
+          - guides/postgresql.md
           - guides/streaming.md
           - guides/parameters.md
           - guides/durable-requests.md

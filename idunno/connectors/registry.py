@@ -55,7 +55,9 @@ def scheme_of(url: object) -> str:
 
 def connector_of(url: object) -> Connector | None:
     """None: this is not a string, or not the URL of a connector."""
-    return CONNECTORS.get(scheme_of(url))
+    scheme = scheme_of(url)
+    is_sqlalchemy = scheme.startswith("postgresql+")  # which names its driver there
+    return _POSTGRES if is_sqlalchemy else CONNECTORS.get(scheme)
 
 
 def without_secrets(url: str) -> str:

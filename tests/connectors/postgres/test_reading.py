@@ -70,7 +70,7 @@ async def test_what_would_be_misread_is_refused_with_a_cast_that_works(db, value
 
 async def test_a_kept_number_is_exact_and_the_model_still_gets_floats(db):
     query = "SELECT 123456789012345678901.50 AS id, 2.25 AS price, '{}'::jsonb AS doc"
-    signature = Signature(inputs=(TensorSpec("x", "float32", (1,), columns=("Price",)),), outputs=())
+    signature = Signature("onnx", inputs=(TensorSpec("x", "float32", (1,), columns=("Price",)),), outputs=())
     table = await read(db.url, query, keep=("ID", "price", "doc"), signature=signature)
     assert table.to_pylist() == [{"id": "123456789012345678901.50", "price": 2.25, "doc": "{}"}]
     with pytest.raises(InvalidArgument, match=r'column "id" is kept, but .* cannot hold all its digits'):

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 
 import adbc_driver_manager
 import adbc_driver_postgresql
+import pyarrow as pa
 from adbc_driver_postgresql import dbapi
 
 from idunno.base.errors import (
@@ -50,9 +51,9 @@ _ERRORS: Final[dict[str, type[IdunnoError]]] = {
     "57P": Unavailable,
 }
 """By the beginning of the SQLSTATE."""
-_NOISE: Final = re.compile(
-    r"(?s)^.*?(?:ERROR:|Failed to connect:)|^[A-Z_]+: (?:\[libpq\])?|\nLINE \d+:.*?\^|Query was:.*|\. SQLSTATE: .*|FATAL:"
-)
+_BEFORE: Final = re.compile(r"^.*?(?:Failed to connect:|ERROR:  |FATAL:  |\(\) failed:)|^[A-Z_]+: ")
+_AFTER: Final = re.compile(r"(?s)\nLINE \d+:.*?\^|Query was:.*|\. SQLSTATE: .*")
+"""What the driver puts around the words of the server or libpq."""
 _LOGIN_REFUSED: Final = re.compile(r"authentication failed|no password supplied|pg_hba\.conf|permission denied")
 
 
@@ -118,12 +119,21 @@ class Session:
         try:
             with self._connection.cursor() as cursor:
                 yield cursor
-        except adbc_driver_manager.Error as error:
-            state, why = error.sqlstate or "", _readable(str(error))
+        except (adbc_driver_manager.Error, pa.ArrowException, OSError) as error:  # the last two: while rows arrive
+            state, why = getattr(error, "sqlstate", None) or "", _readable(str(error))
             kind = next((kind for start, kind in _ERRORS.items() if state.startswith(start)), InvalidArgument)
-            if kind is Unavailable or (not state and isinstance(error, adbc_driver_manager.OperationalError)):
+            if kind is Unavailable or not (state or self._rolls_back()):
                 raise Unavailable(f"the connection to {self.name} was lost: {why}") from None
             raise kind(f"{self.name}: {why}") from None
+
+    def _rolls_back(self) -> bool:
+        """Whether the server is still there, which an error without a SQLSTATE does not tell."""
+        try:
+            with self._connection.cursor() as cursor:
+                cursor.execute("ROLLBACK")
+        except adbc_driver_manager.Error:
+            return False
+        return True
 
     def _check_running(self) -> None:
         if self._stopped:
@@ -172,5 +182,4 @@ class Session:
 
 
 def _readable(message: str) -> str:
-    """The words of the server or libpq, on one line."""
-    return " ".join(_NOISE.sub(" ", message).split())[:MESSAGE_CHARACTERS_MAX]
+    return " ".join(_AFTER.sub(" ", _BEFORE.sub("", message)).split())[:MESSAGE_CHARACTERS_MAX]
