@@ -11,6 +11,8 @@ from idunno.features.streams.core.brokers import Message
 from tests.cluster.harness import free_ports
 from tests.connectors.brokers.support import PASSWORD, Redis, make_certificate, proxy, spec, take, values
 
+CSV = ("content-type", b"text/csv")
+
 
 def add(redis, stream, numbers):
     pipeline = redis.client.pipeline()
@@ -28,12 +30,12 @@ def numbers(messages):
     [
         (b'data {"a":1}', None, Message(b'{"a":1}', None, [])),
         (b"key k value [1]", None, Message(b"[1]", b"k", [])),
-        (b"age 41 zip 01067", None, Message(b'{"age":"41","zip":"01067"}', None, [])),
-        (b"key k value 3.5", None, Message(b'{"key":"k","value":"3.5"}', None, [])),
-        (b"text [urgent]", None, Message(b'{"text":"[urgent]"}', None, [])),
-        (b"a 1 header:h x", None, Message(b'{"a":"1"}', None, [("h", b"x")])),
+        (b"age 41 zip 01067", None, Message(b'"age","zip"\n"41","01067"\n', None, [CSV])),
+        (b"key k value 3.5", None, Message(b'"key","value"\n"k","3.5"\n', None, [CSV])),
+        (b'text [urgent],"a"', None, Message(b'"text"\n"[urgent],""a"""\n', None, [CSV])),
+        (b"a 1 header:h x", None, Message(b'"a"\n"1"\n', None, [CSV, ("h", b"x")])),
         (b"id 7 image \xff key k", "image", Message(b"\xff", b"k", [("id", b"7")])),
-        (b"id 7 tags [1]", "*", Message(b'{"id":"7","tags":"[1]"}', None, [])),
+        (b"id 7 tags [1]", "*", Message(b'"id","tags"\n"7","[1]"\n', None, [CSV])),
     ],
 )
 def test_fields_become_a_message(fields, field, expected):

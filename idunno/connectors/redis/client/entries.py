@@ -37,9 +37,10 @@ def message_of(entry: str, fields: list[bytes] | None, field: str | None) -> Mes
     if fields is None:
         return Message(b"", offset=entry, fault="the entry was deleted or trimmed before its output was confirmed")
     pairs = list(zip(fields[::2], fields[1::2], strict=True))
-    plain = [name for name, _ in pairs if not name.startswith(_HEADERS)]
+    columns = {name: value for name, value in pairs if not name.startswith(_HEADERS)}
+    plain = [name for name, _ in pairs if name in columns]
     has_headers = len(plain) < len(pairs)
-    if len(set(plain)) < len(plain):
+    if len(columns) < len(plain):
         return _faulty(entry, pairs, "the entry has two fields of one name")
     if field is not None and field != COLUMNS:
         if field.encode() in plain or (has_headers and {*plain} <= {_KEY}):
@@ -47,15 +48,22 @@ def message_of(entry: str, fields: list[bytes] | None, field: str | None) -> Mes
         return _faulty(entry, pairs, f"the entry has no field {field}")
     if has_headers and {*plain} <= {_KEY, _VALUE}:
         return _unwrapped(entry, pairs, _VALUE)
-    if field is None and (documents := [name for name, value in pairs if name in plain and _is_document(value)]):
+    if field is None and (documents := [name for name, value in columns.items() if _is_document(value)]):
         if plain == documents[:1] or (documents == [_VALUE] and {*plain} == {_KEY, _VALUE}):
             return _unwrapped(entry, pairs, documents[0])
         return _faulty(entry, pairs, f"the entry has JSON beside other fields: {_ADVICE}")
+    # Fields have no types, like the cells of a CSV file. In JSON, "41" would stay a string.
+    table = _line(plain) + _line([*columns.values()])
     try:
-        row = {name.decode(): value.decode() for name, value in pairs if name in plain}
+        table.decode()
     except UnicodeDecodeError:
         return _faulty(entry, pairs, "the entry is not UTF-8 text: add ?field=NAME to the source's URL")
-    return Message(msgspec.json.encode(row), None, [_header(*pair) for pair in pairs if pair[0] not in plain], 0, entry)
+    headers = [("content-type", b"text/csv"), *(_header(*pair) for pair in pairs if pair[0] not in columns)]
+    return Message(table, None, headers, 0, entry)
+
+
+def _line(cells: list[bytes]) -> bytes:
+    return b'"' + b'","'.join([cell.replace(b'"', b'""') for cell in cells]) + b'"\n'
 
 
 def _unwrapped(entry: str, pairs: list[tuple[bytes, bytes]], field: bytes) -> Message:
