@@ -211,3 +211,17 @@ def test_tls_and_sasl_work_and_their_failures_are_told_apart(clients, tmp_path, 
         assert values(take(clients.consumer(url), 1)) == [b"0"]
     assert "SASL" in caplog.text
     assert "horse" not in caplog.text + capfd.readouterr().err
+
+
+def test_a_topic_that_was_created_again_is_read_from_its_start(clients, kafka, topic):
+    kafka.create(topic)
+    kafka.write(topic, [Message(b"old")] * 3)
+    consumer = clients.consumer(kafka.url(topic), start="latest")
+    kafka.call("topic_delete", topic.encode())
+    kafka.create(topic)
+    kafka.write(topic, [Message(b"new")])
+    with pytest.raises(Conflict, match="were lost"):
+        persist(consumer.keep_alive)
+    consumer.close()
+    consumer = clients.consumer(kafka.url(topic), start="latest")
+    assert values(take(consumer, 1)) == [b"new"]
