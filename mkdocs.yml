@@ -56,6 +56,7 @@ nav:
           - guides/streaming.md
           - guides/parameters.md
           - guides/durable-requests.md
+          - guides/brokers.md
           - guides/files.md
           - guides/fsspec.md
       - Operate a cluster:

@@ -1,4 +1,4 @@
-# What a node's environment holds for a broker: IDUNNO_KAFKA_PASSWORD and the like.
+# What a node's environment holds for a broker: IDUNNO_KAFKA_PASSWORD, IDUNNO_REDIS_PASSWORD and more.
 from __future__ import annotations
 
 import os
