@@ -4,8 +4,10 @@
 #       With --json, or without a terminal, it cannot ask, so the user has to give --yes.
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -17,6 +19,7 @@ from idunno.cli.common.running import can_ask, decline, note, protect_inputs, re
 
 if TYPE_CHECKING:
     from idunno.node.admin.recover import Report
+    from idunno.node.admin.restore_blocks import BlockSource
     from idunno.node.directory.config import NodeConfig
 
 SHOWN_MAX = 20
@@ -139,8 +142,11 @@ def _done(response: dict[str, Any], paths: list[Path]) -> None:
     )
 
 
-@command("snapshot", section=Section.CLUSTER, brief="back up the metadata", example="idunno snapshot monday.backup")
-@click.argument("file", type=LOCAL)
+@command(
+    "snapshot", section=Section.CLUSTER, brief="back up the cluster", example="idunno snapshot s3://backups/idunno"
+)
+@click.argument("file", type=LOCAL, metavar="TARGET")
+@click.option("--with-files", is_flag=True, help="TARGET is a folder, and gets the contents of all files too.")
 @click.option("--with-keys", is_flag=True, help="Include the cluster's keys, encrypted with a passphrase.")
 @click.option(
     "--passphrase-file",
@@ -148,16 +154,25 @@ def _done(response: dict[str, Any], paths: list[Path]) -> None:
     metavar="FILE",
     help="Read the passphrase from the first line of FILE. [default: $IDUNNO_PASSPHRASE, or a prompt]",
 )
-def snapshot(file: str, with_keys: bool, passphrase_file: str | None) -> None:
-    """Back up the cluster's metadata to FILE: file names, versions, models, jobs, and the contents
-    of small files."""
+def snapshot(file: str, with_files: bool, with_keys: bool, passphrase_file: str | None) -> None:
+    """Back up the cluster to TARGET.
+
+    A file gets the metadata: file names, versions, models, jobs, and the contents of small files.
+    s3://BUCKET/PREFIX gets the contents of all files too; a later backup copies only what is new.
+    """
     _check_output(file, passphrase_file)
     passphrase = _passphrase(with_keys, passphrase_file, confirm=True)
-    response = work(lambda cluster: cluster.snapshot(file, passphrase=passphrase))
+    with render.bar("backup", in_bytes=True) as bar:
+        response = work(
+            lambda cluster: cluster.snapshot(file, passphrase=passphrase, with_files=with_files, progress=bar)
+        )
 
     def show() -> None:
+        held = f"{response.size:,} bytes"
+        if response.blocks:
+            held = f"{render.size(response.block_bytes)} of contents ({render.size(response.copied_bytes)} new)"
         click.echo(
-            f"{render.counted(response.files, 'file')} as of entry {response.index}, {response.size:,} bytes in {file}"
+            f"{render.counted(response.files, 'file')} as of entry {response.index}, {held} in {response.location}"
         )
         if response.smalls_missing:
             note(f"{response.smalls_missing} contents of small files are on no node; see `idunno repair`")
@@ -167,7 +182,7 @@ def snapshot(file: str, with_keys: bool, passphrase_file: str | None) -> None:
 
 def _check_output(file: str, passphrase_file: str | None = None) -> None:
     if file == "-":
-        raise usage("FILE is written atomically, so it cannot be standard output: name a file")
+        raise usage("the output is written atomically, so it cannot be standard output: name a file")
     protect_inputs(Path(file), [] if passphrase_file is None else [Path(passphrase_file)])
 
 
@@ -177,7 +192,7 @@ def _check_output(file: str, passphrase_file: str | None = None) -> None:
     brief="restore a backup",
     example="idunno restore monday.backup --dir /var/lib/idunno --listen 192.168.1.10:7400",
 )
-@click.argument("file", type=LOCAL)
+@click.argument("file", type=LOCAL, metavar="BACKUP")
 @click.option(
     "--dir",
     "directories",
@@ -193,6 +208,7 @@ def _check_output(file: str, passphrase_file: str | None = None) -> None:
     help="Make DIR the first node of a new cluster, listening on this address.",
 )
 @click.option("--name", type=TEXT, metavar="NAME", help="The new node's name. [default: host name and port]")
+@click.option("--allow-missing", is_flag=True, help="Restore the rest if blocks of the backup are missing or corrupt.")
 @click.option("--with-keys", is_flag=True, help="Restore the cluster's keys as well.")
 @click.option(
     "--passphrase-file",
@@ -205,11 +221,16 @@ def restore(
     directories: tuple[str, ...],
     listen: str | None,
     name: str | None,
+    allow_missing: bool,
     with_keys: bool,
     passphrase_file: str | None,
 ) -> None:
-    """Restore the metadata in FILE into a cluster that is stopped and empty, or into a new one.
-    Nodes that join with `idunno join --adopt` supply the blocks."""
+    """Restore BACKUP into a cluster that is stopped and empty, or into a new one.
+
+    BACKUP is s3://BUCKET/PREFIX or a folder, for the newest backup there, or one of its
+    snapshots/NAME. If it is a file with only the metadata, nodes that join with
+    `idunno join --adopt` supply the blocks.
+    """
     from idunno.client.connection.locate import expanded
     from idunno.node.admin.restore import restore as make
 
@@ -219,8 +240,34 @@ def restore(
     if listen is not None and len(paths) != 1:
         raise usage("--listen makes one new node: give its directory with --dir")
     passphrase = _passphrase(with_keys, passphrase_file, confirm=False)
-    response = make(expanded(file), paths, new=_new_node(listen, name), passphrase=passphrase)
+    new = _new_node(listen, name)
+    with _opened(file, allow_missing) as (path, blocks):
+        response = make(path, paths, new=new, passphrase=passphrase, blocks=blocks)
     result(response, lambda: _restored(response))
+
+
+@contextlib.contextmanager
+def _opened(source: str, allow_missing: bool) -> Iterator[tuple[Path, BlockSource | None]]:
+    """A backup's snapshot as a local file, and its blocks if it has them."""
+    import asyncio
+    import tempfile
+
+    from idunno.base.os_errors import naming
+    from idunno.client.admin.archive import find_archive, open_archive
+    from idunno.client.connection.locate import expanded
+    from idunno.node.admin.restore_blocks import BlockSource
+
+    found = find_archive(os.path.expanduser(source))
+    if found is None:
+        yield expanded(source), None
+        return
+    where, name = found
+    archive = asyncio.run(open_archive(where))
+    with tempfile.TemporaryDirectory(prefix="idunno-") as folder, render.bar("restore", in_bytes=True) as bar:
+        path = Path(folder, "snapshot")
+        with naming(path), open(path, "wb") as file:
+            url = asyncio.run(archive.download_snapshot(name, file))
+        yield path, BlockSource(url, archive.read_block, archive.block_url, allow_missing, bar)
 
 
 def _new_node(listen: str | None, name: str | None) -> NodeConfig | None:
@@ -272,10 +319,19 @@ def _restored(response: dict[str, Any]) -> None:
     files = render.counted(response["files"], "file")
     click.echo(f"cluster {response['cluster']} holds {files}, as of {was['time']} in {was['cluster'][:8]}")
     click.echo(response["token"])
-    note("the token lets nodes in: `idunno join ADDRESS --token TOKEN --dir DIR --adopt` brings blocks of old nodes")
+    if "backup" in response:
+        note(f"restored {render.size(response['block_bytes'])} of contents from {response['backup']}")
+        note("start the cluster; the token lets more nodes in: `idunno join ADDRESS --token TOKEN --dir DIR`")
+    else:
+        note(
+            "the token lets nodes in: `idunno join ADDRESS --token TOKEN --dir DIR --adopt` brings blocks of old nodes"
+        )
     if response["jobs_cancelled"]:
         note(f"cancelled: {render.counted(response['jobs_cancelled'], 'unfinished job')}")
-    _lost(response["versions_lost"], response["lost"])
+    for row in response.get("blocks_lost", [])[:SHOWN_MAX]:
+        note(f"{row['block']} is {row['fault']}")
+    if response["versions_lost"]:
+        _lost(response["versions_lost"], response["lost"])
 
 
 @command("dump", section=Section.CLUSTER, brief="state for a bug report", example="idunno dump report.zip")

@@ -1,4 +1,4 @@
-# `snapshot`: writes a cluster's metadata to a file.
+# `snapshot`: writes a cluster's metadata to a file, or with all blocks to an archive (archive.py).
 #
 # Rule 1: the file is written atomically, and no other user may read it (0600).
 # Rule 2: keys are encrypted in this process. The passphrase never leaves it, and the keys never
@@ -11,24 +11,35 @@ import asyncio
 import contextlib
 import os
 import secrets
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, TYPE_CHECKING, Final
 
 import msgspec
 
-from idunno.base.errors import Corrupt, DecodeError, IdunnoError, InvalidArgument, Unavailable
+from idunno.base.disk import Buffer
+from idunno.base.errors import Corrupt, DecodeError, IdunnoError, InvalidArgument, NotFound, Unavailable
+from idunno.base.ids import BlockId
 from idunno.base.os_errors import naming
 from idunno.base.structs import AsDataclass
-from idunno.client.connection.base import Base
-from idunno.client.files.local_files import replacing
+from idunno.client.connection.base import TRANSFER_S, Base, Deadline
+from idunno.client.files.local_files import in_thread, replacing
+from idunno.client.files.transfer import Progress
+from idunno.connectors.registry import scheme_of
 from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
+from idunno.coordinator.state_machine.schema.records import Block
 from idunno.wire.calls import Item, Stream
+
+if TYPE_CHECKING:
+    from idunno.client.admin.archive import Archive
 
 SNAPSHOT_S: Final = 3_600.0
 SILENCE_S: Final = 300.0
 """A node that sends nothing for this long has stalled. Shorter pauses are normal: it fetches small
 files from other nodes, which takes up to 30 s each."""
+SNAPSHOTS_MAX: Final = 5
+"""For one backup. Each further one needs only the blocks that came since the last."""
 
 
 @contextlib.contextmanager
@@ -53,29 +64,120 @@ class Snapshot(msgspec.Struct, AsDataclass, frozen=True):
     size: int
     keys: bool
     smalls_missing: int
+    location: str = ""
+    """What `idunno restore` takes."""
+    blocks: int = 0
+    """How many blocks the backup holds. This and the next two are 0 without file contents."""
+    block_bytes: int = 0
+    copied_bytes: int = 0
+    """The part of `block_bytes` that no earlier backup had stored."""
+
+
+class _Unreadable(Exception):
+    """The cluster does not give a block."""
+
+    def __init__(self, block: BlockId, error: IdunnoError) -> None:
+        self.block, self.error = block, error
 
 
 class Backups(Base):
-    async def snapshot(self, target: str | os.PathLike[str], *, passphrase: str | None = None) -> Snapshot:
-        """Back up the cluster's metadata to the local file `target`, for `idunno restore`.
+    async def snapshot(
+        self,
+        target: str | os.PathLike[str],
+        *,
+        passphrase: str | None = None,
+        with_files: bool = False,
+        progress: Progress | None = None,
+    ) -> Snapshot:
+        """Back up the cluster to `target`, for `idunno restore`.
 
-        It includes the contents of files of up to 4 KiB. With a `passphrase` it also includes the
-        cluster's keys, encrypted. The cluster is not changed. Raises PermissionDenied,
-        InvalidArgument, NoQuorum, OSError.
+        A local file gets the metadata and the contents of files of up to 4 KiB.
+        `s3://BUCKET/PREFIX`, or a folder if `with_files` is set, gets the contents of all files
+        too. Only those that it lacks are copied; `progress(done, total)` gets their bytes. With
+        a `passphrase` the backup includes the cluster's keys, encrypted. The cluster is not
+        changed. Raises PermissionDenied, InvalidArgument, NoQuorum, Unavailable, OSError.
 
         >>> await cluster.snapshot("backup.idunno", passphrase="correct horse battery")
+        >>> await cluster.snapshot("s3://backups/idunno")
         """
         if passphrase is not None:
             from idunno.coordinator.backup_file import check_passphrase
 
             check_passphrase(passphrase)
         try:
+            if with_files or scheme_of(target):
+                from idunno.client.admin.archive import open_archive
+
+                archive = await open_archive(target)
+                with tempfile.TemporaryDirectory(prefix="idunno-") as folder:
+                    return await self._back_up(archive, Path(folder, "snapshot"), passphrase, progress)
+            if os.path.isdir(target):  # noqa: ASYNC240 (one stat)
+                raise InvalidArgument(
+                    f"{target} is a folder: name the file to write, or back up all contents with "
+                    "`idunno snapshot FOLDER --with-files` (with_files=True)"
+                )
             with private(target) as file:
-                return await self._write_snapshot(file, passphrase)
+                return msgspec.structs.replace(await self._write_snapshot(file, passphrase), location=os.fspath(target))
         except IdunnoError as error:
             if not error.may_have_happened:
                 raise
-            raise Unavailable(f"the snapshot was cut off: {error}; nothing was written, try again") from error
+            raise Unavailable(f"the snapshot was cut off: {error}; no backup was made, try again") from error
+
+    async def _back_up(
+        self, archive: Archive, path: Path, passphrase: str | None, progress: Progress | None
+    ) -> Snapshot:
+        """Take a snapshot to `path`, and add its blocks and then itself to the archive."""
+        from idunno.coordinator.backup_contents import contents_of, users_of
+        from idunno.sdfs.client.many_blocks import move_all
+
+        deadline, copied = self._deadline(TRANSFER_S), dict[BlockId, int]()
+
+        async def copy(block: Block) -> None:
+            await archive.add_block(block.block, await self._read_block(block, deadline))
+            copied[block.block] = block.size
+            deadline.renew_default()
+
+        failed: _Unreadable | None = None
+        for _ in range(SNAPSHOTS_MAX):
+            with private(path) as file:
+                taken = await self._write_snapshot(file, passphrase)
+            blocks, lost = await in_thread(contents_of, path)
+            if failed is not None and failed.block in blocks:
+                lost.add(failed.block)
+            if lost:
+                raise Unavailable(
+                    f"no backup was made, because no node gives the content of {await in_thread(users_of, path, lost)}: "
+                    "start the nodes that are down (see `idunno repair`), or delete what is lost and run "
+                    "`idunno trash empty`"
+                ) from (failed and failed.error)
+            try:
+                await move_all(await archive.lacking(blocks), copy, progress)
+            except _Unreadable as error:
+                failed = error  # the next snapshot shows whether it was deleted meanwhile
+                continue
+            return msgspec.structs.replace(
+                taken,
+                location=await archive.add_snapshot(path, taken.cluster, taken.index),
+                blocks=len(blocks),
+                block_bytes=sum(blocks.values()),
+                copied_bytes=sum(size for block, size in copied.items() if block in blocks),
+            )
+        raise Unavailable(
+            f"no backup was made, because files were deleted before they were copied, {SNAPSHOTS_MAX} times: "
+            "try again, which keeps what was copied"
+        )
+
+    async def _read_block(self, block: Block, deadline: Deadline) -> bytes:
+        pieces = []
+
+        async def keep(offset: int, content: Buffer) -> None:
+            pieces.append(bytes(content))
+
+        try:
+            await self._file_client.fetch([block], keep, what="the backup", timeout_s=deadline.left_s("the backup"))
+        except (Unavailable, NotFound, Corrupt) as error:
+            raise _Unreadable(block.block, error) from error
+        return pieces[0]
 
     async def _write_snapshot(self, file: IO[bytes], passphrase: str | None) -> Snapshot:
         from idunno.coordinator import backup_file as b

@@ -7,6 +7,8 @@
 #         recovery: all or none, and a restore that was interrupted by a crash is finished by the
 #         next run.
 # Rule 3: the new cluster has an identity of its own, even when the backup's users may use it.
+# Rule 4: a backup's blocks are on the disks before the switch begins, so a cluster that can start
+#         is restored completely.
 from __future__ import annotations
 
 import asyncio
@@ -22,6 +24,7 @@ from idunno.base.ids import BlockId, check_file_name, check_label
 from idunno.base.times import iso_time
 from idunno.base.version import VERSION
 from idunno.coordinator import backup_file as b
+from idunno.coordinator.backup_contents import NAMED_MAX, contents_of, users_of
 from idunno.coordinator.refounding import what_is_there
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -29,8 +32,9 @@ from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.node.admin import identity_switch, new_cluster
 from idunno.node.admin.new_cluster import Authority, Founder
 from idunno.node.admin.recover import ROWS_SHOWN_MAX, examine, finished, locked, lost_versions
+from idunno.node.admin.restore_blocks import BlockSource, fill
 from idunno.node.admin.survivors import add_smalls, blocks_of, small_missing, small_wanted
-from idunno.node.directory.config import NodeConfig
+from idunno.node.directory.config import NodeConfig, load_config
 from idunno.node.directory.identity import FOLDERS, IDENTITY_FILE, UP_FILE, new_node_id
 from idunno.sdfs.core.block_id import check_block_id
 
@@ -45,13 +49,13 @@ class Backup:
     smalls: set[BlockId] = field(default_factory=set)
 
 
-def read_backup(path: Path, passphrase: str | None) -> Backup:
-    """Read and check a whole backup.
+def read_backup(path: Path, passphrase: str | None, what: str = "") -> Backup:
+    """Read and check a whole backup. Messages call it `what`, or by its path.
 
     Raises Corrupt, Incompatible, Unauthenticated (a wrong passphrase), InvalidArgument (the backup
     has no keys), OSError.
     """
-    what = str(path)
+    what = what or str(path)
     head, authority, smalls = None, None, set[BlockId]()
     reader = snapshots.Reader()
     try:
@@ -114,16 +118,18 @@ def restore(
     *,
     new: NodeConfig | None = None,
     passphrase: str | None = None,
+    blocks: BlockSource | None = None,
     step: identity_switch.Step = identity_switch.quiet,
 ) -> dict[str, Any]:
     """Restore the backup at `path` into the directories of stopped nodes.
 
     They must be all nodes of their cluster. With `new`, one directory is given, and becomes the
-    first node of a new cluster. Do not call this in an event loop.
+    first node of a new cluster. `blocks`: of a backup with file contents. Do not call this in an
+    event loop.
 
     Returns {restored, cluster, nodes, token, from, files, versions_lost, lost, jobs_cancelled,
-    users, aside}.
-    Raises Conflict, and what read_backup raises.
+    users, aside}, and with `blocks` also {backup, block_bytes, blocks_lost}.
+    Raises Conflict, and what read_backup and `fill` raise.
     """
     if new is not None:
         (directory,) = directories
@@ -135,9 +141,26 @@ def restore(
         if begun is not None:
             new_cluster.carry_out(begun.directories, step)
             return {"restored": True, **finished(begun)}
-        backup = read_backup(path, passphrase)
+        backup = read_backup(path, passphrase, blocks.backup if blocks is not None else "")
         founders, term = _founders(directories, new)
-        return _carry_out(path, backup, founders, term, step)
+        filled = _fill(path, founders, blocks) if blocks is not None else {}
+        return _carry_out(path, backup, founders, term, step) | filled
+
+
+def _fill(path: Path, founders: list[Founder], source: BlockSource) -> dict[str, Any]:
+    """Raises Corrupt if blocks are missing or corrupt, unless that is allowed."""
+    sizes = contents_of(path).blocks
+    nodes = {founder.directory: founder.config or load_config(founder.directory) for founder in founders}
+    faults = asyncio.run(fill(nodes, sizes, source))
+    if faults and not source.allow_missing:
+        named = ", ".join(f"{source.url_of(block)} is {faults[block]}" for block in sorted(faults)[:NAMED_MAX])
+        raise Corrupt(
+            f"the backup lacks {len(faults):,} of its {len(sizes):,} blocks, which {users_of(path, faults)} "
+            f"need: {named}; name another backup, or give --allow-missing to restore the rest"
+        )
+    lost = [{"block": source.url_of(block), "fault": faults[block]} for block in sorted(faults)[:ROWS_SHOWN_MAX]]
+    size = sum(size for block, size in sizes.items() if block not in faults)
+    return {"backup": source.backup, "block_bytes": size, "blocks_lost": lost}
 
 
 def _check_given(directories: Sequence[Path]) -> None:
