@@ -1,4 +1,4 @@
-# What a node's environment holds for a broker: IDUNNO_KAFKA_PASSWORD, IDUNNO_REDIS_PASSWORD and more.
+# A broker's settings in a node's environment: IDUNNO_KAFKA_PASSWORD, IDUNNO_REDIS_PASSWORD etc.
 from __future__ import annotations
 
 import os
