@@ -35,10 +35,12 @@ class Connector(NamedTuple):
         return importlib.import_module(f"idunno.connectors.{self.name}.client")
 
 
+_S3: Final = Connector("s3", "obstore")
 _POSTGRES: Final = Connector("postgres", "adbc_driver_postgresql", is_database=True)
 _REDIS: Final = Connector("redis", "redis", is_broker=True)
 CONNECTORS: Final = {
-    "s3": Connector("s3", "obstore"),
+    "s3": _S3,
+    "s3a": _S3,  # as Spark writes it
     "postgresql": _POSTGRES,
     "postgres": _POSTGRES,
     "kafka": Connector("kafka", "confluent_kafka", is_broker=True),

@@ -101,14 +101,15 @@ def infer(
     async def submit(cluster: Cluster) -> Job:
         if isinstance(target, Target):
             await target.check(source=source, keep=None if keep_all else keep)
-        with render.bar(f"{source.name if source else data[0]}: sending", in_bytes=True) as sent:
+        name = source.name if source else data[0]
+        with render.bar(f"{name}: {'reading' if source else 'sending'}", in_bytes=True) as bar:
             return await cluster.infer(
                 model,
                 given,
                 batch_size=batch_size or 0,
-                sent=sent,
+                sent=bar.phase(f"{name}: sending") if bar else None,
                 query=query,
-                received=sent,
+                received=bar,
                 keep=keep,
                 keep_all=keep_all,
                 column=column,
@@ -216,8 +217,8 @@ async def _write_results(cluster: Cluster, job: str, output: Output | Target, ke
             with render.bar(f"{output.name}: writing", in_bytes=not output.table) as bar:
                 await output.write(Results(cluster, job, keep=keep, warn=note), bar)
         except (IdunnoError, OSError):
-            table = f" --table {shlex.quote(output.table)}" if output.table else ""
-            again = f"idunno results {job} --output {'URL' if table else shlex.quote(output.name)}{table}"
+            to = f"URL --table {shlex.quote(output.table)}" if output.table else shlex.quote(output.name)
+            again = f"idunno results {job} --output {to}"
             note(f"job {job} is finished and its results are kept: `{again}` writes them without a new job")
             raise
         return

@@ -100,9 +100,9 @@ def deploy(
     or TorchServe. A .toml file of the same name adds settings. example:echo, example:iris and
     example:diabetes are built in.
 
-    PATH may also be hf:ORG/NAME[@REVISION], a model on the Hugging Face Hub, or a folder that
-    save_pretrained has written. With openai:URL[,URL...], an admin deploys OpenAI-compatible
-    servers that already run, such as vLLM or Ollama.
+    PATH may also be s3://BUCKET/KEY, hf:ORG/NAME[@REVISION] for a model on the Hugging Face Hub, or
+    a folder that save_pretrained has written. With openai:URL[,URL...], an admin deploys
+    OpenAI-compatible servers that already run, such as vLLM or Ollama.
 
     Before a new version serves, it answers a sample of the serving version's recent rows.
     """

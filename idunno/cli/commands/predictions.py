@@ -23,6 +23,7 @@ from idunno.cli.common.table_options import (
     output_option,
     param_option,
 )
+from idunno.connectors.registry import connector_of, scheme_of, without_secrets
 
 if TYPE_CHECKING:
     from idunno.client.serving.predictions import Prediction
@@ -56,6 +57,8 @@ def predict(
     If the model streams and there is one input, its chunks are printed as they arrive.
     """
     given, chunks = _given(data), ChunkPrinter()
+    if scheme_of(output):
+        raise usage("predict writes only local files: use `idunno infer` to write to a URL")
     target = chosen_output(output, format, no_escape_formulas, [one for one in data if os.path.exists(one)])
     if target is not None and target.name == STREAM and not target.is_table:
         target = None  # that is the default
@@ -114,6 +117,11 @@ def _given(data: tuple[str, ...]) -> Any:
         try:
             values.append(json.loads(one))
         except ValueError:
+            if connector_of(one) is not None or (scheme_of(one) and kind_of_name(one) is not None):
+                raise usage(
+                    f"predict does not read {without_secrets(one)}: use `idunno infer`, or to send it as text, write it "
+                    "as JSON: '\"TEXT\"'"
+                ) from None
             if kind_of_name(one) is not None:
                 raise usage(f"there is no file {one}; to send it as text, write it as JSON: '\"TEXT\"'") from None
             values.append(one)

@@ -15,6 +15,8 @@ from idunno.client.tables.formats import JSON_LINES, format_of
 from idunno.connectors.registry import connector_of, scheme_of, without_secrets
 
 if TYPE_CHECKING:
+    from tempfile import TemporaryDirectory
+
     from idunno.client.connection.base import Deadline
     from idunno.client.jobs.saving import Results
     from idunno.models.options import Options
@@ -22,6 +24,9 @@ if TYPE_CHECKING:
 
 Progress: TypeAlias = Callable[[int, int], None]
 """Gets what is done and the total, which is 0 if it is not known. Call it on the event loop."""
+Input: TypeAlias = "tuple[IO[bytes], str] | TemporaryDirectory[str]"
+"""A temporary file at its beginning with its kind (inputs/common/detection.py), or a folder whose
+files are the rows. The caller closes it."""
 
 
 class JobConnector(Protocol):
@@ -32,9 +37,8 @@ class JobConnector(Protocol):
     server.
     """
 
-    async def open_input(self, source: Source, *, any_files: bool) -> tuple[IO[bytes], str]:
-        """The whole input as a temporary file at its beginning, which the caller closes, and its
-        kind (inputs/common/detection.py). `any_files`: the model takes files of any format."""
+    async def open_input(self, source: Source, *, any_files: bool) -> Input:
+        """The whole input. `any_files`: the model takes files of any format."""
 
     async def check_target(self, target: Target, *, source: Source | None, keep: Sequence[str] | None) -> None:
         """Raise now what `write_results` would raise after the job, as far as that can be known.
@@ -69,7 +73,7 @@ class Source(_Remote):
     options: Options | None = None
     """These tell a database which columns the model gets, and which are only kept."""
 
-    async def open(self, *, any_files: bool, deadline: Deadline) -> tuple[IO[bytes], str]:
+    async def open(self, *, any_files: bool, deadline: Deadline) -> Input:
         import asyncio
 
         what = f"reading {self.name}"

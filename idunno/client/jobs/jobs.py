@@ -16,6 +16,7 @@ import msgspec
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
 from idunno.client.connection.base import TRANSFER_S, Deadline, new_request
 from idunno.client.files.local_files import find_same_file, in_thread
+from idunno.client.files.remote import local_copy
 from idunno.client.files.sources import local_path
 from idunno.client.jobs.connectors import Source, source_of, target_of
 from idunno.client.jobs.control import input_name
@@ -242,8 +243,11 @@ class Jobs(Saving):
         """The input as a file, its kind, and the options for reading that."""
         if isinstance(data, Source):
             data = replace(data, signature=await self._stored_signature(serving, deadline), options=chosen)
-            file, kind = await data.open(any_files=await self._takes_files(serving, deadline), deadline=deadline)
-            return file, kind, chosen
+            opened = await data.open(any_files=await self._takes_files(serving, deadline), deadline=deadline)
+            if isinstance(opened, tuple):
+                return *opened, chosen
+            with local_copy(data.name, opened) as folder:
+                return await self._open_input(serving, folder, chosen, deadline)
         is_path = isinstance(data, (str, os.PathLike))
         if is_path and not await asyncio.to_thread(os.path.isdir, data):
             any_files = await self._takes_files(serving, deadline)

@@ -31,7 +31,7 @@ class ModelEntry(msgspec.Struct, frozen=True):
     """The keys are the options of `idunno deploy`."""
 
     path: str = ""
-    """Relative to the file, or "hf:ORG/NAME". "": it is deployed already, and keeps its files."""
+    """Relative to the file, "hf:ORG/NAME" or an S3 URL. "": it is deployed, and keeps its files."""
     api: str = ""
     workers: _Count = 0
     batch_size: _Count = 0

@@ -25,6 +25,7 @@ from idunno.base.structs import AsDataclass
 from idunno.base.toml_writer import toml_value
 from idunno.client.connection.base import log
 from idunno.client.files.local_files import in_thread, replacing_aside
+from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
 from idunno.client.files.transfer import sink_of
 from idunno.client.hub.downloads import STALL_S, pin
 from idunno.client.hub.sources import PREFIX, source_of
@@ -216,11 +217,17 @@ class Declarations(Applications):
             if (before.source, before.choices) != (str(source), choices):  # else the hub is not needed
                 source = await pin(source, choices, self._deadline(STALL_S).total_s, log.warning)
             return str(source), (before.source, before.choices) == (str(source), choices)
+        if is_in_bucket(entry.path):
+            async with fetched_model(entry.path, entry.api, choices, None) as found:
+                return entry.path, await self._is_version(found, stored)
+        check_local(entry.path)
         path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
-        found = await asyncio.to_thread(find_model, path, entry.api, choices)
+        return path, await self._is_version(await asyncio.to_thread(find_model, path, entry.api, choices), stored)
+
+    async def _is_version(self, found: FoundModel, stored: StoredModel | None) -> bool:
         if found.conversion is not None:
-            return path, await self._origin(stored) == found.origin()
-        return path, stored is not None and await asyncio.to_thread(_is_stored, found, stored)
+            return await self._origin(stored) == found.origin()
+        return stored is not None and await asyncio.to_thread(_is_stored, found, stored)
 
     async def _origin(self, stored: StoredModel | None) -> Origin:
         content = await self._stored_bytes(stored, ENTRY) if stored is not None else b""

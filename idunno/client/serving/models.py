@@ -5,12 +5,13 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, InvalidArgument, ModelFailed
 from idunno.base.ids import check_label
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
+from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
 from idunno.client.hub.downloads import STALL_S, download
 from idunno.client.hub.sources import source_of, suggestion
 from idunno.client.serving.conversions import Conversions
@@ -95,6 +96,8 @@ class Models(Conversions):
         files do not, `quantize` chooses smaller weights, such as "int8" or "Q4_K_M", and `options`
         are settings of its kind.
 
+        The string "s3://BUCKET/KEY" names a file or a prefix, which this machine downloads too.
+
         With "openai:URL[,URL...]", an admin deploys OpenAI-compatible servers that already run: see
         `idunno docs own-servers`.
 
@@ -110,7 +113,7 @@ class Models(Conversions):
         `downloaded(done, total)` and `sent(done, total)` are called with bytes, `progress` on every
         state change, and `told` with notices about the model, which are logged by default. Raises
         InvalidArgument, OSError, ModelFailed (with each worker's reason), DeadlineExceeded (it may
-        still succeed); for the hub also NotFound, PermissionDenied, Unavailable and Exhausted.
+        still succeed); for a download also NotFound, PermissionDenied, Unavailable and Exhausted.
 
         >>> await cluster.deploy("digits", "digits.onnx")
         """
@@ -119,14 +122,18 @@ class Models(Conversions):
             raise InvalidArgument("a version is either a canary or a shadow: choose one")
         choices = Choices.of(task, quantize, options or {})
         report = told or log.warning
-        found = await self._find(path, api, choices, report, downloaded)
-        deadline = self._deadline(DEPLOY_S)
-        for text in found.notes:
-            report(text)
-        if len(found.local) > 1:
-            (told or log.info)(f"{path} is sent as {found.listed()}")
-        request = new_request()
-        files = await self._put_model(model, request, found, deadline, sent)
+        async with AsyncExitStack() as copies:
+            if is_in_bucket(path):
+                found = await copies.enter_async_context(fetched_model(str(path), api, choices, downloaded))
+            else:
+                found = await self._find(path, api, choices, report, downloaded)
+            deadline = self._deadline(DEPLOY_S)
+            for text in found.notes:
+                report(text)
+            if len(found.local) > 1:
+                (told or log.info)(f"{path} is sent as {found.listed()}")
+            request = new_request()
+            files = await self._put_model(model, request, found, deadline, sent)
         if found.conversion is not None:
             files = await self._convert(model, found.conversion, files, told or log.info)
             deadline.renew_default()
@@ -192,6 +199,7 @@ class Models(Conversions):
         if upstream.is_source(path):
             return servers(str(path), api, choices)
         if (source := source_of(path)) is None:
+            check_local(path)
             try:
                 return await asyncio.to_thread(find_model, example_or_path(path), api, choices)
             except FileNotFoundError as error:

@@ -29,6 +29,7 @@ from idunno.client.serving.job_input import stored_name
 from idunno.client.serving.pieces import may_split, row_count, rows_of
 from idunno.client.serving.python_input import index_of, open_path, open_value, takes_text
 from idunno.client.tables.formats import new_table
+from idunno.connectors.registry import scheme_of, without_secrets
 from idunno.inputs.common.detection import kind_of_name
 from idunno.models import options
 from idunno.models.openai import CHAT
@@ -283,9 +284,14 @@ class Predictions(Applications):
             raise InvalidArgument(f"{data} is stored in the cluster: use `infer` for it, or fetch it first")
         if _is_json(data):
             return msgspec.json.encode(data), "json"
-        if isinstance(data, (str, os.PathLike)) and kind_of_name(os.fspath(data)) is not None:
+        is_file = isinstance(data, (str, os.PathLike)) and kind_of_name(os.fspath(data)) is not None
+        if is_file and not scheme_of(data):
             return await asyncio.to_thread(_read, *await asyncio.to_thread(open_path, Path(data)))
         _, signature = await self._first_model(model, deadline)
+        if scheme_of(data) and (is_file or signature is None or not takes_text(signature)):
+            raise InvalidArgument(
+                f"predict does not read {without_secrets(data)}: use `infer`, or to send it as text, give it in a list"
+            )
         return await asyncio.to_thread(_encoded, data, signature, chosen)
 
     async def _first_model(self, name: str, deadline: Deadline) -> tuple[ModelInfo, Signature | None]:

@@ -74,14 +74,18 @@ def _is_harmless(text: Any) -> bool:
     return True
 
 
-def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> None:
-    """Raises InvalidArgument."""
+def parquet_writer(file: IO[bytes], schema: Any) -> Any:
     import pyarrow.parquet
 
     # Searching numbers for repetitions would take most of the time.
     repeating = [field.name for field in schema if not cells.is_number(field.type)]
+    return pyarrow.parquet.ParquetWriter(file, schema, use_dictionary=repeating)
+
+
+def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> None:
+    """Raises InvalidArgument."""
     try:
-        with pyarrow.parquet.ParquetWriter(file, schema, use_dictionary=repeating) as writer:
+        with parquet_writer(file, schema) as writer:
             for group in in_groups(batches):
                 writer.write_table(pa.Table.from_batches(group))
     except pa.ArrowNotImplementedError as error:

@@ -62,7 +62,7 @@ class Columnar:
                     # The index has no row counts, so one column is decompressed to count them.
                     first = pyarrow.ipc.open_file(content, options=pyarrow.ipc.IpcReadOptions(included_fields=[0]))
                     sizes = [first.get_batch(position).num_rows for position in range(first.num_record_batches)]
-            index, self._metadata = _index_columns(schema), _without_index(schema)
+            index, self._metadata = index_columns(schema), _without_index(schema)
         self._starts = [0, *accumulate(sizes)]
         if not self.count():
             raise InvalidArgument("the input has no rows")
@@ -111,9 +111,7 @@ class Columnar:
                 batch.validate(full=True)  # its offsets may point anywhere
                 yield batch
                 continue
-            group = self._parquet.metadata.row_group(number)
-            rows = max(1, min(BATCH_ROWS, BATCH_BYTES * group.num_rows // max(1, group.total_byte_size)))
-            yield from self._parquet.iter_batches(rows, [number], self._columns, use_threads=False)
+            yield from batches_of_group(self._parquet, number, self._columns)
 
     def _table(self, first: int, last: int) -> Any:
         import pyarrow
@@ -159,6 +157,13 @@ class Columnar:
         self._file.close()
 
 
+def batches_of_group(parquet: Any, number: int, columns: list[str] | None) -> Iterator[Any]:
+    """One row group of a ParquetFile, in batches of bounded size."""
+    group = parquet.metadata.row_group(number)
+    rows = max(1, min(BATCH_ROWS, BATCH_BYTES * group.num_rows // max(1, group.total_byte_size)))
+    yield from parquet.iter_batches(rows, [number], columns, use_threads=False)
+
+
 def _with_integers(row: dict[str, object]) -> dict[str, object]:
     """pandas turns integers into floats if one is missing: as text, 3.0 is 3, and NaN is none."""
     floats = {name: cell for name, cell in row.items() if isinstance(cell, float) and not abs(cell) >= 2**53}
@@ -196,7 +201,7 @@ def _read_stream(reader: Any) -> tuple[Any, list[Any]]:
     return reader.schema, batches
 
 
-def _index_columns(schema: Any) -> set[str]:
+def index_columns(schema: Any) -> set[str]:
     """The columns that are pandas' index."""
     found = (schema.pandas_metadata or {}).get("index_columns", [])
     return {name for name in found if isinstance(name, str) and name.startswith("__index_level_")}

@@ -68,8 +68,8 @@ def _only_model(folder: Path) -> Path | None:
     return None
 
 
-def _with_what_it_names(model: Path, toml: Path) -> list[ModelFile]:
-    """The model, its data files, its model.toml if there is one, and the files that it names."""
+def external_data(model: Path) -> list[str]:
+    """The names of the files that hold its weights. Raises InvalidArgument."""
     if model.stat().st_size == 0:
         raise InvalidArgument(f"{model} is empty (0 bytes): give a .onnx model")
     with (
@@ -77,7 +77,12 @@ def _with_what_it_names(model: Path, toml: Path) -> list[ModelFile]:
         mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
         memoryview(content) as view,  # released first, also after an error, or the mmap cannot be closed
     ):
-        data = data_files(view)
+        return list(data_files(view))
+
+
+def _with_what_it_names(model: Path, toml: Path) -> list[ModelFile]:
+    """The model, its data files, its model.toml if there is one, and the files that it names."""
+    data = external_data(model)
     missing = [name for name in data if not (model.parent / name).is_file()]
     if missing:
         names = ", ".join(missing[:5]) + (f" and {len(missing) - 5} more" if len(missing) > 5 else "")

@@ -80,10 +80,10 @@ def _sibling_files(module: Path) -> Iterator[ModelFile]:
         path = folder / name
         yield from files_in(path, f"{name}/") if path.is_dir() else [model_file(path, name)]
         if path.suffix == ".py":
-            wanted += sorted(set(_path_candidates(parsed(path))) & there - set(wanted))
+            wanted += sorted(set(path_candidates(parsed(path))) & there - set(wanted))
 
 
-def _path_candidates(tree: ast.Module) -> Iterator[str]:
+def path_candidates(tree: ast.Module) -> Iterator[str]:
     """Names in a module that could be files or folders beside it."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):

@@ -22,6 +22,10 @@ from idunno.connectors.s3.client.settings import ANONYMOUS, Settings, find_setti
 CONNECT_S: Final = 5.0
 REQUEST_S: Final = 120.0
 """For one request with its body. So keep each to some megabytes: 8 MiB need 70 kB/s."""
+SILENCE_S: Final = 15.0
+"""Without a byte of the response. It would also count the time in which a body is sent."""
+READ_S: Final = 900.0
+"""For a response that keeps arriving."""
 RETRY_S: Final = 20.0
 """How long a failing request is repeated. It is enough for a server to restart."""
 
@@ -106,23 +110,25 @@ def split_url(url: str) -> tuple[str, str]:
     return name, key
 
 
-def open_bucket(url: str) -> Bucket:
+def open_bucket(url: str, *, reads_only: bool = False) -> Bucket:
     """Sends nothing to the bucket, but may block for a moment while it looks for credentials.
-    Raises InvalidArgument."""
+    `reads_only`: no request has a large body, so SILENCE_S applies. Raises InvalidArgument."""
     name, key = split_url(url)
     settings = find_settings(os.environ)
     config: Any = {"region": settings.region, **settings.credentials}
     if settings.endpoint:
         config |= {"endpoint": settings.endpoint, "aws_endpoint_url_s3": settings.endpoint}
+    options: Any = {
+        "allow_http": settings.endpoint.startswith("http://"),
+        "connect_timeout": timedelta(seconds=CONNECT_S),
+        "timeout": timedelta(seconds=READ_S if reads_only else REQUEST_S),
+        **({"read_timeout": timedelta(seconds=SILENCE_S)} if reads_only else {}),
+    }
     try:
         store = S3Store(
             name,
             config=config,
-            client_options={
-                "allow_http": settings.endpoint.startswith("http://"),
-                "connect_timeout": timedelta(seconds=CONNECT_S),
-                "timeout": timedelta(seconds=REQUEST_S),
-            },
+            client_options=options,
             retry_config={
                 "max_retries": 100,
                 "retry_timeout": timedelta(seconds=RETRY_S),

@@ -1,0 +1,49 @@
+# Temporary copies of what is in an object store.
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import replace
+from pathlib import Path
+
+from idunno.base.errors import InvalidArgument
+from idunno.client.files.transfer import Progress
+from idunno.connectors.registry import connector_of, scheme_of
+from idunno.models.kinds import FoundModel, find_model
+from idunno.models.kinds.repositories import Choices
+
+
+@contextmanager
+def local_copy(url: str, folder: tempfile.TemporaryDirectory[str] | None = None) -> Iterator[Path]:
+    """A folder that stands for `url`, also in the block's errors. It is deleted after the block."""
+    with folder or tempfile.TemporaryDirectory(prefix="idunno-") as name:
+        try:
+            yield Path(name)
+        except InvalidArgument as error:
+            raise InvalidArgument(str(error).replace(name, url.rstrip("/"))) from None
+
+
+def is_in_bucket(path: object) -> bool:
+    """Only a `str` can be. A gateway and a watched folder deploy a `Path`, so no user can make a
+    node connect."""
+    connector = connector_of(path)
+    return connector is not None and not connector.is_broker and not connector.is_database
+
+
+def check_local(path: object) -> None:
+    """Raises InvalidArgument for the URL of a place from which no model can be deployed."""
+    if (scheme := scheme_of(path)) not in ("", "http", "https"):  # for these, the deploy has a hint
+        raise InvalidArgument(f"a model cannot be deployed from {scheme}://: give a local path, s3:// or hf:ORG/NAME")
+
+
+@asynccontextmanager
+async def fetched_model(url: str, api: str, choices: Choices, progress: Progress | None) -> AsyncIterator[FoundModel]:
+    """The model in a bucket. Its files exist until the block ends."""
+    connector, bucket = connector_of(url), "/".join(url.split("/")[:3])
+    assert connector is not None
+    with local_copy(bucket) as folder:
+        path = await connector.load().fetch_model(url, folder, progress)
+        found = await asyncio.to_thread(find_model, path, api, choices)
+        yield replace(found, notes=[note.replace(str(folder), bucket) for note in found.notes])

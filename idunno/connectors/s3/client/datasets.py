@@ -1,0 +1,127 @@
+# A table in many objects, as Spark, Hive, Athena, Dask and Polars write it.
+#
+# Rule 1: what could be misread is refused: parts of several formats, a table that is still being
+#         written, and one whose log decides which files count.
+# Rule 2: the order depends only on the names.
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple, TypeAlias
+from urllib.parse import unquote
+
+from idunno.base.errors import InvalidArgument, NotReady
+from idunno.inputs.common.detection import SUFFIXES, kind_of_bytes, kind_of_name
+from idunno.models.columns import listed
+
+Value: TypeAlias = int | float | str | None
+
+NULL: Final = "__HIVE_DEFAULT_PARTITION__"
+_LOGGED: Final = {
+    "Delta Lake": re.compile(r"(^|/)_delta_log/"),
+    "Hudi": re.compile(r"(^|/)\.hoodie/"),
+    "Iceberg": re.compile(r"(^|/)metadata/[^/]*\.metadata\.json"),
+    "Spark streaming": re.compile(r"(^|/)_spark_metadata/"),
+}
+_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
+_DECIMAL: Final = re.compile(r"-?(0|[1-9][0-9]{0,8})\.(0|[0-9]{0,5}[1-9])")
+"""Other spellings, such as 007 and 1.10, would not survive as numbers."""
+
+
+class Part(NamedTuple):
+    path: Path
+    kind: str
+    partition: Mapping[str, Value]
+    """The columns that its folders name."""
+
+
+def part_names(url: str, sizes: Mapping[str, int]) -> list[str]:
+    """The objects that hold rows, with part-9 before part-10. Raises InvalidArgument, NotReady."""
+    for system, pattern in _LOGGED.items():
+        if any(map(pattern.search, sizes)):
+            raise InvalidArgument(
+                f"{url} is a {system} table, whose files may hold deleted or uncommitted rows: export it as plain Parquet"
+            )
+    if any("_temporary" in name.split("/") for name in sizes):
+        raise NotReady(f"{url} is still being written, or its writer has failed: wait, or delete its folder _temporary")
+    names = [name for name, size in sizes.items() if size and not any(map(_is_hidden, name.split("/")))]
+    if not names:
+        raise InvalidArgument(f"{url} has only empty and hidden objects: check the prefix")
+    return sorted(names, key=_natural)
+
+
+def _is_hidden(segment: str) -> bool:
+    return segment.startswith(".") or (segment.startswith("_") and "=" not in segment)
+
+
+def _natural(name: str) -> tuple[list[str | int], str]:
+    return [int(piece) if at % 2 else piece for at, piece in enumerate(re.split(r"([0-9]+)", name))], name
+
+
+def partitions(url: str, names: Sequence[str]) -> list[dict[str, Value]]:
+    """For each name, the values of its KEY=VALUE folders. Raises InvalidArgument."""
+    rows = []
+    for name in names:
+        pairs = [folder.split("=", 1) for folder in name.split("/")[:-1] if "=" in folder[1:]]
+        rows.append({unquote(key): None if value == NULL else unquote(value) for key, value in pairs})
+        if len(rows[-1]) < len(pairs):
+            raise InvalidArgument(f"the folders of {name} in {url} name a column twice: give a longer prefix")
+        if rows[-1].keys() != rows[0].keys():
+            raise InvalidArgument(
+                f"the folders of {names[0]} and {name} in {url} name different columns: give a prefix with one table"
+            )
+    types = {key: _type_of([value for row in rows if (value := row[key]) is not None]) for key in rows[0]}
+    return [{key: None if row[key] is None else kind(row[key]) for key, kind in types.items()} for row in rows]
+
+
+def _type_of(values: Sequence[str]) -> type:
+    if all(map(_INTEGER.fullmatch, values)):
+        return int
+    return float if all(map(_DECIMAL.fullmatch, values)) else str
+
+
+def kind_of_head(head: bytes) -> str | None:
+    """For an object without a known suffix, as Athena and Firehose write them."""
+    try:
+        inner = zlib.decompressobj(wbits=31).decompress(head, len(head)) if head.startswith(b"\x1f\x8b") else head
+    except zlib.error:
+        return None
+    return kind_of_bytes(head) or ("jsonl" if inner.startswith(b'{"') else None)
+
+
+def unknown_format(name: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"{name} is not an input that this version reads: use {', '.join(SUFFIXES)}, a table also with .gz"
+    )
+
+
+def common_kind(url: str, kinds: Mapping[str, str]) -> str:
+    """Of the parts with these kinds; "" for none. Raises InvalidArgument."""
+    examples = {"jsonl" if kind == "json" else kind: name for name, kind in reversed(list(kinds.items()))}
+    if len(examples) > 1:
+        raise InvalidArgument(
+            f"{url} has objects of several formats, such as {listed(sorted(examples.values()))}: give one object, or a "
+            "prefix with one table"
+        )
+    kind = next(iter(examples), "")
+    if kind not in ("", "parquet", "csv", "jsonl"):
+        raise InvalidArgument(
+            f"only Parquet, CSV and JSON Lines parts are joined into one table: give one object, such as {url}/{examples[kind]}"
+        )
+    return kind
+
+
+def parts_of(url: str, folder: Path, names: Sequence[str]) -> list[Part]:
+    """`folder` has the copies. Raises InvalidArgument."""
+    kind = common_kind(url, {name: _kind(folder / name) for name in names})
+    return [Part(folder / name, kind, values) for name, values in zip(names, partitions(url, names), strict=True)]
+
+
+def _kind(path: Path) -> str:
+    with path.open("rb") as file:
+        kind = kind_of_name(path.name) or kind_of_head(file.read(4096))
+    if kind is None:
+        raise unknown_format(str(path))
+    return kind

@@ -1,0 +1,90 @@
+# An object, or the objects under a prefix, as the input of a job.
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import Generator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import IO, Final
+
+from idunno.client.files.local_files import in_thread
+from idunno.client.files.remote import local_copy
+from idunno.client.jobs.connectors import Input, Source
+from idunno.connectors.s3.client import datasets
+from idunno.connectors.s3.client.buckets import Bucket, open_bucket
+from idunno.connectors.s3.client.downloads import Download, Object, check_unchanged, find
+from idunno.connectors.s3.client.text_parts import merge_csv, merge_json_lines
+from idunno.inputs.common.archive_names import wanted
+from idunno.inputs.common.detection import kind_of_name
+
+HEAD_BYTES: Final = 4096
+"""Enough to recognise a format, also through gzip."""
+
+
+async def open_input(source: Source, *, any_files: bool) -> Input:
+    bucket = await asyncio.to_thread(open_bucket, source.url, reads_only=True)
+    found, download = await find(bucket, source.url), Download(bucket, source.progress)
+    if isinstance(found, Object):
+        return await _one(bucket, download, found, any_files)
+    files = {name: one for name, one in found.items() if wanted(name) and not name.endswith("_SUCCESS")}
+    are_documents = all(name.lower().endswith(".txt") for name in files)
+    if files and (any_files or are_documents or await _has_images(download, files)):
+        with ExitStack() as on_error:
+            folder = tempfile.TemporaryDirectory(prefix="idunno-")
+            await download.to_folder(files, Path(on_error.enter_context(folder)))
+            await check_unchanged(bucket, found)
+            on_error.pop_all()
+        return folder
+    names = datasets.part_names(bucket.url(), {name: one.size for name, one in found.items()})
+    if len(names) == 1 and not datasets.partitions(bucket.url(), names)[0]:
+        return await _one(bucket, download, found[names[0]], any_files)
+    # Names are checked first, so that a wrong prefix is refused before it is downloaded.
+    datasets.common_kind(bucket.url(), {name: kind for name in names if (kind := kind_of_name(name))})
+    with local_copy(bucket.url()) as copies:
+        await download.to_folder({name: found[name] for name in names}, copies)
+        await check_unchanged(bucket, found)
+        return await _merged(bucket.url(), copies, names)
+
+
+async def _one(bucket: Bucket, download: Download, one: Object, any_files: bool) -> tuple[IO[bytes], str]:
+    kind = kind_of_name(one.key) or ("image" if any_files else await _kind_inside(download, one))
+    if kind is None:
+        raise datasets.unknown_format(bucket.url(one.key))
+    with ExitStack() as on_error:
+        file = on_error.enter_context(tempfile.TemporaryFile())
+        await download.to_file(one, file)
+        on_error.pop_all()
+    return file, kind
+
+
+async def _kind_inside(download: Download, one: Object) -> str | None:
+    return datasets.kind_of_head(bytes(await download.read(one, 0, min(one.size, HEAD_BYTES)))) if one.size else None
+
+
+async def _has_images(download: Download, files: dict[str, Object]) -> bool:
+    """A table of labels may lie among images, but a chart beside Parquet parts is not the input."""
+    kinds = set(map(kind_of_name, files))
+    if kinds == {None}:
+        return await _kind_inside(download, next(iter(files.values()))) == "image"
+    return "image" in kinds and "parquet" not in kinds
+
+
+async def _merged(url: str, folder: Path, names: list[str]) -> tuple[IO[bytes], str]:
+    parts = await in_thread(datasets.parts_of, url, folder, names)
+    with ExitStack() as on_error:
+        file = on_error.enter_context(tempfile.TemporaryFile())
+        with closing(await asyncio.to_thread(_merger, parts, file)) as steps:
+            while await in_thread(next, steps, False):  # in steps, so that it can be cancelled
+                pass
+        file.seek(0)
+        on_error.pop_all()
+    return file, parts[0].kind
+
+
+def _merger(parts: list[datasets.Part], file: IO[bytes]) -> Generator[bool, None, None]:
+    if parts[0].kind == "parquet":
+        from idunno.connectors.s3.client.parquet_parts import merge_parquet  # pyarrow is slow to import
+
+        return merge_parquet(parts, file)
+    return (merge_csv if parts[0].kind == "csv" else merge_json_lines)(parts, file)

@@ -1,0 +1,125 @@
+# Joins Parquet parts into one file.
+#
+# Rule 1: columns are matched by name, and all parts must have the same ones.
+# Rule 2: a column's type is widened only within its family, and only if no value changes.
+# Rule 3: memory holds one batch and one small row group, however large the parts' groups are.
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager
+from typing import IO, Any
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+
+from idunno.base.errors import InvalidArgument
+from idunno.client.tables.writers import in_groups, parquet_writer
+from idunno.connectors.s3.client.datasets import Part
+from idunno.inputs.tables.columnar import BUFFER_BYTES, batches_of_group, index_columns
+from idunno.models.columns import listed
+
+
+def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, None]:
+    """Yields after each step, and deletes each part once it is read. Raises InvalidArgument."""
+    schema, first, filled = None, parts[0], []
+    for part in parts:
+        with _opened(part) as reader:
+            if reader.metadata.num_rows:  # an empty part may have any types
+                own = _own_columns(part, reader.schema_arrow)
+                schema, first = (own, part) if schema is None else (_unified(schema, first, own, part), first)
+                filled.append(part)
+        yield True
+    if schema is None:
+        raise InvalidArgument(f"{first.path} and the other parts have no rows: check the prefix")
+    stored = schema.names
+    for key in first.partition:
+        if key not in stored:  # Polars writes it into the files too
+            schema = schema.append(pa.field(key, pa.array([part.partition[key] for part in parts]).type))
+    with parquet_writer(file, schema) as writer:
+        for group in in_groups(batch for part in filled for batch in _batches(part, stored, schema)):
+            writer.write_table(pa.Table.from_batches(group))
+            yield True
+
+
+@contextmanager
+def _opened(part: Part) -> Iterator[Any]:
+    try:
+        # As nanoseconds, Spark's timestamps would overflow after the year 2262.
+        with pq.ParquetFile(
+            part.path, buffer_size=BUFFER_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
+        ) as reader:
+            yield reader
+    except (pa.ArrowException, OSError) as error:
+        raise InvalidArgument(f"{part.path} cannot be read as a part of the table: {error}") from error
+
+
+def _own_columns(part: Part, schema: Any) -> Any:
+    if len(set(schema.names)) < len(schema.names):
+        raise InvalidArgument(f"several columns of {part.path} have the same name: give each a unique name")
+    index = index_columns(schema)  # pandas stores it for some parts only
+    pandas = {key: value for key, value in (schema.metadata or {}).items() if key == b"pandas"}
+    return pa.schema([field.with_nullable(True) for field in schema if field.name not in index], pandas)
+
+
+def _unified(schema: Any, first: Part, own: Any, part: Part) -> Any:
+    if different := sorted(set(schema.names) ^ set(own.names)):
+        raise InvalidArgument(
+            f"only one of {first.path} and {part.path} has {listed(different)}: give parts with the same columns"
+        )
+    fields = []
+    for field in schema:
+        other = own.field(field.name).type
+        if (kind := _common_type(field.type, other)) is None:
+            raise InvalidArgument(
+                f"the column {field.name!r} is {other} in {part.path}, but {field.type} in earlier parts: write them with "
+                "one type"
+            )
+        fields.append(field.with_type(kind))
+    # pandas' metadata names the types that the columns had.
+    return schema if fields == list(schema) else pa.schema(fields)
+
+
+def _common_type(one: Any, other: Any) -> Any:
+    if one == other:
+        return one
+    if pa.types.is_dictionary(one) != pa.types.is_dictionary(other):
+        one, other = (kind.value_type if pa.types.is_dictionary(kind) else kind for kind in (one, other))
+    if _is_list(one) and _is_list(other):
+        items = _common_type(one.value_type, other.value_type)
+        return None if items is None else pa.list_(items)
+    widens = _family(one) != "" and _family(one) == _family(other)
+    try:
+        schemas = [pa.schema([("x", kind)]) for kind in (one, other)]
+        return pa.unify_schemas(schemas, promote_options="permissive" if widens else "default").types[0]
+    except pa.ArrowException:
+        return None
+
+
+def _is_list(kind: Any) -> bool:
+    return bool(pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_fixed_size_list(kind))
+
+
+def _family(kind: Any) -> str:
+    if pa.types.is_dictionary(kind):
+        return _family(kind.value_type)
+    if pa.types.is_integer(kind) or pa.types.is_floating(kind):  # with a missing value, pandas has floats
+        return "number"
+    if pa.types.is_string(kind) or pa.types.is_large_string(kind):
+        return "text"
+    return "time" if pa.types.is_timestamp(kind) else "decimal" if pa.types.is_decimal(kind) else ""
+
+
+def _batches(part: Part, stored: list[str], schema: Any) -> Iterator[Any]:
+    added = [pa.scalar(part.partition[field.name], field.type) for field in list(schema)[len(stored) :]]
+    with _opened(part) as reader:
+        for number in range(reader.metadata.num_row_groups):
+            for batch in batches_of_group(reader, number, None):
+                columns = [_cast(batch.column(name), schema.field(name).type) for name in stored]
+                columns += [pa.repeat(value, len(batch)) for value in added]
+                yield pa.RecordBatch.from_arrays(columns, schema=schema)
+    part.path.unlink()
+
+
+def _cast(column: Any, kind: Any) -> Any:
+    """Raises ArrowInvalid if a value would change."""
+    return column if column.type == kind else column.cast(kind, safe=True)

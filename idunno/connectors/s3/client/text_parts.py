@@ -1,0 +1,161 @@
+# Joins CSV or JSON Lines parts into one file. Cells are copied as they are, so a worker reads them
+# as it would read one part.
+#
+# Rule 1: a first line is dropped only if it is certain to be a header, and kept only if it is
+#         certain to be a row.
+from __future__ import annotations
+
+import csv
+import gzip
+import io
+import json
+import re
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
+from itertools import chain
+from typing import IO, Final, cast
+
+from idunno.base.errors import InvalidArgument
+from idunno.connectors.s3.client.datasets import Part
+from idunno.inputs.common import decompression
+from idunno.inputs.common.cells import is_missing, is_number
+from idunno.inputs.common.rows import MEMBER_BYTES_MAX
+
+STEP_BYTES: Final = 4 * 1024 * 1024
+
+
+def merge_csv(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, None]:
+    """Yields after each step, and deletes each part once it is read. Raises InvalidArgument."""
+    tops = []
+    for part in parts:
+        with closing(_lines(part)) as lines:
+            if top := next(filter(bytes.strip, lines), b""):
+                tops.append((part, top, next(lines, b"")))
+        yield True
+    if not tops:
+        raise InvalidArgument(f"{parts[0].path} and the other parts have no rows: check the prefix")
+    header = tops[0][1]
+    separator = max(",;\t|", key=re.sub(r'"[^"]*"', "", header.decode(errors="replace")).count)
+    names = _header(tops, separator)
+    added = [key for key in parts[0].partition if key not in names]
+    if names:
+        file.write(header + _cells_after(added, separator) + b"\n")
+    elif added:
+        raise InvalidArgument(f"{parts[0].path} has no header, but its folders name columns: write the parts with one")
+    for part, _, _ in tops:
+        with closing(_lines(part)) as lines:
+            top = next(filter(bytes.strip, lines))
+            rows: Iterable[bytes] = lines if names else chain([top], lines)
+            if added:
+                cells = _cells_after([part.partition[key] for key in added], separator)
+                rows = _with_cells(part, rows, cells, separator, len(names))
+            yield from _write(rows, file)
+        part.path.unlink()
+
+
+def _header(tops: Sequence[tuple[Part, bytes, bytes]], separator: str) -> list[str]:
+    """The columns' names, from the first two lines of each part; none if all lines are rows."""
+    first, header, _ = tops[0]
+    names = _cells(header, separator)
+    is_repeated = len(tops) > 1 and all(top == header for _, top, _ in tops)
+    if not is_repeated and all(_is_numbers(_cells(top, separator), len(names)) for _, top, _ in tops):
+        return []
+    for part, top, _ in tops:
+        if top != header:
+            raise InvalidArgument(
+                f"{first.path} and {part.path} begin with different lines: write all parts with a header, and with the "
+                "same columns in the same order"
+            )
+    for part, top, second in tops:
+        is_title = b'"' not in second and len(_cells(second, separator)) > len(names)
+        if is_title or top.lower().startswith((b"#", b"sep=")) or any(map(is_number, names)):
+            raise InvalidArgument(
+                f"the first line of {part.path} may not be a header: begin each part with names that are not numbers"
+            )
+    return names
+
+
+def _is_numbers(cells: Sequence[str], width: int) -> bool:
+    return len(cells) == width and any(map(is_number, cells)) and all(is_number(c) or is_missing(c) for c in cells)
+
+
+def _cells(line: bytes, separator: str) -> list[str]:
+    with suppress(csv.Error):
+        return next(csv.reader([line.decode(errors="replace")], delimiter=separator), [])
+    return []
+
+
+def _cells_after(values: Sequence[object], separator: str) -> bytes:
+    """Each with a separator before it."""
+    text = io.StringIO()
+    csv.writer(text, delimiter=separator).writerow(["", *values])
+    return text.getvalue().removesuffix("\r\n").encode() if values else b""
+
+
+def _with_cells(part: Part, lines: Iterable[bytes], cells: bytes, separator: str, width: int) -> Iterator[bytes]:
+    """Appends `cells` to each line that ends a record, which a line break in quotes does not."""
+    between = re.escape(separator.encode())
+    plain, escaped = (
+        re.compile(rb'((" INSIDE *+"|(?!"))[^SEP]*+(SEP|\Z))*+'.replace(b" INSIDE ", inside).replace(b"SEP", between))
+        for inside in (rb'([^"]++|"")', rb'([^"\\]++|\\.|"")')  # Spark writes \" for a quote
+    )
+    is_open = False
+    for line in lines:
+        if b'"' in line:
+            is_open = not (escaped if b'\\"' in line else plain).fullmatch(b'"' * is_open + line)
+        yield line if is_open or (not line and width > 1) else line + cells
+    if is_open:
+        raise InvalidArgument(f"{part.path} has a quotation mark that is never closed: correct it, or write Parquet")
+
+
+def merge_json_lines(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, None]:
+    """Yields after each step, and deletes each part once it is read. Raises InvalidArgument."""
+    for part in parts:
+        with closing(_lines(part)) as lines:
+            yield from _write(_objects(part, filter(None, map(bytes.strip, lines))), file)
+        part.path.unlink()
+
+
+def _objects(part: Part, lines: Iterable[bytes]) -> Iterator[bytes]:
+    fields = {key: json.dumps({key: value}, ensure_ascii=False)[1:-1].encode() for key, value in part.partition.items()}
+    named = re.compile(b"|".join(re.escape(field.partition(b'": ')[0]) + b'"' for field in fields.values()))
+    needs_objects = fields or not re.search(r"(?i)\.(jsonl|ndjson)(\.gz)?$", part.path.name)
+    for line in lines:
+        if needs_objects and not (line.startswith(b"{") and line.endswith(b"}")):
+            raise InvalidArgument(f"a line of {part.path} is not a JSON object: write each part with one object a line")
+        if fields:
+            own = _keys(line) if named.search(line) else ()
+            items = [line[1:-1].strip(), *(field for key, field in fields.items() if key not in own)]
+            line = b"{" + b", ".join(filter(None, items)) + b"}"
+        yield line
+
+
+def _keys(line: bytes) -> Sequence[str]:
+    try:
+        return list(json.loads(line))
+    except (ValueError, RecursionError):  # the worker reports that for its row
+        return ()
+
+
+def _lines(part: Part) -> Generator[bytes, None, None]:
+    """In UTF-8, without the line feed."""
+    try:
+        with part.path.open("rb") as stored:
+            is_packed = stored.peek(2).startswith(b"\x1f\x8b")
+            file = decompression.text(cast(IO[bytes], gzip.GzipFile(fileobj=stored)) if is_packed else stored)
+            while line := file.readline(MEMBER_BYTES_MAX + 1):
+                if len(line) > MEMBER_BYTES_MAX:
+                    raise InvalidArgument(f"a line of {part.path} has more than {MEMBER_BYTES_MAX} bytes: shorten it")
+                yield line.removesuffix(b"\n").removesuffix(b"\r")
+    except decompression.DAMAGE_ERRORS as error:
+        raise InvalidArgument(f"{part.path} is truncated or damaged ({error}): write it again") from error
+
+
+def _write(lines: Iterable[bytes], file: IO[bytes]) -> Iterator[bool]:
+    size = 0
+    for line in lines:
+        size += file.write(line + b"\n")
+        if size >= STEP_BYTES:
+            size = 0
+            yield True
+    yield True

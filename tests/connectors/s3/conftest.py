@@ -1,0 +1,58 @@
+from __future__ import annotations
+
+import socket
+import threading
+from contextlib import suppress
+from urllib.parse import urlsplit
+
+import pytest
+
+from idunno.connectors.s3.client import buckets
+from tests.connectors import seaweed
+
+
+class Line:
+    """Passes connections on to the server. `on_bytes(count)` is called as bytes pass in either
+    direction, and breaks that connection if it returns true."""
+
+    def __init__(self, endpoint):
+        self._server = ("127.0.0.1", urlsplit(endpoint).port)
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.endpoint = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
+        self.count, self.connections, self.on_bytes = 0, 0, lambda count: False
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def _accept(self):
+        with suppress(OSError):
+            while True:
+                near, far = self._listener.accept()[0], socket.create_connection(self._server)
+                self.connections += 1
+                for pair in ((near, far), (far, near)):
+                    threading.Thread(target=self._pass, args=pair, daemon=True).start()
+
+    def _pass(self, source, target):
+        with suppress(OSError):
+            while content := source.recv(1 << 16):
+                self.count += len(content)
+                if self.on_bytes(self.count):
+                    break
+                target.sendall(content)
+        for end in (source, target):
+            with suppress(OSError):
+                end.shutdown(socket.SHUT_RDWR)
+        source.close()
+
+    def close(self):
+        with suppress(OSError):
+            self._listener.shutdown(socket.SHUT_RDWR)
+        self._listener.close()
+
+
+@pytest.fixture
+def line(s3, s3_server, monkeypatch):
+    """The client reaches the server through it, and soon gives up."""
+    found = Line(s3_server.endpoint)
+    monkeypatch.setenv("AWS_ENDPOINT_URL", seaweed.environment(found.endpoint)["AWS_ENDPOINT_URL"])
+    monkeypatch.setattr(buckets, "RETRY_S", 0.2)
+    yield found
+    found.close()
