@@ -53,6 +53,7 @@ nav:
           - guides/batch-jobs.md
           - guides/tables.md
           - guides/postgresql.md
+          - guides/object-stores.md
           - guides/streaming.md
           - guides/parameters.md
           - guides/durable-requests.md
