@@ -56,14 +56,8 @@ def test_parts_in_a_bucket_are_scored_into_it(cluster, s3):
     )
     assert (done["succeeded"], done["output"]) == (4, f"{s3.url}/out.parquet")
     table = pq.read_table(pa.BufferReader(s3.store.get("out.parquet").bytes()))
-    assert table["day"].to_pylist() == [1, 1, 2, 2]
-    assert (
-        table["label"].to_pylist()
-        == [
-            one["label"] for one in cluster.client.predict("iris", [[5.1, 3.5, 1.4, 0.2], [6.7, 3.0, 5.2, 2.3]]).outputs
-        ]
-        * 2
-    )
+    local = cluster.client.predict("iris", [[5.1, 3.5, 1.4, 0.2], [6.7, 3.0, 5.2, 2.3]] * 2).to_arrow()
+    assert table.to_pydict() | {"query": [0, 1, 2, 3]} == local.to_pydict() | {"day": [1, 1, 2, 2]}
     cluster.look("results", done["job"], "-o", f"{s3.url}/out.jsonl")
     assert bytes(s3.store.get("out.jsonl").bytes()).decode() == cluster.look("results", done["job"])
 
