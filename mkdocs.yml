@@ -57,6 +57,7 @@ nav:
           - guides/streaming.md
           - guides/parameters.md
           - guides/durable-requests.md
+          - guides/streams.md
           - guides/brokers.md
           - guides/files.md
           - guides/fsspec.md

@@ -21,7 +21,6 @@ from idunno.client.serving.declarations import Declarations
 from idunno.client.serving.predictions import Predictions
 from idunno.features.dashboard.client import Dashboard
 from idunno.features.doctor.client import Doctor
-from idunno.features.streams.client import Streams
 from idunno.features.tracing.client import Tracing
 from idunno.features.training.client import Trainings
 
@@ -35,9 +34,7 @@ MEMBERS_S: Final = 0.5
 __all__ = ["Cluster", "Job", "connect_async", "open_cluster"]
 
 
-class Cluster(
-    Jobs, Trainings, Declarations, Streams, Predictions, Operations, Backups, Dashboard, Doctor, Tracing, Dumps
-):
+class Cluster(Jobs, Trainings, Declarations, Predictions, Operations, Backups, Dashboard, Doctor, Tracing, Dumps):
     """A connection to a cluster that survives node failures, from `idunno.connect_async`.
 
     Use it with `async with`, or call `close` at the end.

@@ -8,6 +8,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.base.structs import AsDataclass
+from idunno.features.streams.api import StreamInfo
 from idunno.wire.calls import Empty, Method, Role
 
 # -- joining ---------------------------------------------------------------------------------------
@@ -196,6 +197,7 @@ class Attention(msgspec.Struct, AsDataclass, frozen=True):
     node: str = ""  # the one that it is about, if any
     model: str = ""
     since: float = 0.0  # seconds since 1970; 0: not known
+    stream: str = ""
 
 
 class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
@@ -241,6 +243,7 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     models_loading: int = 0  # how many of the "undeployed" in `models` are being loaded
     # worker -> models whose compiled form differed from their library; only the leader knows
     mismatched: dict[str, list[str]] = {}
+    streams: list[StreamInfo] = []
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

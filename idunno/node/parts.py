@@ -338,6 +338,7 @@ class Parts:
             clock_problem=self.clocks.problem,
             loop_late=self.loop_delay.counts,
             http=None if self.serving is None else self.serving.http.add_to,
+            streams=self.streams,
         )
         if self.serving is not None:
             self.dashboard = DashboardService(

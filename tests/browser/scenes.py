@@ -66,6 +66,12 @@ def snapshot(scene: Scene, now: float) -> s.Snapshot:
         members=[_member(at, name, alive, models, now) for at, name in enumerate(names)],
         models=models,
         applications=[s.ApplicationRow(f"shop{scene.mark}", [model.model for model in models[:2]])] * bool(models),
+        streams=[
+            s.StreamRow(f"{state}{scene.mark}", model.model, state, alive[0], lag, int(now) % 1000, 3, why)
+            for model, (state, lag, why) in zip(
+                models, [("running", 1400, ""), ("waiting", None, f"no broker{scene.mark}")], strict=False
+            )
+        ],
         jobs=jobs,
         tasks=[
             s.TaskRow(f"{node} {at}", job.job, job.model, node, 1, 500, at, at + 1.9 if at + 2 < now else None, why)

@@ -39,6 +39,9 @@ def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
                 page.go(view)
                 headings[scene, view] = page.text("main h1, main .empty h2")
                 page.wait(f"document.documentElement.scrollWidth <= innerWidth /* {scene}, {view}, {width} */")
+        if scene == "calm":
+            page.go("work")
+            page.shows("Lag 1,400", ".streams")
         if scene == "two-dead":
             page.go("machines")
             page.shows("60 blocks lack a copy. To restore them, restart n2, n4. idunno repair", ".copies")

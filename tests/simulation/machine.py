@@ -20,6 +20,7 @@ import msgspec
 from idunno.base.errors import Corrupt, IdunnoError
 from idunno.base.ids import Index, NodeId
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
+from idunno.features.streams.service.processes import Processes
 from idunno.grep.engine import Search
 from idunno.grep.messages import LineBatch, NodeResult, Order
 from idunno.node.directory.config import NodeConfig
@@ -106,6 +107,8 @@ class Machine:
         self.cost, self.counts = Cost(), Counter[str]()
         self.has_gateway = False
         """Whether its node serves predictions and durable requests, from the next start."""
+        self.stream_processes: Processes | None = None
+        """None: its node ignores streams, from the next start."""
         self.generated: list[Generated] = []
         """The streams that its models have started."""
         self._gateway: SimGateway | None = None
@@ -259,6 +262,7 @@ class Machine:
             spawn_runner=self._spawn_runner,
             spawn_search=self._spawn_search,
             spawn_gateway=self._spawn_gateway if self.has_gateway else None,
+            stream_processes=self.stream_processes,
             packet_pair=lambda: pair(loop),
             channels=self._channels,
             server_tls=TLS,

@@ -157,12 +157,14 @@ def promote(name: str, canary: int | None) -> None:
 
 @command("apply", section=Section.MODELS, brief="apply a TOML file", example="idunno apply cluster.toml")
 @click.argument("file", type=LOCAL)
-@click.option("--prune", is_flag=True, help="Also remove your models and applications that FILE does not name.")
+@click.option(
+    "--prune", is_flag=True, help="Also remove your models, applications and streams that FILE does not name."
+)
 @click.option("--yes", is_flag=True, help="Prune without asking.")
 @click.option("--dry-run", is_flag=True, help="Only print the changes.")
 def apply(file: str, prune: bool, yes: bool, dry_run: bool) -> None:
-    """Change the models and applications to match the TOML file FILE, and print the changes.
-    `idunno export` writes such a file."""
+    """Change the models, applications and streams to match the TOML file FILE, and print the
+    changes. `idunno export` writes such a file."""
 
     def agreed(changes: list[Change]) -> bool:
         say = note if settings().json else click.echo
@@ -185,7 +187,8 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool) -> None:
 @click.argument("file", type=LOCAL, required=False)
 @click.option("--models", type=LOCAL, metavar="DIR", help="Fetch the models' files into DIR, for another cluster.")
 def export(file: str | None, models: str | None) -> None:
-    """Print all models and applications as TOML, or write them to FILE, for `idunno apply`."""
+    """Print all models, applications and streams as TOML, or write them to FILE, for `idunno
+    apply`."""
     import tomllib
 
     from idunno.client.serving.declarations import RENUMBERED

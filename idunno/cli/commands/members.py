@@ -91,6 +91,7 @@ def _status_page(response: StatusResponse) -> None:
             )
         )
     lines.extend(("waiting", f"jobs of {model}: {why}") for model, why in response.jobs_wait.items())
+    lines.extend(("stream", render.stream_state(one)) for one in response.streams)
     if response.paused:
         lines.append(("paused", "; ".join(f"{name} {says}" for name, says in response.paused.items())))
     if response.degraded:

@@ -17,6 +17,7 @@ import click
 
 if TYPE_CHECKING:
     from idunno.client.serving.signatures import ModelSignature
+    from idunno.features.streams.api import StreamInfo
     from idunno.scheduler.api.calls import ModelInfo
 
 PAD_MAX: Final = 60
@@ -162,6 +163,12 @@ def printable(text: str) -> str:
 
 def model_state(model: ModelInfo | ModelSignature) -> str:
     return "loading" if model.loading else model.state
+
+
+def stream_state(info: StreamInfo) -> str:
+    node = f" on {info.node}" if info.node and info.state != "paused" else ""
+    lag = f", lag {info.lag:,}" if info.lag is not None else ""
+    return printable(f"{info.name} is {info.state}{node}{lag}{info.reason and f': {info.reason}'}")
 
 
 def counted(count: int, what: str, several: str = "") -> str:

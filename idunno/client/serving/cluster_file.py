@@ -1,4 +1,4 @@
-# All models and applications as one TOML file
+# All models, applications and streams as one TOML file
 # (docs/guides/pipelines.md).
 #
 # Rule 1: an unknown key is refused, because a misspelt one would silently do nothing.
@@ -10,7 +10,7 @@ import json
 import tomllib
 from collections.abc import Collection
 from contextlib import suppress
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 
@@ -18,6 +18,9 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.toml_writer import toml_key, toml_value
 from idunno.client.serving.stage_notation import read_stage, stage_text
+from idunno.features.streams.api import MAX_FAILURES, StreamSpec
+from idunno.features.streams.core.addresses import dead_letters_of
+from idunno.features.streams.core.specs import default_group, spec_of
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of
 
@@ -43,9 +46,22 @@ class ModelEntry(msgspec.Struct, frozen=True):
     options: dict[str, str | int | float | bool] = {}
 
 
+class _StreamEntry(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The keys are the options of `idunno stream add`."""
+
+    model: str
+    source: str = msgspec.field(name="from")
+    target: str = msgspec.field(name="to")
+    dead_letters: str = ""
+    group: str = ""
+    start: Literal["earliest", "latest"] = "earliest"
+    max_failures: _Count = MAX_FAILURES
+
+
 class ClusterFile(msgspec.Struct, frozen=True):
     models: dict[str, ModelEntry] = {}
     applications: dict[str, Application] = {}
+    streams: dict[str, StreamSpec] = {}
 
 
 def read(content: bytes) -> ClusterFile:
@@ -67,13 +83,15 @@ def read(content: bytes) -> ClusterFile:
         check_label("application", name): _application(name, table)
         for name, table in _table(given.get("applications", {}), "applications").items()
     }
-    return ClusterFile(models, applications)
+    streams = {name: _stream(name, table) for name, table in _table(given.get("streams", {}), "streams").items()}
+    return ClusterFile(models, applications, streams)
 
 
 def write(file: ClusterFile) -> str:
     tables = [(f"models.{toml_key(name)}", given_fields(model)) for name, model in file.models.items()]
     for name, application in file.applications.items():
         tables.append((f"applications.{toml_key(name)}", application_fields(application)))
+    tables += [(f"streams.{toml_key(name)}", stream_fields(spec)) for name, spec in file.streams.items()]
     return "\n".join(
         f"[{title}]\n" + "".join(f"{key} = {toml_value(value)}\n" for key, value in fields.items())
         for title, fields in tables
@@ -87,6 +105,17 @@ def application_fields(application: Application) -> dict[str, Any]:
         fields["stages"] = list(map(_stage_value, application.stages))
     if _has_null(application.default) and application.default is not None:
         fields["default_json"] = json.dumps(fields.pop("default"))  # TOML has no null
+    return fields
+
+
+def stream_fields(spec: StreamSpec) -> dict[str, Any]:
+    """Its keys in the file."""
+    fields: dict[str, Any] = msgspec.to_builtins(msgspec.convert(spec, _StreamEntry, from_attributes=True))
+    if spec.group == default_group(spec.name):
+        del fields["group"]
+    with suppress(InvalidArgument):  # the target's name is too long to have a default
+        if spec.dead_letters == dead_letters_of(spec.target):
+            del fields["dead_letters"]
     return fields
 
 
@@ -132,6 +161,15 @@ def _application(name: str, given: Any) -> Application:
     return application
 
 
+def _stream(name: str, given: Any) -> StreamSpec:
+    where = f"streams.{check_label('stream', name)}"
+    entry = _struct(given, _StreamEntry, where)
+    try:
+        return spec_of(name, **msgspec.structs.asdict(entry))
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{where}: {error}") from None
+
+
 def _stage(given: Any, where: str) -> Stage:
     if isinstance(given, str):
         return read_stage(given)
@@ -142,7 +180,7 @@ def _stage(given: Any, where: str) -> Stage:
 
 
 def _struct(given: Any, kind: type[T], where: str) -> T:
-    _check_keys(_table(given, where), kind.__struct_fields__, where)
+    _check_keys(_table(given, where), kind.__struct_encode_fields__, where)
     try:
         return msgspec.convert(given, kind)
     except msgspec.ValidationError as error:

@@ -1,8 +1,8 @@
 # Applies a cluster file to the cluster, and exports one.
 #
 # Rule 1: the file is read and compared as a whole before anything is changed.
-# Rule 2: models are added before the applications that name them, and removed after them. So a run
-#         that ends half-way leaves a cluster that works, and the next run does the rest.
+# Rule 2: models are added before the applications and streams that name them, and removed after
+#         them. So a run that ends half-way leaves a cluster that works, and the next does the rest.
 # Rule 3: what the file does not name stays. Pruning takes only what the caller owns.
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument, NotFound
+from idunno.base.errors import Incompatible, InvalidArgument, NotFound
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.structs import AsDataclass
 from idunno.base.toml_writer import toml_value
@@ -33,6 +33,9 @@ from idunno.client.serving import cluster_file
 from idunno.client.serving.applications import Applications
 from idunno.client.serving.cluster_file import ClusterFile, ModelEntry
 from idunno.client.serving.servers import servers, with_servers
+from idunno.features.streams.api import STREAMS, StreamList, StreamSpec
+from idunno.features.streams.client import Streams
+from idunno.features.streams.core.specs import check_beside
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, Origin, entry_of, find_model, kind, origin_of, upstream
 from idunno.models.kinds.folders import ENTRY
@@ -47,6 +50,7 @@ from idunno.scheduler.api.applications import (
     StoredModel,
 )
 from idunno.sdfs.core.block_id import block_id
+from idunno.wire.calls import Empty
 
 RENUMBERED: Final = "Left out, because they name versions by number, and the fetched ones will be version 1:"
 
@@ -55,7 +59,7 @@ class Change(msgspec.Struct, AsDataclass, frozen=True):
     """A difference between the file and the cluster."""
 
     action: str  # add | change | remove
-    kind: str  # model | application
+    kind: str  # model | application | stream
     name: str
     what: str = ""
 
@@ -65,7 +69,7 @@ class _Step(NamedTuple):
     do: Callable[[], Awaitable[object]]
 
 
-class Declarations(Applications):
+class Declarations(Applications, Streams):
     async def apply(
         self,
         path: str | os.PathLike[str],
@@ -74,9 +78,9 @@ class Declarations(Applications):
         dry_run: bool = False,
         agreed: Callable[[list[Change]], bool] | None = None,
     ) -> list[Change]:
-        """Change the models and applications to match a TOML file, and return the changes.
+        """Change the models, applications and streams to match a TOML file, and return the changes.
 
-        It is idempotent. `prune` also removes your models and applications that the file does not
+        It is idempotent. `prune` also removes those of yours that the file does not
         name. Nothing changes with `dry_run`, or if the callback `agreed(changes)` returns False.
         Raises InvalidArgument, OSError, and what `deploy` and `set_application` raise.
 
@@ -98,7 +102,7 @@ class Declarations(Applications):
     async def export(
         self, path: str | os.PathLike[str] | None = None, *, models: str | os.PathLike[str] | None = None
     ) -> str:
-        """Return the models and applications as TOML, for `apply`.
+        """Return the models, applications and streams as TOML, for `apply`.
 
         It is also written to `path`, if given. With `models`, the model files are fetched into that
         folder, for use in another cluster. Versions start at 1 there, so an application that would
@@ -128,9 +132,11 @@ class Declarations(Applications):
             for name, one in list(applications.items())
             if models is not None and _is_renumbered(one, at_first_version)
         }
-        text = cluster_file.write(ClusterFile(entries, applications))
+        streams = {one.name: one.spec for one in (await self._listed_streams()).streams}
+        renumbered_streams = {name: streams.pop(name) for name, one in list(streams.items()) if one.model in renumbered}
+        text = cluster_file.write(ClusterFile(entries, applications, streams))
         if renumbered:
-            lines = cluster_file.write(ClusterFile({}, renumbered)).split("\n")[:-1]
+            lines = cluster_file.write(ClusterFile({}, renumbered, renumbered_streams)).split("\n")[:-1]
             text += "\n" + "".join(f"# {line}".rstrip() + "\n" for line in (RENUMBERED, *lines))
         if path is not None:
             async with replacing_aside(Path(path)) as file:
@@ -164,10 +170,14 @@ class Declarations(Applications):
                         await self.model_settings(variant.model, variant.version)  # raises NotFound
                 change = Change("change" if name in there else "add", "application", name, what)
                 steps.append(_Step(change, partial(self.put_application, application, missing_models=True)))
+        streams, stream_steps = await self._stream_steps(file, {*deployed, *there}, prune=prune)
+        steps += stream_steps
         if prune:
+            streamed = {one.model for one in streams}
+            named |= streamed
             me = (await self._call(APPLICATIONS, ListApplications())).asker
             for name in sorted(there.keys() - file.applications.keys()):
-                if there[name].owner == me:
+                if there[name].owner == me and name not in streamed:
                     steps.append(_Step(Change("remove", "application", name), partial(self.remove_application, name)))
                 else:
                     named |= {variant.model for variant in there[name].variants()}
@@ -175,6 +185,35 @@ class Declarations(Applications):
                 if (await self._call(STORED_MODEL, ByVersion(name))).owner == me:
                     steps.append(_Step(Change("remove", "model", name), partial(self.undeploy, name)))
         return steps
+
+    async def _listed_streams(self) -> StreamList:
+        try:
+            return await self._call(STREAMS, Empty())
+        except Incompatible:  # a node of an older release, which has none
+            return StreamList([])
+
+    async def _stream_steps(
+        self, file: ClusterFile, served: set[str], *, prune: bool
+    ) -> tuple[list[StreamSpec], list[_Step]]:
+        """The streams that there will be, and the steps to them. `served`: the models and
+        applications that exist."""
+        listed = await (self._call_streams(STREAMS, Empty()) if file.streams else self._listed_streams())
+        there = {one.name: one.spec for one in listed.streams}
+        removed = [name for name in listed.own if prune and name not in file.streams]
+        after = [spec for name, spec in (there | file.streams).items() if name not in removed]
+        # Removals come first, since a renamed stream may keep its group.
+        steps = [_Step(Change("remove", "stream", name), partial(self.remove_stream, name)) for name in removed]
+        for name, spec in file.streams.items():
+            if spec == there.get(name):
+                continue
+            if spec.model not in {*served, *file.models, *file.applications}:
+                raise NotFound(f"stream {name} uses {spec.model}, which is neither deployed nor in the file")
+            check_beside(spec, after)
+            before = cluster_file.stream_fields(there[name]) if name in there else {}
+            what = _differences(before, cluster_file.stream_fields(spec))
+            add = partial(self.add_stream, **msgspec.structs.asdict(spec), wait=False)
+            steps.append(_Step(Change("change" if name in there else "add", "stream", name, what), add))
+        return after, steps
 
     async def _model_step(
         self, name: str, entry: ModelEntry, folder: Path, state: str, *, in_rollout: bool

@@ -89,15 +89,8 @@ def rm(name: str) -> None:
     result({"name": name}, lambda: click.echo(f"{name} removed"))
 
 
-def summary(info: StreamInfo) -> str:
-    """One line, which begins with the stream's name."""
-    node = f" on {info.node}" if info.node and info.state != "paused" else ""
-    lag = f", lag {info.lag:,}" if info.lag is not None else ""
-    return render.printable(f"{info.name} is {info.state}{node}{lag}{info.reason and f': {info.reason}'}")
-
-
 def _say(info: StreamInfo) -> None:
-    result(info, lambda: click.echo(summary(info)))
+    result(info, lambda: click.echo(render.stream_state(info)))
 
 
 def _show(streams: Sequence[StreamInfo]) -> None:

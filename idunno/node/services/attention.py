@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
+from idunno.features.streams.api import StreamInfo
 
 OF_A_KIND_MAX: Final = 5
 NO_WORKER_S: Final = 30.0
@@ -50,6 +51,7 @@ def attention(
             "idunno members",
         ),
         *_few([_unready(model) for model in waiting], "models could not be set up", "idunno models"),
+        *_few([_halted(one) for one in status.streams if one.reason], "streams do not run", "idunno stream ls"),
         *_few(
             [_stopped(member, since.get(member.name, 0.0)) for member in members if member.state == "stopped"],
             "machines are stopped",
@@ -108,6 +110,12 @@ def _unready(model: UnreadyModel) -> Attention:
     return Attention(level, title, why, command, model=name, since=model.since)
 
 
+def _halted(stream: StreamInfo) -> Attention:
+    level = "soon" if stream.state == "paused" else "now"
+    title = f"Stream {stream.name} is {stream.state}"
+    return Attention(level, title, _sentence(stream.reason), "idunno stream ls", stream=stream.name)
+
+
 def _machine_problems(status: StatusResponse, members: Sequence[Member], shortage: str) -> Iterator[Attention]:
     """What is wrong with machines that respond."""
     for node, problem in sorted(status.disk_problems.items()):
@@ -131,7 +139,7 @@ def _machine_problems(status: StatusResponse, members: Sequence[Member], shortag
 def _few(entries: list[Attention], what: str, command: str) -> list[Attention]:
     if len(entries) <= OF_A_KIND_MAX:
         return entries
-    names = list(dict.fromkeys(entry.node or entry.model for entry in entries))
+    names = list(dict.fromkeys(entry.node or entry.model or entry.stream for entry in entries))
     more = f" and {len(names) - OF_A_KIND_MAX} more" if len(names) > OF_A_KIND_MAX else ""
     why = f"Affected: {', '.join(names[:OF_A_KIND_MAX])}{more}. {entries[0].title}: {entries[0].why}"
     level = "now" if any(entry.level == "now" for entry in entries) else "soon"

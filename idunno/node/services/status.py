@@ -2,6 +2,7 @@
 # itself and its cluster.
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -24,6 +25,8 @@ from idunno.coordinator.api import (
 )
 from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.features.streams.api import StreamInfo
+from idunno.features.streams.service.handlers import StreamService
 from idunno.membership.detector import Membership
 from idunno.node.members.known_members import MemberDirectory
 from idunno.node.services.attention import UnreadyModel
@@ -68,8 +71,9 @@ class StatusService:
         clock_problem: Callable[[], str],
         loop_late: Callable[[], dict[str, int]],
         http: Callable[[Sequence[Member]], Awaitable[list[Member]]] | None = None,
+        streams: StreamService | None = None,
     ) -> None:
-        self._http = http
+        self._http, self._streams = http, streams
         self._name, self._machine, self._driver, self._membership = name, machine, driver, membership
         self._known, self._peers, self._files, self._scheduler = known, peers, files, scheduler
         self._now_ms = now_ms
@@ -81,7 +85,8 @@ class StatusService:
 
     def own_status(self) -> StatusResponse:
         """The status from what this node knows without asking others."""
-        return status(self._seen(self._leader_view(errors=True) if self._driver.is_leader else None))
+        leader_view = self._leader_view(errors=True) if self._driver.is_leader else None
+        return status(self._seen(leader_view, self._streams.own_view() if self._streams else []))
 
     def own_members(self) -> MembersResponse:
         view = {member.node: member for member in self._membership.view()}
@@ -121,12 +126,14 @@ class StatusService:
         )
 
     async def _status(self, call: Call[Status]) -> StatusResponse:
-        leader_view = None
+        if self._streams is None or call.request.own:
+            return status(self._seen(await self._view_for(call), []))
+        return status(self._seen(*await asyncio.gather(self._view_for(call), self._streams.overview())))
+
+    async def _view_for(self, call: Call[Status]) -> LeaderView | None:
         if self._driver.is_leader:
-            leader_view = self._leader_view(errors=call.actor.may(Role.ADMIN))
-        elif self._driver.leader is not None and not call.request.own:
-            leader_view = await self._ask_leader(call.actor)
-        return status(self._seen(leader_view))
+            return self._leader_view(errors=call.actor.may(Role.ADMIN))
+        return await self._ask_leader(call.actor) if self._driver.leader is not None and not call.request.own else None
 
     async def _ask_leader(self, actor: Actor) -> LeaderView | None:
         leader = self._driver.leader
@@ -175,7 +182,7 @@ class StatusService:
             self._scheduler.mismatched(),
         )
 
-    def _seen(self, leader_view: LeaderView | None) -> StatusInputs:
+    def _seen(self, leader_view: LeaderView | None, streams: list[StreamInfo]) -> StatusInputs:
         machine = self._machine
         tasks = machine.ledger.unfinished_tasks()
         return StatusInputs(
@@ -200,6 +207,7 @@ class StatusService:
             shortage=self._shortage(),
             clock_problem=self._clock_problem(),
             unready=list(unready_models(machine)),
+            streams=streams,
         )
 
 

@@ -18,6 +18,7 @@ from idunno.base.version import VERSION
 from idunno.coordinator.api import Member, StatusResponse
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord
 from idunno.coordinator.views import paused
+from idunno.features.streams.api import StreamInfo
 from idunno.membership.core.messages import MemberView
 from idunno.node.services.attention import UnreadyModel, attention
 
@@ -64,6 +65,7 @@ class StatusInputs(msgspec.Struct, frozen=True):
     clock_problem: str = ""  # what is wrong with the cluster's time
     unready: Sequence[UnreadyModel] = ()
     models_loading: int = 0
+    streams: Sequence[StreamInfo] = ()
 
 
 def members(
@@ -173,6 +175,7 @@ def status(seen: StatusInputs) -> StatusResponse:
         jobs_wait=dict(extra.jobs_wait) if extra is not None else {},
         paused={row.name: row.paused for row in rows if row.paused},
         loop_late=seen.loop_late,
+        streams=list(seen.streams),
     )
     entries = attention(
         response,

@@ -16,7 +16,7 @@ from idunno.wire.calls import Actor, Role
 
 JOBS_SHOWN: Final = 30
 REQUESTS_SHOWN: Final = 20
-TABLES: Final = ("members", "models", "applications", "jobs", "tasks", "requests")
+TABLES: Final = ("members", "models", "applications", "streams", "jobs", "tasks", "requests")
 
 
 class Shortfall(msgspec.Struct, frozen=True, kw_only=True):
@@ -100,6 +100,17 @@ class ApplicationRow(msgspec.Struct, frozen=True):
     rate: float = 0.0  # of its rows
 
 
+class StreamRow(msgspec.Struct, frozen=True):
+    name: str
+    model: str
+    state: str
+    node: str
+    lag: int | None
+    succeeded: int
+    failed: int
+    reason: str
+
+
 class FailureRow(msgspec.Struct, frozen=True):
     reason: str
     count: int
@@ -157,6 +168,7 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     members: list[MemberRow]
     models: list[ModelRow]
     applications: list[ApplicationRow]
+    streams: list[StreamRow] = []
     jobs: list[JobRow]  # the newest first
     tasks: list[TaskRow]
     requests: list[RequestRow]  # the newest first
@@ -169,6 +181,9 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
     jobs, tasks, requests, models = snapshot.jobs, snapshot.tasks, snapshot.requests, snapshot.models
     if not actor.name:
         jobs, tasks, requests = [], [], []
+        # A stream's problem names its brokers and topics.
+        issues = [msgspec.structs.replace(one, why="") if _is_of_streams(one) else one for one in snapshot.attention]
+        snapshot = msgspec.structs.replace(snapshot, streams=[], attention=issues)
     elif actor.role is Role.USER:
         jobs = [job for job in jobs if job.client == actor.name]
         own = {job.job for job in jobs}
@@ -189,6 +204,10 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
         tasks=tasks,
         requests=requests[:REQUESTS_SHOWN],
     )
+
+
+def _is_of_streams(issue: Attention) -> bool:
+    return issue.command.startswith("idunno stream ")
 
 
 def changes(old: Snapshot | None, new: Snapshot) -> dict[str, Any]:

@@ -33,7 +33,7 @@ export function span(seconds) {
 // A state is a shape and a word; colour only repeats it.
 const SHAPES = {
   active: ['●', 'good'], deployed: ['●', 'good'], running: ['▶', 'good'], success: ['✓', 'quiet'], kept: ['○', 'quiet'],
-  loading: ['◐', 'quiet'], suspicious: ['◐', 'warn'], differs: ['◐', 'warn'], paused: ['○', 'quiet'], stopped: ['○', 'quiet'], left: ['○', 'quiet'], undeployed: ['○', 'quiet'], cancelled: ['○', 'quiet'], failed: ['✕', 'bad'],
+  loading: ['◐', 'quiet'], starting: ['◐', 'quiet'], held: ['◐', 'warn'], suspicious: ['◐', 'warn'], differs: ['◐', 'warn'], paused: ['○', 'quiet'], stopped: ['○', 'quiet'], left: ['○', 'quiet'], undeployed: ['○', 'quiet'], cancelled: ['○', 'quiet'], failed: ['✕', 'bad'],
 }
 export function State(is, text = is === 'differs' ? 'drift' : is) {
   const [shape, tone] = SHAPES[is] || ['○', 'quiet']

@@ -2,7 +2,7 @@
 #
 # Rule 1: the node calls no other node. Only the scheduler exports what only it knows, so that no
 #         node reports 0 for an unknown value.
-# Rule 2: a label is a state from a fixed list, or a model. Prometheus adds the node's own.
+# Rule 2: a label is a state from a fixed list, a model or a stream. Prometheus adds the node's own.
 from __future__ import annotations
 
 from collections import Counter
@@ -62,7 +62,7 @@ class NodeMetrics:
                 "suspicions_refuted_total", "False suspicions that this node has refuted.", gossip.get("refuted", 0)
             ),
         ]
-        return Metrics([*own, *of_cluster(status), *of_models(self._machine, self._job_rates())])
+        return Metrics([*own, *of_cluster(status), *of_streams(status), *of_models(self._machine, self._job_rates())])
 
 
 def of_cluster(status: StatusResponse) -> Iterator[Metric]:
@@ -92,6 +92,20 @@ def of_cluster(status: StatusResponse) -> Iterator[Metric]:
         yield _gauge("workers_set_aside", "Workers excluded because their tasks fail.", len(status.set_aside))
         states = ("ready", "waiting", "success", "failed")
         yield _by("state", states, "tasks", "Tasks of unfinished jobs; waiting ones are at workers.", status.queue)
+
+
+def of_streams(status: StatusResponse) -> Iterator[Metric]:
+    """Those that this node has."""
+    own = [one for one in status.streams if one.node == status.node]
+    for name, help_, values in (
+        ("lag_messages", "Messages that are not committed.", {one.name: one.lag for one in own if one.lag is not None}),
+        ("waiting", "1 if a problem holds the stream up.", {one.name: one.state == "waiting" for one in own}),
+        ("succeeded_total", "Messages whose output is written.", {one.name: one.succeeded for one in own}),
+        ("dead_letters_total", "Messages that became dead letters.", {one.name: one.failed for one in own}),
+        ("takeovers", "How often a node has taken the stream over.", {one.name: one.takeovers for one in own}),
+    ):
+        if values:
+            yield _by("stream", values, f"stream_{name}", help_, values)
 
 
 def of_models(machine: ClusterStateMachine, rates: Mapping[str, float]) -> Iterator[Metric]:

@@ -58,7 +58,7 @@ class StreamService:
         files: Files,
         processes: Processes,
     ) -> None:
-        self._cluster, self._peers, self._processes = cluster, peers, processes
+        self._me, self._cluster, self._peers, self._processes = me, cluster, peers, processes
         self._records = Records(files, cluster.machine)
         self._adding = asyncio.Lock()  # a new stream is checked against the others
         self.keeper = Keeper(me, boot, cluster, self._records, peers, processes)
@@ -74,6 +74,18 @@ class StreamService:
     async def overview(self) -> list[StreamInfo]:
         """The streams as this node knows them. It needs no quorum."""
         return await self._infos(self._records.last)
+
+    def own_view(self) -> list[StreamInfo]:
+        """Those that no other node has, without asking any."""
+        if not self._records.last:
+            return []
+        roster = self._cluster.machine.roster
+        working, heard = turns.working(roster, self._cluster.now_ms()), {self._me: self._own_report()}
+        held = [(one, turns.holder_of(one.claim, roster)) for one in self._records.last]
+        return [reports.info_of(one, node, working, heard) for one, node in held if not node or node.node == self._me]
+
+    def _own_report(self) -> Report:
+        return Report(self._processes.connectors(), self.keeper.progress())
 
     def _follow(self, index: Index, effect: Effect) -> None:
         if not isinstance(effect, VersionMade | FileDeleted) or effect.name.startswith(FOLDER):
@@ -162,13 +174,15 @@ class StreamService:
             has_lease = self._cluster.now_ms() < node.since_ms + (LEASE_S + STOP_S) * 1000
             return Stopped(node.name if has_lease else "")
         try:
-            await self._peers.to(node.node).call(WAIT_STOPPED, call.request, timeout_s=min(STOPPED_S, left_s(call) / 2))
+            await self._peers.to(node.node).call(
+                WAIT_STOPPED, call.request, timeout_s=min(STOPPED_S, 0.8 * left_s(call))
+            )
         except IdunnoError:
             return Stopped(node.name)
         return Stopped()
 
     async def _report(self, call: Call[Empty]) -> Report:
-        return Report(self._processes.connectors(), self.keeper.progress())
+        return self._own_report()
 
     async def _wait_stopped_here(self, call: Call[ByName]) -> Empty:
         await self.keeper.wait_stopped(call.request.name)

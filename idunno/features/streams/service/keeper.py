@@ -47,6 +47,7 @@ class Keeper:
         self._me, self._boot, self._cluster, self._records = me, boot, cluster, records
         self._peers, self._processes = peers, processes
         self._runs: dict[str, Run] = {}  # also ended ones, while this node has the claim
+        self._seen: dict[str, int] = {}  # the versions of their settings
         self._successors: dict[str, NodeRecord] = {}  # of the streams that fail here
         self._unclaimed_since_s: dict[str, float] = {}
         self._asked_s = -turns.PATIENCE_S  # when this node last found no successor
@@ -72,10 +73,10 @@ class Keeper:
     def wake(self) -> None:
         self._changed.set()
 
-    def progress(self) -> dict[str, Progress]:
-        """Of the streams that this node has."""
+    def progress(self) -> dict[str, tuple[int, Progress]]:
+        """For reports.Report."""
         return {
-            name: replace(run.progress, lag=None, problem="") if run.is_closed else run.progress
+            name: (self._seen.get(name, 0), reports.counts_of(run.progress) if run.is_closed else run.progress)
             for name, run in self._runs.items()
         }
 
@@ -111,6 +112,7 @@ class Keeper:
             await self._cluster.read(CHECK_S)
         streams = await self._records.all()
         mine = {one.name: one for one in streams if self._is_mine(one)}
+        self._seen = {name: one.settings.version for name, one in mine.items()}
         for name, run in list(self._runs.items()):
             if name not in mine or mine[name].claim.attempt != run.assignment.attempt:
                 run.close()

@@ -98,9 +98,10 @@ class Records:
     async def put_claim(self, name: str, claim: Claim) -> None:
         """Raises Conflict if its version is not the newest."""
         file = _claim_file(name)
+        is_full = len(self._machine.namespace.history(file)) >= CLAIMS_KEPT
         await self._write(file, claim)
         # No process runs under the new claim yet, so another node may safely get in between.
-        if len(self._machine.namespace.history(file)) > CLAIMS_KEPT:
+        if is_full:
             await self.remove_claim(name)
             await self._write(file, replace(claim, version=0))
 

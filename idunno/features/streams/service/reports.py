@@ -25,7 +25,7 @@ ASK_S: Final = 1.0
 
 class Report(msgspec.Struct, frozen=True):
     connectors: set[str]  # the installed ones
-    streams: dict[str, Progress]
+    streams: dict[str, tuple[int, Progress]]  # with the version of the settings that it has seen
 
 
 REPORT: Final = Method("stream.report", Empty, Report, Role.NODE, provisional=True)
@@ -46,6 +46,11 @@ async def ask(peers: Peers, nodes: Iterable[NodeId]) -> dict[NodeId, Report]:
     return reports
 
 
+def counts_of(progress: Progress) -> Progress:
+    """What stays true when its process is replaced."""
+    return Progress(succeeded=progress.succeeded, failed=progress.failed)
+
+
 def able(spec: StreamSpec, nodes: Iterable[NodeRecord], reports: Mapping[NodeId, Report]) -> list[NodeRecord]:
     """Those of `nodes` that could run the stream."""
     needed = connectors_of(spec)
@@ -57,11 +62,11 @@ def info_of(
 ) -> StreamInfo:
     spec = stream.settings.spec
     report = reports.get(holder.node) if holder is not None else None
-    progress = report.streams.get(stream.name, Progress()) if report is not None else Progress()
+    seen, progress = report.streams.get(stream.name, (0, Progress())) if report is not None else (0, Progress())
+    if seen < stream.settings.version:
+        progress = counts_of(progress)
     if stream.is_restored:
-        reason = (
-            f"it may still run in the cluster that this one was made from; if not: idunno stream resume {spec.name}"
-        )
+        reason = f"it may still run in the cluster from before the restore; if not: `idunno stream resume {spec.name}`"
     elif stream.is_paused:
         reason = ""
     elif holder is not None:
@@ -69,8 +74,8 @@ def info_of(
     elif not working:
         reason = "all nodes are paused: see `idunno members`"
     elif not able(spec, working, reports):
-        commands = " && ".join(CONNECTORS[name].install_command for name in sorted(connectors_of(spec)))
-        reason = f"no working node has its connectors; run on the nodes: {commands}"
+        commands = " and ".join(f"`{CONNECTORS[name].install_command}`" for name in sorted(connectors_of(spec)))
+        reason = f"no working node has its connectors; run {commands} on the nodes"
     else:
         reason = ""
     state = "paused" if stream.is_paused else "waiting" if reason else "starting" if progress.lag is None else "running"

@@ -12,6 +12,7 @@ from idunno.base.os_errors import reason
 from idunno.base.text import one_line
 from idunno.features.streams.api import STOP_S, Assignment, Progress
 from idunno.features.streams.service.processes import Process, Processes
+from idunno.features.streams.service.reports import counts_of
 
 log = logging.getLogger("idunno.node")
 
@@ -28,7 +29,7 @@ class Run:
 
     def __init__(self, processes: Processes, assignment: Assignment, before: Progress) -> None:
         self._processes, self.assignment = processes, assignment
-        self.progress = Progress(succeeded=before.succeeded, failed=before.failed)
+        self.progress = counts_of(before)
         self.has_ended = asyncio.Event()
         self._closed = asyncio.Event()
         self._process: Process | None = None
@@ -74,7 +75,7 @@ class Run:
             while not self.is_closed:
                 began_s = self._processes.now_s()
                 why = await self._run_once()
-                if self.is_closed:
+                if self._closed.is_set():
                     break
                 log.warning("stream's process ended", extra={"stream": self.assignment.spec.name, "why": why})
                 self._note(replace(self.progress, lag=None, problem=self.progress.problem or why, is_local=True))

@@ -22,4 +22,4 @@ def test_status_counts_the_tasks_of_unfinished_jobs_without_a_walk_over_them(mon
         Ledger, "unfinished"
     )  # 100,000 of them: 0.3 s of the loop, at each status and each follower's question
     monkeypatch.delattr(Ledger, "jobs")
-    assert seat._seen(None).tasks == {"ready": 2, "success": 1, "failed": 0}
+    assert seat._seen(None, []).tasks == {"ready": 2, "success": 1, "failed": 0}

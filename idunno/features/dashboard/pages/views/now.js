@@ -6,13 +6,13 @@ import { Day, time } from '../chart.js'
 import { Command, State, word, many, rate, took, count, span, WITH_KEY } from '../ui.js'
 import { Choose } from '../drop.js'
 
-const link = ({ node, model }) => node ? `#/machines/${encodeURIComponent(node)}` : model ? `#/models/${encodeURIComponent(model)}` : '#/machines'
+const link = ({ node, model, stream }) => stream ? '#/work' : node ? `#/machines/${encodeURIComponent(node)}` : model ? `#/models/${encodeURIComponent(model)}` : '#/machines'
 const sum = values => values.reduce((a, b) => a + b, 0)
 
-function Issue({ level, title, why, command, since, node, model }, now) {
+function Issue({ level, title, why, command, since, node, model, stream }, now) {
   return html`<li class="issue ${level}">
     <p class="when"><i aria-hidden="true">${level === 'now' ? '✕' : '◐'}</i> ${level === 'now' ? 'Now' : 'Soon'}</p>
-    <div><h2><a href=${link({ node, model })}>${title}</a></h2><p>${why}</p>${Command({ text: command })}</div>
+    <div><h2><a href=${link({ node, model, stream })}>${title}</a></h2><p>${why}</p>${Command({ text: command })}</div>
     <p class="since">${since > 0 && `for ${span(now - since)}`}</p></li>`
 }
 

@@ -1,4 +1,5 @@
-// Work: the task stream, then each job with its progress, time left, and failures by reason.
+// Work: the task stream, then each job with its progress, time left, and failures by reason;
+// then the streams between topics, and trainings.
 import { html, list, part } from '../dom.js'
 import { call } from '../store.js'
 import { State, Command, Empty, SignIn, many, count, span, percent } from '../ui.js'
@@ -25,6 +26,14 @@ function Training({ training, model, owner, state, node, version, reason, submit
     <p class="left">${State(state, state === 'success' ? 'done' : state)} <span class="quiet">${finished ? `${since} ago` : `for ${since}`}</span></p></li>`
 }
 
+function TopicStream({ name, model, state, node, lag, succeeded, failed, reason }) {
+  return html`<li class="job"><div class="who"><h3>${name}</h3><p class="quiet">${model}${node && state !== 'paused' ? `, on ${node}` : ''}</p></div>
+    <div class="far"><p><span>${lag !== null && html`Lag <b>${count(lag)}</b>, `}${count(succeeded)} succeeded</span>
+        ${failed > 0 && html`<span class="bad">${many(failed, 'dead letter')}</span>`}</p>
+      ${reason && html`<p class="reasons">${reason}</p>`}</div>
+    <p class="left">${State(state === 'waiting' ? 'held' : state, state)}</p></li>`
+}
+
 // Trainings are not in the snapshot: they are polled every five seconds while this view is open.
 export const Work = part((redraw, signal) => {
   let trainings = [], polled = 0
@@ -35,7 +44,8 @@ export const Work = part((redraw, signal) => {
       polled = data.now
       call('/api/trainings', {}, { signal }).then(take, () => {}) // the frame reports a lost node
     }
-    return html`${JobsAndTasks(data)}${trainings.length > 0 && html`<h2 class="part">Trainings</h2>
+    return html`${JobsAndTasks(data)}${data.streams.length > 0 && html`<h2 class="part">Streams</h2>
+      <ul class="jobs streams">${list(data.streams, s => s.name, TopicStream)}</ul>`}${trainings.length > 0 && html`<h2 class="part">Trainings</h2>
       <ul class="jobs trainings">${list(trainings, t => t.training, t => Training(t, data.now))}</ul>`}`
   }
 })

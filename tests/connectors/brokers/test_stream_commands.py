@@ -1,0 +1,45 @@
+# The commands for streams, on a real node with a real Redis.
+from __future__ import annotations
+
+import tomllib
+import urllib.request
+
+import pytest
+
+from tests.cluster.harness import Cluster, CommandFailed, until
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_stream_is_added_watched_declared_and_removed(redis, topic, tmp_path):
+    source, target = redis.url(topic), redis.url(f"{topic}-out")
+    with Cluster(1) as cluster:
+        cluster.look("deploy", "echo", "example:echo")
+        for value in ("one", "two"):
+            redis.client.xadd(topic, {"text": value})
+        added = cluster.look("stream", "add", "s", "echo", "--from", source, "--to", target)
+        assert added.startswith("s is running on n1, lag ")
+        until(lambda: "stream      s is running on n1, lag 0" in cluster.look("status") or None, "no lag")
+        assert redis.client.xlen(f"{topic}-out") == 2
+        with urllib.request.urlopen(f"http://{cluster.members()[0]['http']}/metrics", timeout=10) as response:
+            metrics = response.read().decode()
+        assert 'idunno_stream_lag_messages{stream="s"} 0' in metrics
+        assert 'idunno_stream_succeeded_total{stream="s"} 2' in metrics
+        assert cluster.look("stream", "pause", "s") == "s paused\n"
+
+        file, exported = tmp_path / "cluster.toml", cluster.look("export")
+        assert tomllib.loads(exported)["streams"] == {"s": {"model": "echo", "from": source, "to": target}}
+        file.write_text(exported)
+        assert cluster.look("apply", str(file), "--prune") == "nothing to change\n"
+        file.write_text(f'[streams.back]\nmodel = "echo"\nfrom = "{target}"\nto = "{source}"\n')
+        with pytest.raises(CommandFailed, match="back > s > back"):
+            cluster.look("apply", str(file))
+        changes = cluster.json("apply", str(file), "--prune", "--dry-run")["changes"]
+        assert [(one["action"], one["name"]) for one in changes] == [("remove", "s"), ("add", "back")]  # echo stays
+        file.write_text(f"{exported}max_failures = 5\n")
+        assert "~ stream s: max_failures = 5" in cluster.look("apply", str(file))
+        (listed,) = cluster.json("stream", "ls")
+        assert (listed["state"], listed["max_failures"], listed["succeeded"]) == ("paused", 5, 2)
+
+        assert cluster.look("stream", "rm", "s") == "s removed\n"
+        assert cluster.json("stream", "ls") == []
