@@ -14,11 +14,11 @@ from typing import Final
 
 from idunno.base.text import one_line
 from idunno.inputs.common.rows import Bad
-from idunno.runner.interface.model import BatchRejected, Rejected, RowOutput
+from idunno.runner.interface.model import BatchRejected, OutputRejected, Rejected, RowOutput
 
 ALONE_MAX: Final = 256
 """If one row in a hundred is valid, a sample of this size misses them once in ten batches."""
-OOM_MESSAGES: Final = ("Failed to allocate memory", "bad_alloc", "out of memory")
+OOM_MESSAGES: Final = ("Failed to allocate memory", "bad_alloc", "out of memory", "java.lang.OutOfMemoryError")
 """The out-of-memory messages of onnxruntime and others."""
 
 
@@ -103,6 +103,8 @@ def is_oom(reason: str) -> bool:
 
 
 def _row_error(error: BatchRejected) -> Rejected:
+    if isinstance(error, OutputRejected):
+        return Rejected(one_line(error.reason), error.reason, for_output=True)
     return _rejected(error.reason, not error.rows and is_oom(error.reason))
 
 

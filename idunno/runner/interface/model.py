@@ -36,6 +36,14 @@ class BatchRejected(ModelFailed):
         self.outputs = 0 if columns is None else len(next(iter(columns.values())))
 
 
+class OutputRejected(BatchRejected):
+    """The model took the rows, but an output cannot be encoded. The message blames no input."""
+
+    def __init__(self, count: int, reason: str) -> None:
+        super().__init__(count, reason)
+        self.args = (reason,)
+
+
 class Resized(Exception):
     """A model that gets its rows whole has returned `count` outputs, and so not one for each."""
 
@@ -62,6 +70,7 @@ class Rejected(Bad):
 
     reason: str = ""
     lacks_memory: bool = False
+    for_output: bool = False
 
 
 Watcher: TypeAlias = Callable[[Signature, Group, Callable[[int], Mapping[str, Any]]], None]

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from idunno.inputs.common.rows import Bad
-from idunno.runner.interface.model import BatchRejected, Rejected
+from idunno.runner.interface.model import BatchRejected, OutputRejected, Rejected
 
 HOPELESS_ROWS: Final = 16
 
@@ -17,14 +17,14 @@ class Tally:
     def __init__(self) -> None:
         self.done = self.errors = 0
         self.out_of_memory: list[int] = []  # row numbers
-        self._rejected, self._first_reason = 0, ""
+        self._rejected, self._first = 0, Rejected("")
 
     def add(self, first: int, count: int, errors: Mapping[int, Bad]) -> None:
         """Count the rows from number `first` on. `errors`: by position among them."""
         self.done, self.errors = self.done + count - len(errors), self.errors + len(errors)
         for position, result in sorted(errors.items()):
             if isinstance(result, Rejected):
-                self._rejected, self._first_reason = self._rejected + 1, self._first_reason or result.reason
+                self._rejected, self._first = self._rejected + 1, self._first if self._first.reason else result
                 if result.lacks_memory:
                     self.out_of_memory.append(first + position)
 
@@ -36,6 +36,7 @@ class Tally:
         """Raises BatchRejected if the model rejected rows, and succeeded on none. `withheld`: kept
         columns that it did not get."""
         if self._rejected and not self.done:
-            name = next((name for name in withheld if repr(name) in self._first_reason), "")
+            name = next((name for name in withheld if repr(name) in self._first.reason), "")
             hint = f": the model does not get the kept column {name}; keep all columns to send it too" if name else ""
-            raise BatchRejected(self._rejected, self._first_reason + hint)
+            failure = OutputRejected if self._first.for_output else BatchRejected
+            raise failure(self._rejected, self._first.reason + hint)

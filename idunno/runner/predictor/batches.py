@@ -22,6 +22,7 @@ from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form
 from idunno.models.signature import JSON, TEXT, TensorSpec
 from idunno.runner.interface.outputs import Column, Columns
+from idunno.runner.predictor.builtin_values import as_builtin
 
 CHUNK_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of a stream's chunk as JSON. The process keeps each open stream's last chunk."""
@@ -42,6 +43,11 @@ class WrongCount(InvalidOutput):
 
 class MissingOutput(InvalidOutput):
     """The function returned None."""
+
+
+class UnencodableOutput(InvalidOutput):
+    def __init__(self, what: str) -> None:
+        super().__init__(f"the model returned {what}, which JSON cannot hold: convert it in the model's code")
 
 
 def batch_of(form: Form, specs: Sequence[TensorSpec], arrays: Mapping[str, Array]) -> object:
@@ -176,7 +182,7 @@ def _column(part: Any, count: int, where: str) -> Column:
 
 
 def _unwrap(value: Any) -> Any:
-    """A tensor, a column of pandas or a sparse matrix as an array; other values as they are."""
+    """A tensor, a column of pandas or a sparse matrix as an array; other values as built-ins."""
     if hasattr(value, "detach"):
         value = value.detach().cpu()
         value = value.float() if "bfloat16" in str(value.dtype) else value  # numpy has none
@@ -185,13 +191,13 @@ def _unwrap(value: Any) -> Any:
     for method in ("numpy", "toarray", "to_numpy", "__array__"):
         if hasattr(value, method) and not isinstance(value, np.generic):
             return np.asarray(getattr(value, method)())
-    return value
+    return as_builtin(value)
 
 
 def _json_value(value: Any) -> Any:
     """An output as a JSON value, in which numeric arrays may remain. Raises InvalidOutput."""
     if type(value) is str and not value.isascii() and _SURROGATE.search(value):
-        raise InvalidOutput("the model returned a string with a lone surrogate, which JSON cannot hold")
+        raise UnencodableOutput("a string with a lone surrogate")
     if value is None or type(value) in (str, int, float, bool):
         return value
     if isinstance(value, list | tuple):
@@ -206,15 +212,18 @@ def _json_value(value: Any) -> Any:
         return {field.name: _json_value(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if type(value).__name__ in ("NAType", "NaTType"):  # pandas' missing values
         return None
+    cls = type(value)
     value = value if getattr(value, "tzinfo", None) else _unwrap(value)  # numpy has no time zones
     if isinstance(value, np.ndarray | np.generic):
         if value.dtype.kind in "biuf":
             return value.copy()
         return _json_value(value.astype(str).tolist() if value.dtype.kind == "M" else value.tolist())
+    if type(value) is not cls:
+        return _json_value(value)
     try:
         return msgspec.to_builtins(value.isoformat() if hasattr(value, "isoformat") else value)
     except TypeError:
-        raise InvalidOutput(f"the model returned a {type(value).__name__}, which JSON cannot hold") from None
+        raise UnencodableOutput(f"a value of type {cls.__name__}") from None
 
 
 def as_tensor(column: Column) -> Column:

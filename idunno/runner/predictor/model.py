@@ -38,12 +38,13 @@ from idunno.runner.batching import invariance
 from idunno.runner.batching.batched_model import ROWS_MAX, BatchedModel, metadata_files, rows_max
 from idunno.runner.batching.watchdog import Watchdog
 from idunno.runner.interface import outputs
-from idunno.runner.interface.model import BatchRejected, Model
+from idunno.runner.interface.model import BatchRejected, Model, OutputRejected
 from idunno.runner.interface.outputs import Column, Columns
 from idunno.runner.interface.signature import validate_labels
 from idunno.runner.predictor import code_errors, stepwise
 from idunno.runner.predictor.batches import (
     InvalidOutput,
+    UnencodableOutput,
     WrongCount,
     as_tensor,
     batch_of,
@@ -239,6 +240,8 @@ class PredictorModel(BatchedModel):
                 wrong = BatchRejected(count, str(error), columns_of(result, error.found))
         except RowsRejected as error:
             raise BatchRejected(count, str(error), rows=error.reasons) from error
+        except UnencodableOutput as error:
+            raise OutputRejected(count, str(error)) from error
         except (Exception, SystemExit) as error:
             is_in_steps = self._predictor.stream_only or self._predictor.stepwise or self._predictor.yields
             if is_in_steps and isinstance(error, DeadlineExceeded):  # from `before_call`

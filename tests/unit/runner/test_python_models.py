@@ -143,10 +143,22 @@ def test_a_bad_row_costs_only_its_own_answer_though_the_model_changes_its_batch(
         ("batch[:, 0], batch[:, 1]", {"output_0": 1, "output_1": 2}),
         ("[{'a': row, 'b': np.float32('nan'), 'c': b'1'} for row in batch]", {"a": [1, 2], "b": None, "c": "MQ=="}),
         ("np.array(['yes'] * len(batch))", "yes"),
+        ("[type('Boxed', (float,), {})(1.5) for row in batch]", 1.5),
+        ("[{'n': type('Boxed', (int,), {})(2**60 + 1)} for row in batch]", {"n": 2**60 + 1}),
+        ("[[type('Word', (str,), {'__str__': lambda _: 'no'})('yes')] for row in batch]", ["yes"]),
+        ("__import__('collections').deque(range(2) for row in batch)", [0, 1]),
     ],
 )
 def test_answers_of_any_usual_form_become_json(serve, returned, answer):
     assert serve(f"async def predict(batch):\n    return {returned}")([[1, 2]] * 3) == [answer] * 3
+
+
+def test_an_output_that_cannot_be_encoded_blames_no_input(serve):
+    model = serve("def predict(batch): return [row[0] or [object()] for row in batch]")
+    error = "the model returned a value of type object, which JSON cannot hold: convert it in the model's code"
+    assert model([[1], [0]]) == [1, f"error: {error}"]
+    with pytest.raises(ValueError, match=f"^{error}$"):
+        model([[0], [0]])
 
 
 @pytest.mark.parametrize(
