@@ -33,6 +33,7 @@ nav:
           - guides/mlflow.md
           - guides/onnx.md
           - guides/python-models.md
+          - guides/jvm-models.md
           - guides/text-encoders.md
           - guides/images.md
           - guides/chat.md

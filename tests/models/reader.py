@@ -54,7 +54,7 @@ def follow(page: str, section: str, address: str = ADDRESS, *, check: bool = Fal
     """
     names: dict[str, Any] = {}
     for language, code in fenced(page, section):
-        if file := re.match(r"# (\S+\.(toml|py|txt))\n", code):
+        if file := re.match(r"(?:#|//) (\S+\.(toml|py|txt|java))\n", code):
             Path(file[1]).parent.mkdir(parents=True, exist_ok=True)
             Path(file[1]).write_text(code.removeprefix(file[0]), encoding="utf-8")
         elif language == "bash":

@@ -47,6 +47,7 @@ DEFINE_ALIASES = {
     "idunno/models/signature.py": "picture made-up",
     "idunno/runner/interface/signature.py": "picture",
     "idunno/runtimes/encoder/tokens.py": "processors",  # a module of tokenizers
+    "idunno/runtimes/python/jvm.py": "processor",  # an option of the JVM
     "idunno/sdfs/core/api.py": "rotten",
     "docs/reference/python-api.md": "mend",
 }

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.ipc.spawn import INHERITED, VARIABLES
-from idunno.sandbox.child import launcher
+from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.child.readable import holder_of, node_python
 from idunno.sandbox.host import folders
@@ -129,6 +129,9 @@ class Sandboxes:
         self.directory, self.limits = os.path.realpath(directory), limits or Limits()
         self._variables = {name: os.environ[name] for name in INHERITED if name in os.environ}
         self._python = node_python(self._variables.get("LD_LIBRARY_PATH", ""))
+        if java_home := java.find_home(os.environ):
+            self._variables["JAVA_HOME"] = java_home
+            self._python.read.extend(java.readable(java_home))
         self._is_confined = is_on and not why_not()
         self._is_swept = False
         self.unconfined = why_not() if is_on else "its node.toml sets sandbox = false"
