@@ -239,6 +239,6 @@ def small_blocks(kind: str, record: Any) -> Iterator[Block]:
         yield from record.record.input_blocks if record.record.input_small else ()
         for task in record.tasks:
             yield from task.output.blocks if task.output is not None and task.output.small else ()
-    elif kind == "model" and record.record is not None:
-        for file in record.record.files:
+    elif kind == "model":
+        for file in chain.from_iterable(one.files for one in (record.record, *record.others) if one is not None):
             yield from file.blocks if file.size <= SMALL_BYTES_MAX else ()

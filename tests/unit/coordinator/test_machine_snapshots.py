@@ -12,12 +12,13 @@ from idunno.base.errors import Exhausted, InvalidArgument, Unavailable
 from idunno.base.ids import BlockId, Index, NodeId
 from idunno.consensus.core.voters import encode_voters
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.machine_snapshots import Keeper
+from idunno.coordinator.machine_snapshots import Keeper, small_blocks
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import Effect, JobsReplaced, ModelChanged, RosterChanged
-from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, ModelFile, ModelRecord
 from idunno.coordinator.state_machine.state.block_checks import small_block
+from idunno.coordinator.state_machine.state.registry import ModelState
 from tests.support.state_machine import ALICE, N1, World
 from tests.unit.coordinator.replay import history
 
@@ -207,3 +208,10 @@ def test_followers_hear_of_every_model_that_is_or_was_and_of_all_jobs_at_once() 
     applier.replace(new)
     assert (told[0], told[-1], len(told)) == (RosterChanged(), JobsReplaced(), len(models) + 2)
     assert {effect.model for effect in told if isinstance(effect, ModelChanged)} == models
+
+
+def test_the_small_files_of_a_canary_or_previous_version_are_kept() -> None:
+    block = small_block(b"code")
+    files = (ModelFile("model.py", "a purged file", 1, 4, (block,)),)
+    record = ModelRecord("m", 1, "ann", "python", files, 0, 0, 1000, 0, 0, "deployed", 0, "r")
+    assert list(small_blocks("model", ModelState("m", 2, others=(record,)))) == [block]
