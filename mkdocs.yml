@@ -53,6 +53,7 @@ nav:
           - guides/command-line.md
           - guides/batch-jobs.md
           - guides/tables.md
+          - guides/spark-dask-ray.md
           - guides/postgresql.md
           - guides/object-stores.md
           - guides/streaming.md

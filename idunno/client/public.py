@@ -33,6 +33,7 @@ from idunno.client.admin.dumps import DumpMade
 from idunno.client.admin.operations import Matches
 from idunno.client.api import Cluster as AsyncCluster
 from idunno.client.api import connect_async
+from idunno.client.engines.predictor import Predictor
 from idunno.client.files.folders import FolderDeleted, FolderGot, FolderPut, FolderRestored
 from idunno.client.jobs.control import HasId
 from idunno.client.jobs.jobs import Job as AsyncJob
@@ -207,6 +208,7 @@ __all__ = [
     "PictureRule",
     "Port",
     "Prediction",
+    "Predictor",
     "PutAnswer",
     "PutResponse",
     "Quality",

@@ -2,21 +2,28 @@
 #
 # Rule 1: an event loop runs in one private thread (loop.py). Every method gives its work to that
 #         loop and waits for it.
-# Rule 2: this file has no logic of its own. Names, arguments, results, errors and docstrings are
-#         those of api.py. A new method there needs one line here.
+# Rule 2: names, arguments, results, errors and docstrings are those of api.py. A new method there
+#         needs one line here. Only pickling and the functions for engines have no counterpart.
+# Rule 3: a pickle holds an Address. The copy uses the connection of its process (shared.py).
 from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import update_wrapper
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, Generic, Literal, ParamSpec, TypeVar
 
-from idunno.client import api
+from idunno.client import api, shared
+from idunno.client.connection.address import Address, address_of
+from idunno.client.engines.predictor import Predictor
+from idunno.client.engines.requests import RETRY_S, make_plan
+from idunno.client.engines.spark import column_function
 from idunno.client.loop import LoopThread
 from idunno.client.serving.failures import FinishedJob
+from idunno.models.options import Options
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -26,15 +33,16 @@ _AWAITED: Final = re.compile(r"\(await ([\w.]+\([^()]*\))\)")
 """Matches `(await cluster.status())` in an example."""
 
 
-class _Mirror(Generic[Original]):
+class _Mirror(ABC, Generic[Original]):
     """An object of api.py, and the thread in which it works."""
 
-    def __init__(self, thread: LoopThread, original: Original) -> None:
-        self._thread = thread
-        self._original = original
+    @property
+    @abstractmethod
+    def _thread(self) -> LoopThread: ...
 
-    def __repr__(self) -> str:
-        return repr(self._original)
+    @property
+    @abstractmethod
+    def _original(self) -> Original: ...
 
 
 def _waits(
@@ -49,12 +57,14 @@ def _waits(
 
 
 def _submits(
-    method: Callable[Concatenate[Original, P], Coroutine[Any, Any, api.Job]],
-) -> Callable[Concatenate[_Mirror[Original], P], Job]:
+    method: Callable[Concatenate[api.Cluster, P], Coroutine[Any, Any, api.Job]],
+) -> Callable[Concatenate[Cluster, P], Job]:
     """The same for a method that begins a job."""
 
-    def call(self: _Mirror[Original], /, *args: P.args, **kwargs: P.kwargs) -> Job:
-        return Job(self._thread, self._thread.run(method(self._original, *args, **kwargs)))
+    def call(self: Cluster, /, *args: P.args, **kwargs: P.kwargs) -> Job:
+        job = self._thread.run(method(self._original, *args, **kwargs))
+        source = job._source if isinstance(job._source, Path) else None  # a URL may hold a password
+        return Job(self, job.id, job.model, job._index, source, job)
 
     return _described(call, method)
 
@@ -100,12 +110,30 @@ def _described(call: Callable[P, T], method: Callable[..., object]) -> Callable[
 
 
 class Job(_Mirror[api.Job]):
-    """A submitted batch job, returned by `cluster.infer`."""
+    """A submitted batch job, returned by `cluster.infer`. It can be pickled, like its cluster."""
 
-    def __init__(self, thread: LoopThread, original: api.Job) -> None:
-        super().__init__(thread, original)
-        self.id = original.id
-        self.model = original.model
+    def __init__(
+        self, cluster: Cluster, id: str, model: str, index: Any, source: Path | None, job: api.Job | None = None
+    ) -> None:
+        self.id, self.model = id, model
+        self._cluster, self._index, self._source, self._job = cluster, index, source, job
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Job, (self._cluster, self.id, self.model, self._index, self._source)
+
+    def __repr__(self) -> str:
+        return f"<Job {self.id[:8]}>" if self._job is None else repr(self._job)
+
+    @property
+    def _thread(self) -> LoopThread:
+        return self._cluster._thread
+
+    @property
+    def _original(self) -> api.Job:
+        cluster = self._cluster._original
+        if self._job is None or self._job._cluster is not cluster:  # unpickled, or forked since
+            self._job = api.Job(cluster, self._cluster.job(self.id), self._index, self._source)
+        return self._job
 
     info = _waits(api.Job.info)
     wait = _finishes(api.Job.wait, lambda job, _: job.results())
@@ -120,17 +148,37 @@ class Job(_Mirror[api.Job]):
 class Cluster(_Mirror[api.Cluster]):
     """A connection to a cluster that survives node failures, from `idunno.connect`.
 
-    Use it with `with`, or call `close` at the end. Threads may share it.
+    Use it with `with`, or call `close` at the end. Threads may share it. It can be pickled:
+    the copy holds no key, and connects on first use with the login of its own process.
     """
+
+    def __init__(self, address: Address, own: shared.Connection | None = None) -> None:
+        self._address, self._own = address, own
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Cluster, (self._address,)
+
+    def __repr__(self) -> str:
+        return f"<Cluster at {self._address.where}>" if self._own is None else repr(self._original)
+
+    @property
+    def _thread(self) -> LoopThread:
+        return (self._own or shared.connection(self._address))[0]
+
+    @property
+    def _original(self) -> api.Cluster:
+        return (self._own or shared.connection(self._address))[1]
 
     def close(self) -> None:
         """Close the connection.
 
         A second call does nothing, nor does a call in a forked child or at interpreter exit.
+        Unpickled copies share one connection, which stays open until their process ends.
 
         >>> cluster.close()
         """
-        self._thread.close(self._original.close)
+        if self._own is not None:
+            self._thread.close(self._original.close)
 
     def __enter__(self) -> Cluster:
         return self
@@ -201,6 +249,53 @@ class Cluster(_Mirror[api.Cluster]):
     cancel = _waits(api.Cluster.cancel)
     forget = _waits(api.Cluster.forget)
 
+    # Spark, Dask, Ray and Polars
+    def predictor(
+        self,
+        model: str,
+        *,
+        keep: str | Sequence[str] = (),
+        keep_all: bool = False,
+        on_error: Literal["raise", "column"] = "raise",
+        sample: Any = None,
+        schema: Any = None,
+        version: int = 0,
+        column: str = "",
+        params: Mapping[str, Any] | None = None,
+        per_partition: bool = False,
+        retry_s: float = RETRY_S,
+    ) -> Predictor:
+        """Return a picklable function that scores a partition of Spark, Dask, Ray or Polars.
+
+        It returns a frame of the same library, with the same columns and types for every
+        partition (see `idunno docs spark-dask-ray`). If the signature does not declare the
+        outputs, give a `sample` of input rows, or their types as `schema`. A rejected row
+        raises, or with `on_error="column"` gets its reason in the column `error`. All rows go
+        to `version`, by default the one that serves now; once it is replaced, calls raise
+        Conflict. A model whose rows interact needs `per_partition`, which makes each partition
+        one request. A request is retried for `retry_s`. `keep`, `keep_all`, `column` and
+        `params` are as in `infer`. Raises NotFound, NotReady, InvalidArgument.
+
+        >>> predict = cluster.predictor("churn", keep="id")
+        >>> predict = cluster.predictor("tags", schema={"label": "string", "score": "float64"})
+        """
+        kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
+        chosen = Options(dict(params or {}), column, kept, keep_all)
+        plan = self._thread.run(make_plan(self._original, model, version, chosen, on_error, per_partition, retry_s))
+        return Predictor._of(Cluster(self._address), plan, sample, schema)
+
+    def spark_udf(self, model: str, **options: Any) -> Callable[..., Any]:
+        """Return a function that makes a Spark column of predictions from input columns.
+
+        It takes names, columns or structs; without any, the columns that the model names. The
+        result is a struct, or a plain column if the model has one output. `options` are those
+        of `predictor`. Raises what that raises.
+
+        >>> churn = cluster.spark_udf("churn")
+        >>> prediction = churn("age", "plan")
+        """
+        return column_function(self.predictor(model, **options))
+
     # trainings
     train = _waits(api.Cluster.train)
     follow_training = _waits(api.Cluster.follow_training)
@@ -252,13 +347,15 @@ def connect(where: str | Path | None = None, *, timeout_s: float | None = None) 
     >>> with idunno.connect("192.168.1.10:7400") as cluster:
     ...     print(cluster.members())
     """
-    return _connect(lambda: api.connect_async(where, timeout_s=timeout_s))
+    cluster = _connect(lambda: api.connect_async(where, timeout_s=timeout_s))
+    try:
+        cluster._address = cluster._thread.run(address_of(cluster._original))
+    except BaseException:
+        cluster.close()
+        raise
+    return cluster
 
 
 def _connect(opening: Callable[[], Coroutine[Any, Any, api.Cluster]]) -> Cluster:
-    thread = LoopThread()
-    try:
-        return Cluster(thread, thread.run(opening()))
-    except BaseException:
-        thread.close()
-        raise
+    thread, cluster = shared.open_connection(opening)
+    return Cluster(Address(cluster.session.place.where, "", cluster._timeout_s), (thread, cluster))

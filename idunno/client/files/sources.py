@@ -10,7 +10,7 @@ import io
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from typing import IO, Final, TypeAlias, cast
+from typing import IO, Any, Final, TypeAlias, cast
 
 from idunno.base.errors import InvalidArgument
 
@@ -47,6 +47,16 @@ def binary_file(content: object) -> IO[bytes]:
             "that is open in binary mode"
         )
     return cast(IO[bytes], content)
+
+
+def as_buffer(content: Any) -> bytes | memoryview:
+    """What a file's `read` has returned, which may be a library's own type of buffer. Raises
+    InvalidArgument."""
+    try:
+        return content if isinstance(content, bytes) else memoryview(content).cast("B")
+    except TypeError:
+        advice = "open it in blocking mode" if content is None else "open it in binary mode"
+        raise InvalidArgument(f"the file gives {type(content).__name__}, not bytes: {advice}") from None
 
 
 def writable_file(target: object) -> IO[bytes]:

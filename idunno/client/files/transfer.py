@@ -16,8 +16,8 @@ from typing import IO, Any, Final, Protocol, TypeVar
 
 from idunno.base.descriptors import set_direct, start_writing, write_direct
 from idunno.base.disk import Buffer
-from idunno.base.errors import InvalidArgument
 from idunno.client.files.local_files import in_thread, unchanged_check
+from idunno.client.files.sources import as_buffer
 from idunno.client.files.sparse import write_sparse
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
 from idunno.sdfs.client.download import Sink
@@ -84,12 +84,7 @@ def source_of(file: IO[bytes]) -> tuple[Source, int | None]:
         return _steady(file, aside=size >= ASIDE_BYTES), size
 
     async def read(length: int) -> Buffer:
-        content = await _in_daemon(lambda: file.read(length))
-        if not isinstance(content, (bytes, bytearray, memoryview)):
-            raise InvalidArgument(
-                f"the file to store gives {type(content).__name__}, not bytes: open it in binary mode"
-            )
-        return content
+        return as_buffer(await _in_daemon(lambda: file.read(length)))
 
     return read, None
 

@@ -16,6 +16,7 @@ import msgspec
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
 from idunno.client.connection.base import TRANSFER_S, Deadline, new_request
 from idunno.client.files.local_files import find_same_file, in_thread
+from idunno.client.files.open_files import is_file, path_of
 from idunno.client.files.remote import local_copy
 from idunno.client.files.sources import local_path
 from idunno.client.jobs.connectors import Source, source_of, target_of
@@ -178,7 +179,8 @@ class Jobs(Saving):
         pandas, polars or pyarrow table, rows as lists or dicts, a dict of arrays by input name, an
         image, or a list of images, image paths or strings (if the model takes text). `batch_size`
         is the rows per task; 0 uses the model's. `sent(done, total)` is called with the bytes
-        uploaded. The job is durable once this returns.
+        uploaded. The job is durable once this returns. An open file or an Arrow stream is read
+        to its end, with bounded memory.
 
         `data` may also be "s3://BUCKET/KEY" (an object or a prefix), or the URL of a PostgreSQL
         database with an SQL `query`. This machine reads it, with its own credentials, and calls
@@ -211,6 +213,8 @@ class Jobs(Saving):
             with local_path(data, STR_IS_A_PATH) as path:
                 path.stat()  # before the model is looked up, so that a mistyped path is reported first
                 source = path.absolute()
+        elif is_file(data):
+            source = path_of(data)
         serving = await self._check_deployed(model, deadline)
         if params and (declared := await self._stored_signature(serving, deadline)) is not None and declared.typed:
             parameters.bind(declared.parameters, params)  # before the upload

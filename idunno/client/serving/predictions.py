@@ -22,6 +22,7 @@ from idunno.base.errors import (
 )
 from idunno.base.structs import AsDataclass
 from idunno.client.connection.base import Deadline
+from idunno.client.files.open_files import Limited, is_arrow_stream, is_file, read_stream
 from idunno.client.serving.applications import Applications
 from idunno.client.serving.documents import documents_of, pack_documents
 from idunno.client.serving.failures import check_deployed
@@ -117,7 +118,7 @@ class Predictions(Applications):
         """Get the predictions of a model or application for `data` at once, without a job.
 
         `data` is one row or a list of rows (numbers, strings, lists, dicts), or what `infer` takes:
-        the path of an image or another file, an array, a table, an image, a list of images. For a
+        a path, an open file, an array, a table, an Arrow stream, an image, a list of images. For a
         text model, a string that names no file is the text. A request may have 4,096 rows and
         64 MiB; a larger table, array or list is sent in several, unless the model needs its rows
         together. `version` is the one that must serve; 0 means any. `params` are passed to the
@@ -131,6 +132,8 @@ class Predictions(Applications):
         """
         chosen, deadline = Options(dict(params or {}), column), self._deadline()
         request = PredictFile(model, version, options=options.encode(chosen))
+        if is_arrow_stream(data):
+            data = await asyncio.to_thread(read_stream, data)
         rows = row_count(data)
         if rows == 0:
             found, signature = await self._first_model(model, deadline)
@@ -162,7 +165,7 @@ class Predictions(Applications):
         pieces, at, step = list[Prediction](), 0, ROWS_MAX
         while at < rows:
             count = min(step, rows - at)
-            content, kind = await asyncio.to_thread(_encoded, rows_of(data, at, at + count), signature, chosen)
+            content, kind = await asyncio.to_thread(encoded, rows_of(data, at, at + count), signature, chosen)
             if len(content) > BYTES_MAX and count > 1:
                 step = max(1, count * BYTES_MAX // (2 * len(content)))
                 continue
@@ -284,15 +287,15 @@ class Predictions(Applications):
             raise InvalidArgument(f"{data} is stored in the cluster: use `infer` for it, or fetch it first")
         if _is_json(data):
             return msgspec.json.encode(data), "json"
-        is_file = isinstance(data, (str, os.PathLike)) and kind_of_name(os.fspath(data)) is not None
-        if is_file and not scheme_of(data):
+        is_path = isinstance(data, (str, os.PathLike)) and kind_of_name(os.fspath(data)) is not None
+        if is_path and not scheme_of(data):
             return await asyncio.to_thread(_read, *await asyncio.to_thread(open_path, Path(data)))
         _, signature = await self._first_model(model, deadline)
-        if scheme_of(data) and (is_file or signature is None or not takes_text(signature)):
+        if scheme_of(data) and (is_path or signature is None or not takes_text(signature)):
             raise InvalidArgument(
                 f"predict does not read {without_secrets(data)}: use `infer`, or to send it as text, give it in a list"
             )
-        return await asyncio.to_thread(_encoded, data, signature, chosen)
+        return await asyncio.to_thread(encoded, data, signature, chosen)
 
     async def _first_model(self, name: str, deadline: Deadline) -> tuple[ModelInfo, Signature | None]:
         """The model, or the first one that the application calls, and its signature."""
@@ -322,7 +325,7 @@ def _read(file: IO[bytes], kind: str) -> tuple[bytes, str]:
         return file.read(), kind
 
 
-def _encoded(data: Any, signature: Signature | None, chosen: Options) -> tuple[bytes, str]:
+def encoded(data: Any, signature: Signature | None, chosen: Options) -> tuple[bytes, str]:
     if _is_json(data):
         return msgspec.json.encode(data), "json"
     if isinstance(data, str) and signature is not None and takes_text(signature) and not os.path.lexists(data):
@@ -331,6 +334,8 @@ def _encoded(data: Any, signature: Signature | None, chosen: Options) -> tuple[b
         return _read(pack_documents(documents, named=False), "jsonl")
     if isinstance(data, (str, os.PathLike)):
         return _read(*open_path(Path(data), any_files=takes_files(signature)))
+    if is_file(data):
+        data = Limited(data, BYTES_MAX)
     return _read(*open_value(data, signature, chosen))
 
 

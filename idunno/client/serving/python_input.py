@@ -1,5 +1,5 @@
-# Turns arrays, tables, lists, dicts and images of Python programs into one file that workers can
-# read.
+# Turns arrays, tables, lists, dicts, images and open files of Python programs into one file that
+# workers can read.
 #
 # Rule 1: a value means what the same data means in a file. Numbers become .npy, tables Arrow, other
 #         rows with names or text JSON, and images an archive.
@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.client.files.open_files import copy_file, is_arrow_stream, is_file, kind_of_copy, write_stream
 from idunno.client.serving.job_input import EPOCH, is_array, kind_of_file, pack_array, pack_folder, pack_paths
 from idunno.client.serving.tables import (
     MemoryTable,
@@ -70,6 +71,11 @@ def open_value(data: Any, signature: Signature | None, chosen: Options = NO_OPTI
         return io.BytesIO(_image(data)), "image"
     if isinstance(data, (bytes, bytearray, memoryview)):
         return io.BytesIO(data), "image" if takes_files(signature) else _kind_of_content(data)
+    if is_arrow_stream(data):
+        return packed(lambda file: write_stream(data, file)), "parquet"
+    if is_file(data):
+        copy = packed(lambda file: copy_file(data, file))
+        return copy, kind_of_copy(data, copy, any_files=takes_files(signature))
     data = _by_name(data)
     if isinstance(data, Mapping):
         return _pack_mapping(data, signature)
@@ -94,8 +100,8 @@ def open_value(data: Any, signature: Signature | None, chosen: Options = NO_OPTI
 
 def _why_not(data: Any) -> str:
     """What to give instead of `data`; "" if it gives items one after another."""
-    if hasattr(data, "read"):
-        return "give the path of the file"
+    if hasattr(data, "open") and hasattr(data, "fs"):  # what fsspec.open returns
+        return "open it in a `with` statement"
     if isinstance(data, Set):
         return "it has no order; give a list"
     if hasattr(data, "toarray"):  # scipy's sparse matrices

@@ -87,7 +87,7 @@ class ResultTable:
     @property
     def error_column(self) -> str:
         """Its name. The table has it only if a row failed."""
-        return _unique(ERROR, set(self.kept))
+        return unique(ERROR, set(self.kept))
 
     def join_vectors(self, columns_max: int) -> None:
         """Make one column of lists of each vector that would get more columns than this."""
@@ -150,7 +150,7 @@ class ResultTable:
             )
         first = kept or {QUERY: pa.string() if self._has_names else pa.int64()}
         taken = {*first, self.error_column}  # even if no row failed, so that other names do not depend on that
-        names = [_unique(name, taken) for name in outputs.names(self._form, self.labels)] if self.has_outputs else []
+        names = [unique(name, taken) for name in outputs.names(self._form, self.labels)] if self.has_outputs else []
         types = [array.type for array in outputs.arrays(self._form, [])] if self.has_outputs else []
         last = [(self.error_column, pa.string())] if self._has_errors else []
         schema = pa.schema([*first.items(), *zip(names, types, strict=True), *last])
@@ -227,7 +227,7 @@ def _converted(column: Any, kind: Any) -> Any:
     return text if kind == pa.string() else cells.without_blanks(text).cast(kind)
 
 
-def _unique(name: str, taken: set[str]) -> str:
+def unique(name: str, taken: set[str]) -> str:
     while name in taken:
         name = PREFIX + name
     taken.add(name)

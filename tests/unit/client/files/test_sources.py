@@ -2,6 +2,7 @@
 # what is meant.
 from __future__ import annotations
 
+import array
 import bz2
 import gzip
 import io
@@ -99,6 +100,13 @@ def test_what_reads_as_bytes_is_stored_as_it_reads(make: Callable[[Path], Any], 
     assert fake.world.newest("x").content == CONTENT
     if hasattr(source, "close"):
         source.close()
+
+
+def test_a_reader_may_return_its_own_type_of_buffer() -> None:
+    fake = FakeCluster()
+    with sync._connect(fake.connect) as cluster:
+        cluster.put(Reader(array.array("H", b"abcd"), array.array("B", b"e")), "x")
+    assert fake.world.newest("x").content == b"abcde"
 
 
 def refusal(source: Any) -> str:

@@ -375,7 +375,7 @@ class Lazy:
         (7, "int cannot be an input: give a path"),
         (None, "NoneType cannot be an input"),
         ({1, 2}, "it has no order; give a list"),
-        (io.BytesIO(b"x"), "give the path of the file"),
+        (io.BytesIO(), "the file is empty"),
         (Lazy(), r"give its collect\(\)"),
         (b"hello", "5 bytes are not an image"),
         ([], "the list is empty"),

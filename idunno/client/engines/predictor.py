@@ -1,0 +1,102 @@
+# The function that engines call on each partition (docs/guides/spark-dask-ray.md).
+#
+# Rule 1: it holds only values, and a client without a connection of its own. So it can be pickled,
+#         equal predictors have equal pickles, and it outlives the client that made it.
+# Rule 2: pyarrow is imported on first use, since every client imports this module.
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from idunno.base.errors import InvalidArgument
+from idunno.client.engines.requests import Plan, check_same_model, send
+from idunno.client.serving.predictions import Prediction
+
+if TYPE_CHECKING:
+    from idunno.client.sync import Cluster
+    from idunno.client.tables.outputs import Form
+
+
+class Predictor:
+    """Scores partitions with one version of a model. `cluster.predictor` returns it.
+
+    Call it with a frame of pandas or Polars, an Arrow table or batch, a dict of arrays, or an
+    iterator of these. `model` and `version` name what it calls.
+    """
+
+    def __init__(self, cluster: Cluster, plan: Plan, form: Form) -> None:
+        from idunno.client.engines.scoring import Scoring
+
+        self.model, self.version = plan.model, plan.version
+        self.__name__ = "predict"  # engines name their tasks by it
+        self._cluster, self._plan, self._form = cluster, plan, form
+        self._scoring = Scoring(plan, self._send)
+
+    @classmethod
+    def _of(cls, cluster: Cluster, plan: Plan, sample: Any, schema: Any) -> Predictor:
+        from idunno.client.engines import columns, frames, scoring
+
+        if sample is not None and schema is not None:
+            raise InvalidArgument("give either a sample or a schema")
+        if sample is None:
+            return cls(cluster, plan, columns.declared(plan.signature) if schema is None else columns.of_schema(schema))
+        partition = frames.partition_of(sample)
+        if not len(partition):
+            raise InvalidArgument("the sample is empty: give at least one row")
+        values, errors = cls(cluster, plan, "null")._scoring.outputs(scoring.inputs_of(plan, partition))
+        if len(errors) == len(values):
+            raise InvalidArgument(f"{plan.model} rejects all rows of the sample: {errors[0]}")
+        return cls(cluster, plan, columns.of_sample(values))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Predictor, (self._cluster, self._plan, self._form)
+
+    def __repr__(self) -> str:
+        return f"<Predictor {self.model}@{self.version}>"
+
+    def __call__(self, data: Any) -> Any:
+        from idunno.client.engines import columns, frames, scoring
+
+        if isinstance(data, Iterator):  # Spark's mapInPandas and mapInArrow
+            return map(self, data)
+        partition, plan = frames.partition_of(data), self._plan
+        kept = scoring.kept_names(plan, partition.names)
+        if not len(partition) or _is_dask_guessing():
+            values, errors = [None] * len(partition), dict[int, str]()
+        else:
+            values, errors = self._scoring.outputs(scoring.inputs_of(plan, partition))
+            self._cluster._thread.run(check_same_model(self._cluster._original, plan))
+        return partition.joined(kept, columns.table_of(values, errors, self._form, plan, kept))
+
+    def schema(self, frame: Any = None) -> Any:
+        """The schema of the results for a DataFrame of Spark, or a frame of Polars, in that
+        library's own type. Without a frame: the Arrow schema of the outputs."""
+        from idunno.client.engines import columns, scoring
+
+        library = type(frame).__module__.partition(".")[0]
+        if frame is not None and library not in ("pyspark", "polars"):
+            raise InvalidArgument(f"only Spark and Polars need a schema: give one of their frames, not {library}'s")
+        if library == "polars":
+            return self(import_module("polars").DataFrame(schema=frame.collect_schema())).schema
+        kept = [] if frame is None else scoring.kept_names(self._plan, frame.columns)
+        found = columns.table_of([], {}, self._form, self._plan, kept).schema
+        if frame is None:
+            return found
+        outputs = import_module("pyspark.sql.pandas.types").from_arrow_schema(found)
+        return type(outputs)([*(frame.schema[name] for name in kept), *outputs])
+
+    def _send(self, content: bytes, kind: str) -> Prediction:
+        return self._cluster._thread.run(send(self._cluster._original, self._plan, content, kind))
+
+
+def _is_dask_guessing() -> bool:
+    """Whether Dask calls with dummy rows to learn the columns. It has no flag for that. A model may
+    reject those rows, and Dask's scheduler, which does this too, may have no login."""
+    frame = inspect.currentframe()
+    while frame is not None:
+        if frame.f_code.co_name in ("emulate", "_emulate") and frame.f_globals.get("__name__", "").startswith("dask"):
+            return True
+        frame = frame.f_back
+    return False

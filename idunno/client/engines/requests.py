@@ -1,0 +1,131 @@
+# What a predictor settles once on the driver, and its requests.
+#
+# Rule 1: every request names the version, so one result never mixes two of them.
+# Rule 2: a prediction changes nothing, so it is repeated after any error that may pass.
+from __future__ import annotations
+
+import asyncio
+import random
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, NotReady
+from idunno.client.connection.base import REQUEST_S, Deadline
+from idunno.client.serving.failures import check_deployed
+from idunno.client.serving.predictions import Prediction, Predictions
+from idunno.models import options, parameters
+from idunno.models.options import Options
+from idunno.models.signature import JSON, Signature, batching_reason, call_timeout_s, rows_interact
+from idunno.scheduler.api.calls import GET_MODEL, GetModel, PredictFile
+from idunno.wire.attempts import Attempts, may_pass
+
+RETRY_S: Final = 300.0
+"""Long enough for a dead node to be detected, and for another one to load the model."""
+INTERACTING: Final = (
+    "so its outputs would depend on how the data is partitioned: use `infer`, which gives it all rows together, or "
+    "per_partition=True if each partition is a unit of its own"
+)
+
+
+class Plan(msgspec.Struct, frozen=True):
+    model: str
+    version: int
+    signature: Signature
+    chosen: Options
+    error_column: bool
+    per_partition: bool
+    retry_s: float
+
+    @property
+    def sent(self) -> Options:
+        """The options of a request. Kept columns never leave the executor."""
+        return Options(self.chosen.params, self.chosen.column)
+
+    @property
+    def needs_check(self) -> bool:
+        """Whether the model is code that might mix rows, and gets them in pieces all the same."""
+        return self.signature.whole and not self.per_partition
+
+
+async def make_plan(
+    cluster: Predictions, model: str, version: int, chosen: Options, on_error: str, per_partition: bool, retry_s: float
+) -> Plan:
+    """Raises NotFound, NotReady, InvalidArgument."""
+    if on_error not in ("raise", "column"):
+        raise InvalidArgument(f'on_error is "raise" or "column", not {on_error!r}')
+    if per_partition and on_error == "column":
+        raise InvalidArgument('a partition that is one request fails as a whole: omit on_error="column"')
+    if chosen.keep and chosen.keep_all:
+        raise InvalidArgument("give either the columns to keep, or keep all")
+    if not retry_s > 0:
+        raise InvalidArgument(f"retry_s must be positive, not {retry_s}")
+    deadline = cluster._deadline()
+    info, _ = await cluster._first_model(model, deadline)
+    if info.model != model:
+        raise InvalidArgument(
+            f"{model} is an application, whose versions cannot be pinned: make a predictor for each of its models, or "
+            "call `cluster.predict` in the partition's function"
+        )
+    check_deployed(info)
+    version = version or info.version
+    signature = await cluster._signature_of(model, version, deadline)
+    if signature is None:
+        raise NotFound(f"version {version} of {model} has no signature: see `idunno models {model}`")
+    if not per_partition and (why := _why_whole(signature)):
+        raise InvalidArgument(f"{model} needs its rows together ({why}), {INTERACTING}")
+    if chosen.params and signature.typed:
+        parameters.bind(signature.parameters, chosen.params)
+    plain = options.decode(options.encode(chosen))  # equal options then have equal pickles
+    return Plan(model, version, signature, plain, on_error == "column", per_partition, retry_s)
+
+
+def _why_whole(signature: Signature) -> str:
+    """Other models whose rows interact get one row a call, however the rows arrive."""
+    if signature.inputs[0].type == JSON and signature.inputs[0].meaning == "request":
+        return "it takes a request, not rows"
+    if signature.whole and rows_interact(signature):
+        return batching_reason(signature) or 'batch = "request"'
+    return "a missing value changes other rows" if signature.whole and signature.missing_apart else ""
+
+
+async def send(cluster: Predictions, plan: Plan, content: bytes, kind: str) -> Prediction:
+    """Raises Conflict if the version was replaced, and what `predict` raises."""
+    loop = asyncio.get_running_loop()
+    end_s, longest_s = loop.time() + plan.retry_s, cluster._timeout_s or REQUEST_S + call_timeout_s(plan.signature)
+    request = PredictFile(plan.model, plan.version, kind, options=options.encode(plan.sent))
+    attempts = Attempts(f"the request to {plan.model}", lambda: end_s - loop.time(), changes=False, rng=random.Random())
+    async for left_s in attempts:
+        try:
+            return await cluster._predict(request, content, Deadline(min(left_s, longest_s), 0))
+        except IdunnoError as error:
+            if isinstance(error, (NotFound, NotReady)):  # otherwise this node lags, or the model is loading
+                await _check_serves(cluster, plan, error)
+            attempts.failed(error, passes=may_pass(error) or isinstance(error, (Exhausted, NotFound, NotReady)))
+            cluster.session.log_waiting(error, attempts.waited_s)
+    raise attempts.late()
+
+
+async def _check_serves(cluster: Predictions, plan: Plan, error: IdunnoError) -> None:
+    try:
+        info = await cluster._call(GET_MODEL, GetModel(plan.model))
+    except NotFound:
+        raise _replaced(plan, "was removed") from error
+    if info.version != plan.version and isinstance(error, NotFound):
+        raise _replaced(plan, f"does not serve: version {info.version} does") from error
+    if info.state == "failed":
+        raise error
+
+
+async def check_same_model(cluster: Predictions, plan: Plan) -> None:
+    """After an undeploy, other files may get the same name and version. Raises Conflict."""
+    found = await cluster._signature_of(plan.model, plan.version, Deadline(plan.retry_s, 0))
+    if found is None or found.files != plan.signature.files:
+        raise _replaced(plan, "was removed")
+
+
+def _replaced(plan: Plan, what: str) -> Conflict:
+    return Conflict(
+        f"this predictor is for version {plan.version} of {plan.model}, which {what}; so that results do not mix "
+        "versions, make a new predictor and score all partitions again"
+    )

@@ -1,0 +1,163 @@
+# The parts of a predictor, without a cluster.
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+from types import SimpleNamespace
+
+import pyarrow as pa
+import pytest
+
+from idunno.base.errors import ConnectionLost, Exhausted, InvalidArgument, ModelFailed, NotFound, NotReady, TooLarge
+from idunno.client.engines import columns, requests, scoring
+from idunno.client.serving.predictions import Prediction
+from idunno.models.options import NO_OPTIONS
+from idunno.models.signature import INTERACT, JSON, Signature, TensorSpec
+from tests.support.fake_cluster import model
+
+VALUE = TensorSpec("output", JSON, (None,), 0)
+SCORES = TensorSpec("scores", "float32", (None, 3), 0)
+
+
+def signature(*outputs, kind="python", **more):
+    return Signature(kind, (TensorSpec("value", JSON, (None,), 0, "values"),), outputs or (VALUE,), **more)
+
+
+def plan(of=None, *, error_column=False):
+    return requests.Plan("m", 1, of or signature(), NO_OPTIONS, error_column, False, 60.0)
+
+
+@pytest.mark.parametrize(
+    ("declared", "output"),
+    [
+        (signature(SCORES, kind="onnx"), [0.5, 0.25, 0.25]),
+        (signature(SCORES, labels=tuple("abc")), {"scores": [0.5, 0.25, 0.25]}),
+        (signature(SCORES, kind="onnx", labels=tuple("abc"), top_k=2), [{"label": "a", "score": 0.5}] * 2),
+        (signature(kind="sklearn", labels=("no", "yes")), {"label": "no", "probabilities": [1.0, 0.0]}),
+        (signature(kind="sklearn", labels=("0", "1")), {"label": 0, "probabilities": [1.0, 0.0]}),
+        (signature(kind="lightgbm"), 0.5),
+    ],
+)
+def test_declared_columns_are_those_of_a_prediction(declared, output):
+    labels = () if declared.top_k else declared.labels
+    expected = Prediction("m", 1, [output])._with(labels=labels).to_arrow().drop_columns("query")
+    for values in ([output], [], [None]):
+        found = columns.table_of(values, {}, columns.declared(declared), plan(declared), [])
+        assert found.schema == expected.schema
+        assert found == expected or values != [output]
+
+
+def test_lists_stay_one_column_whatever_lengths_a_partition_has():
+    schema = {"tags": pa.list_(pa.string()), "box": pa.list_(pa.float32(), 2)}
+    sample = [{"tags": ["a"], "box": [1, 0.5]}, {"tags": [], "box": [0, 0]}]
+    for form in (columns.of_schema(schema), columns.of_sample(sample)):
+        found = columns.table_of([{"tags": ["b", "c"], "box": [1, 2]}, {}], {}, form, plan(), ["tags"])
+        assert found.to_pydict() == {"prediction_tags": [["b", "c"], None], "box_0": [1.0, None], "box_1": [2.0, None]}
+
+
+@pytest.mark.parametrize(
+    ("schema", "output", "text"),
+    [
+        (int, 0.5, "float64 as 'output', not int64"),
+        (float, 2**60, "int64 as 'output', not float64"),
+        ({"lable": str}, {"label": "a"}, "'label', which is not among the outputs lable"),
+        (pa.list_(pa.int64(), 2), [1, 2, 3], "lists of 3 as 'output', not lists of 2"),
+        ("uint64", -1, "does not fit"),
+    ],
+)
+def test_an_output_is_never_changed_to_fit(schema, output, text):
+    with pytest.raises(ModelFailed, match=text):
+        columns.table_of([output], {}, columns.of_schema(schema), plan(), [])
+
+
+def test_unknown_types_are_refused():
+    with pytest.raises(InvalidArgument, match="sample=, or the types as schema="):
+        columns.declared(signature())
+    with pytest.raises(InvalidArgument, match="the sample does not tell the type and size of 'why'"):
+        columns.of_sample([{"n": 1, "why": None}])
+    for schema in ("label string", pa.date32(), [float], {"a": None}):
+        with pytest.raises(InvalidArgument, match="is not a type of outputs"):
+            columns.of_schema(schema)
+
+
+def test_models_that_need_their_rows_together_are_told_from_those_run_row_by_row():
+    assert requests._why_whole(signature(whole=True, batched=False, why=INTERACT))
+    assert requests._why_whole(signature(whole=True, batched=True, missing_apart=True))
+    assert not requests._why_whole(signature(batched=False, why=INTERACT))
+
+
+def scored(answer, rows, **options):
+    """The outputs and errors of the rows 0, 1, ..., and the size of each request."""
+    sizes = []
+
+    def send(content, kind):
+        sizes.append(len(asked := json.loads(content)))
+        return Prediction("m", 1, answer(asked))
+
+    return *scoring.Scoring(plan(**options), send).outputs(list(range(rows))), sizes
+
+
+def test_requests_take_about_a_second_and_stay_below_the_limits(monkeypatch):
+    now = SimpleNamespace(s=0.0)
+    monkeypatch.setattr(scoring, "time", SimpleNamespace(monotonic=lambda: now.s))
+
+    def slow(rows):
+        now.s += len(rows) / 4
+        return rows
+
+    def large(rows):
+        if len(rows) > 100:
+            raise TooLarge("the response is too large")
+        return rows
+
+    assert scored(slow, 28)[2] == [16, 4, 4, 4]
+    assert max(scored(list, 10_000)[2]) == 4_096
+    assert scored(large, 1_000)[0] == list(range(1_000))
+
+
+@pytest.mark.parametrize("bad", [{0}, {1_999}, set(range(5, 2_000, 97)), set(range(400, 2_000))])
+def test_bad_rows_cost_only_themselves(bad):
+    def answer(rows):
+        if len(rows) > 256 and bad.issuperset(rows):
+            raise ModelFailed(f"the model rejected a batch of {len(rows)}: no")
+        for at in (at for at, row in enumerate(rows) if row in bad):
+            raise ModelFailed(f"row {at}: no" if len(rows) > 1 else "no")
+        return rows
+
+    values, errors, sizes = scored(answer, 2_000, error_column=True)
+    assert values == [None if row in bad else row for row in range(2_000)]
+    assert errors == dict.fromkeys(bad, "no")
+    assert sum(sizes) < 5 * 2_000
+
+
+def test_a_random_output_is_not_taken_for_rows_that_interact_and_hides_none():
+    chance, code = itertools.count(), signature(whole=True)
+    scored(lambda rows: [{"n": row, "id": next(chance)} for row in rows], 50, of=code)
+    with pytest.raises(InvalidArgument, match="change each other's outputs"):
+        scored(lambda rows: [{"n": row - rows[0], "id": next(chance)} for row in rows], 50, of=code)
+
+
+class Busy:
+    _timeout_s, session = None, SimpleNamespace(log_waiting=lambda *_: None)
+
+    def __init__(self, errors):
+        self.errors = iter(errors)
+
+    async def _predict(self, request, content, deadline):
+        if error := next(self.errors, None):
+            raise error
+        return request.version
+
+    async def _call(self, method, request):
+        return model("m")
+
+
+@pytest.mark.virtual_time
+async def test_overload_and_lost_nodes_are_retried_until_the_deadline():
+    passing = [Exhausted("full"), ConnectionLost("killed"), NotReady("loading"), NotFound("this node lags")]
+    assert await requests.send(Busy(passing), plan(), b"", "json") == 1
+    began_s = asyncio.get_running_loop().time()
+    with pytest.raises(Exhausted, match="full"):
+        await requests.send(Busy(itertools.repeat(Exhausted("full"))), plan(), b"", "json")
+    assert asyncio.get_running_loop().time() - began_s == pytest.approx(60, abs=1)
