@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -134,11 +134,13 @@ def merge(one: Form, other: Form) -> Form:
     return "mixed"
 
 
-def joined(form: Form, columns_max: int) -> Form:
-    """The form in which no vector gets more columns than this."""
+def joined(form: Form, columns_max: int, whole: Container[str], name: str = "") -> Form:
+    """The form in which a vector is one column if it is longer than this, or named in `whole`."""
     if isinstance(form, dict):
-        return {key: joined(part, columns_max) for key, part in form.items()}
-    return form._replace(length=None) if isinstance(form, Vector) and _size(form) > columns_max else form
+        return {key: joined(part, columns_max, whole, f"{name}_{key}" if name else key) for key, part in form.items()}
+    if isinstance(form, Vector) and (_size(form) > columns_max or (name or "output") in whole):
+        return form._replace(length=None)
+    return form
 
 
 def _members(form: Form) -> dict[Any, Form]:

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import IO, Any, Final
 
@@ -89,9 +89,9 @@ class ResultTable:
         """Its name. The table has it only if a row failed."""
         return unique(ERROR, set(self.kept))
 
-    def join_vectors(self, columns_max: int) -> None:
-        """Make one column of lists of each vector that would get more columns than this."""
-        self._form = outputs.joined(self._form, columns_max)
+    def join_vectors(self, columns_max: int, names: Container[str]) -> None:
+        """Make one column of lists of each vector that is longer than this, or has such a name."""
+        self._form = outputs.joined(self._form, columns_max, names)
 
     def to_arrow(self) -> Any:
         schema, batches = self.batches(typed=True)

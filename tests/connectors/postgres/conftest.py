@@ -11,17 +11,30 @@ from tests.connectors.postgres.server import Database, Postgres, environment
 @pytest.fixture(scope="session")
 def postgres():
     """Shared by all tests of a process, so none may kill it."""
-    with Postgres() as server:
+    with Postgres("autovacuum=off", "jit=off", "shared_buffers=16MB") as server:
         yield server
 
 
-@pytest.fixture
-def db(postgres, monkeypatch, tmp_path):
-    """A database whose schema `public` is empty."""
+def _isolate(patch, folder):
     for name in [name for name in os.environ if name.startswith("PG")]:
-        monkeypatch.delenv(name)
-    for name, value in environment(tmp_path).items():
-        monkeypatch.setenv(name, value)
-    with closing(Database(postgres.url())) as database:
-        database.run("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+        patch.delenv(name)
+    for name, value in environment(folder).items():
+        patch.setenv(name, value)
+
+
+@pytest.fixture(scope="session")
+def _admin(postgres, tmp_path_factory):
+    """Shared, since the driver reads much of the catalog when it connects."""
+    with pytest.MonkeyPatch.context() as patch:
+        _isolate(patch, tmp_path_factory.mktemp("libpq"))
+        database = Database(postgres.url())
+    with closing(database):
         yield database
+
+
+@pytest.fixture
+def db(_admin, monkeypatch, tmp_path):
+    """A database whose schema `public` is empty."""
+    _isolate(monkeypatch, tmp_path)
+    _admin.run("ROLLBACK; DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+    return _admin

@@ -1,6 +1,8 @@
 # From a query through a real cluster into a table.
 from __future__ import annotations
 
+import json
+import os
 import signal
 
 import pytest
@@ -28,8 +30,8 @@ def test_a_query_is_scored_into_a_table_again_and_again(postgres, db, tmp_path):
         client.deploy("share", tmp_path / "share.py")
         infer = ("infer", "share", url, "--query", QUERY, "-o", url, "--table", "scores")
         with pytest.raises(CommandFailed, match="needs a key"):
-            cluster.command(*infer)
-        first = cluster.json(*infer, "--keep", "id,number")
+            cluster.look(*infer)
+        first = json.loads(cluster.look(*infer, "--keep", "id,number", "--json"))
         assert db.rows(JOINED) == [(None, None, True), (0.5, "price", False), (0.25, "price", False)]
 
         db.run("UPDATE orders SET price = price + 8 WHERE price = 0")
@@ -37,14 +39,15 @@ def test_a_query_is_scored_into_a_table_again_and_again(postgres, db, tmp_path):
         assert db.rows(JOINED) == [(0.125, "price", False), (0.5, "price", False), (0.25, "price", False)]
         assert db.rows("SELECT count(*) FROM scores") == [(3,)]
 
-        cluster.command("results", first["job"], "--keep", "number", "-o", url, "--table", "public.First")
+        cluster.look("results", first["job"], "--keep", "number", "-o", url, "--table", "public.First")
         assert db.types('"First"') == {"number": "numeric", "share": "double precision", "got": "text", "error": "text"}
 
-        process = cluster.start("infer", "share", url, "--query", "SELECT 1 AS price FROM pg_sleep(600)")
-        until(lambda: db.sessions("PgSleep"), "the query")
-        process.send_signal(signal.SIGINT)
-        assert "interrupted" in process.communicate(timeout=20)[1]
-        until(lambda: not db.sessions(), "the end of the query")
+        if os.environ.get("IDUNNO_LONG"):  # test_connections.py cancels without a new process
+            process = cluster.start("infer", "share", url, "--query", "SELECT 1 AS price FROM pg_sleep(600)")
+            until(lambda: db.sessions("PgSleep"), "the query")
+            process.send_signal(signal.SIGINT)
+            assert "interrupted" in process.communicate(timeout=20)[1]
+            until(lambda: not db.sessions(), "the end of the query")
         assert len(client.jobs()) == 2
 
         stored = b"".join(path.read_bytes() for path in cluster.directory.rglob("*") if path.is_file())

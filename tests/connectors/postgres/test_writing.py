@@ -154,6 +154,13 @@ async def test_long_vectors_are_arrays_and_nested_values_are_json(db):
     ]
 
 
+async def test_a_list_goes_into_the_array_that_the_table_has(db):
+    await write(db.url, block({"id": [1, 2]}, [{"a": [1], "b": []}, {"a": [], "b": []}]))
+    await write(db.url, block({"id": [2]}, [{"a": [2, 3], "b": [0.5]}]))
+    await write(db.url, block({"id": [3]}, [{"a": [], "b": [{"c": 1}]}]))
+    assert db.rows(ALL) == [(1, [1], "[]", None), (2, [2, 3], "[0.5]", None), (3, [], '[{"c": 1}]', None)]
+
+
 async def test_runs_at_once_take_turns(db):
     ids = list(range(2000))
     url = f"{db.url}?options=-c%20default_transaction_isolation%3Dserializable"
@@ -166,5 +173,5 @@ async def test_a_write_that_waits_for_a_lock_gives_up(db):
     db.run("BEGIN; LOCK scores")
     with pytest.raises(DeadlineExceeded, match="a session that locks scores"):
         await write(db.url, block({"id": [1]}, [2]), timeout_s=0.3)
-    db.run("COMMIT; BEGIN; LOCK scores")  # after the write, if it were still there
+    db.run("COMMIT; BEGIN; LOCK scores; COMMIT")  # after the write, if it were still there
     assert db.rows(ALL) == [(1, 1, None)]

@@ -38,6 +38,7 @@ class ColumnType(NamedTuple):
     name: str
     """Without a length, since a cast to varchar(5) would cut a value where an INSERT refuses it."""
     category: str
+    """A: an array. S: a string. U: jsonb, the types of extensions, and a few others."""
 
 
 class Table(NamedTuple):

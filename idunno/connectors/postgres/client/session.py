@@ -51,7 +51,9 @@ _ERRORS: Final[dict[str, type[IdunnoError]]] = {
     "57P": Unavailable,
 }
 """By the beginning of the SQLSTATE."""
-_BEFORE: Final = re.compile(r"^.*?(?:Failed to connect:|ERROR:  |FATAL:  |\(\) failed:)|^[A-Z_]+: ")
+_BEFORE: Final = re.compile(
+    r"^.*?(?:Failed to connect:|ERROR:  |FATAL:  |\(\) failed:)|^.* execute query '.*':|^[A-Z_]+: "
+)
 _AFTER: Final = re.compile(r"(?s)\nLINE \d+:.*?\^|Query was:.*|\. SQLSTATE: .*")
 """What the driver puts around the words of the server or libpq."""
 _LOGIN_REFUSED: Final = re.compile(r"authentication failed|no password supplied|pg_hba\.conf|permission denied")

@@ -46,6 +46,8 @@ def staged(kind: Any) -> Staged:
     if (item := _copied_type(kind.value_type if is_list else kind)) is not None:
         name = _COPIED[item] + "[]" * is_list
         return Staged(name, name, lambda column: column.cast(pa.list_(item) if is_list else item))
+    if is_list and types.is_null(kind.value_type):  # a later run may have lists of anything
+        return Staged("text[]", "jsonb", lambda column: column.cast(pa.list_(pa.string())))
     if types.is_nested(kind):
         return Staged("text", "jsonb", _json)
     if types.is_decimal(kind) or types.is_uint64(kind):

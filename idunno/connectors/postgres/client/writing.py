@@ -59,20 +59,22 @@ def write_table(session: Session, parts: Sequence[str], results: ResultTable, pr
     """`progress` gets the rows that were sent. Raises IdunnoError, OSError."""
     if not results.rows:
         return
-    results.join_vectors(VECTOR_COLUMNS_MAX)
-    schema, batches = results.batches(typed=False)
     _check_rows(results)
-    columns, rows = _columns(schema, results), f"idunno_{secrets.token_hex(8)}"
-    # A later statement must see the table that another run has created meanwhile.
+    # The statements after the lock must see the table that another run has created meanwhile.
     session.begin("ISOLATION LEVEL READ COMMITTED READ WRITE")
+    lock = int.from_bytes(hashlib.sha256(f"idunno {parts[-1]}".encode()).digest()[:7])
+    session.execute(f"SELECT pg_advisory_xact_lock({lock})")
+    table = find_table(session, parts)
+    # Lists of any length may all have the same one in this run.
+    arrays = [name for name, kind in table.columns.items() if kind.category in "AU"] if table else []
+    results.join_vectors(VECTOR_COLUMNS_MAX, arrays)
+    schema, batches = results.batches(typed=False)
+    columns, rows = _columns(schema, results), f"idunno_{secrets.token_hex(8)}"
     definitions = ", ".join(f"{column.reference} {column.staged.copied_as}" for column in columns)
     session.execute(f"CREATE TEMPORARY TABLE {rows} ({definitions}) ON COMMIT DROP")
     if replaced := _copy(session, rows, columns, batches, progress):
         results.notes.append(f"{replaced:,} strings had the character NUL, which PostgreSQL refuses; it became U+FFFD")
-    lock = int.from_bytes(hashlib.sha256(f"idunno {parts[-1]}".encode()).digest()[:7])
-    session.execute(f"SELECT pg_advisory_xact_lock({lock})")
-    table = find_table(session, parts) or _create(session, parts, rows, columns, results)
-    _upsert(session, table, rows, columns, results)
+    _upsert(session, table or _create(session, parts, rows, columns, results), rows, columns, results)
     session.commit()
 
 
@@ -180,8 +182,10 @@ def _upsert(session: Session, table: Table, rows: str, columns: Sequence[_Column
 
 
 def _value(column: _Column, target: ColumnType) -> str:
-    if column.staged.copied_as == target.name or (column.staged.copied_as.endswith("[]") and target.category == "U"):
-        return column.reference  # the second: an extension's type, such as vector, has its own cast
+    if column.staged.copied_as == target.name:
+        return column.reference
+    if column.staged.copied_as.endswith("[]") and target.category == "U":  # these do not read an array's text
+        return f"to_jsonb({column.reference})" if target.name in ("json", "jsonb") else column.reference
     return f"{column.reference}::text" if target.category == "S" else f"{column.reference}::text::{target.name}"
 
 
