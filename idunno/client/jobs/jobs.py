@@ -246,8 +246,8 @@ class Jobs(Saving):
     ) -> tuple[IO[bytes], str, Options]:
         """The input as a file, its kind, and the options for reading that."""
         if isinstance(data, Source):
-            data = replace(data, signature=await self._stored_signature(serving, deadline), options=chosen)
-            opened = await data.open(any_files=await self._takes_files(serving, deadline), deadline=deadline)
+            source = replace(data, signature=await self._stored_signature(serving, deadline), options=chosen)
+            opened = await source.open(any_files=await self._takes_files(serving, deadline), deadline=deadline)
             if isinstance(opened, tuple):
                 return *opened, chosen
             with local_copy(data.name, opened) as folder:

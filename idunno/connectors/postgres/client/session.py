@@ -11,7 +11,7 @@ import concurrent.futures
 import os
 import re
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeVar
 
@@ -158,7 +158,7 @@ class Session:
         with self._cursor() as cursor:
             return cursor.adbc_execute_schema(query)
 
-    def batches(self, query: str) -> Iterator[Any]:
+    def batches(self, query: str) -> Generator[Any, None, None]:
         """Close it before the session ends."""
         with self._cursor() as cursor:
             size = {adbc_driver_postgresql.StatementOptions.BATCH_SIZE_HINT_BYTES.value: str(BATCH_BYTES)}
