@@ -5,6 +5,7 @@ import json
 import math
 import os
 import signal
+import sys
 import threading
 from collections import Counter
 from contextlib import suppress
@@ -47,8 +48,7 @@ def kill_machine(cluster, name):
 
 
 def run(folder, first_model, score, per_write):
-    """`first_model` gives a number for each `row`, and `score` does the same for a list of them.
-    Returns the number of messages, and of duplicates."""
+    """`first_model` gives a number for each `row`, and `score` does the same for a list of them."""
     (folder / "verdict.py").write_text(VERDICT)
     spark = logistic_pipeline(folder / "spark", {"score": 0.25}, -2.0, ["stays", "leaves"])
     with MockKafka() as kafka, Cluster(3) as cluster, idunno.connect(cluster.directory) as client:
@@ -96,8 +96,8 @@ def run(folder, first_model, score, per_write):
         until(lambda: client.streams()[0].lag == 0, "the last commit")
     check(outputs, letters, score([row(number) for number in range(sent)]))
     duplicates = sum(count - 1 for count in Counter(one.key for one in outputs + letters).values())
+    sys.stdout.write(f"{sent} messages, {duplicates} duplicates\n")
     assert 0 < duplicates <= KILLS * BATCH_MESSAGES_MAX
-    return sent, duplicates
 
 
 def check(outputs, letters, scores):

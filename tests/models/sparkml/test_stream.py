@@ -11,7 +11,4 @@ def test_scikit_learn_then_spark_then_a_function_lose_no_message_when_their_mach
     table = pd.DataFrame(map(takeovers.row, range(1_000)))
     model = RandomForestRegressor(20, max_depth=6, random_state=0).fit(table, table["age"] / 4 + table["spent"] / 50)
     joblib.dump(model, tmp_path / "forest.joblib")
-    sent, duplicates = takeovers.run(
-        tmp_path, tmp_path / "forest.joblib", lambda rows: model.predict(pd.DataFrame(rows)), 200
-    )
-    print(f"{sent} messages, {duplicates} duplicates")
+    takeovers.run(tmp_path, tmp_path / "forest.joblib", lambda rows: model.predict(pd.DataFrame(rows)), 200)
