@@ -1,6 +1,6 @@
 """Scores 2 GB of Parquet from a bucket into the bucket, and reports each process's peak memory.
 
-    python bench/object_stores.py [pandas] [spark] [--gb 2] [--nodes 3]
+    python bench/object_stores.py [pandas] [spark] [--gb 2] [--columns 64] [--nodes 3]
 
 `pandas` is one object with pyarrow's default row groups of 1,048,576 rows. `spark` is a prefix with
 parts of 128 MB in Hive folders. It needs SeaweedFS (CONTRIBUTING.md), the extra `test`, and room
@@ -28,30 +28,29 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from idunno.node.directory.identity import running_pid
 from tests.connectors import seaweed
 
-WIDTH = 64
-ROW_BYTES = 8 * (WIDTH + 1)
-GROUP_ROWS = {"pandas": 1024 * 1024, "spark": 128_000_000 // ROW_BYTES}
+LAYOUTS = ("pandas", "spark")
 KINDS = {"idunno.runner": "runner", "idunno.gateway": "gateway", "idunno.node": "node"}
 
 
-def save_model(path: Path) -> Path:
+def save_model(path: Path, width: int) -> Path:
     """Its output is the sum of a row."""
     graph = helper.make_graph(
         [helper.make_node("MatMul", ["x", "ones"], ["sum"])],
         "sum",
-        [helper.make_tensor_value_info("x", TensorProto.FLOAT, ["N", WIDTH])],
+        [helper.make_tensor_value_info("x", TensorProto.FLOAT, ["N", width])],
         [helper.make_tensor_value_info("sum", TensorProto.FLOAT, ["N", 1])],
-        [numpy_helper.from_array(np.ones((WIDTH, 1), np.float32), "ones")],
+        [numpy_helper.from_array(np.ones((width, 1), np.float32), "ones")],
     )
     onnx.save(helper.make_model(graph, opset_imports=[helper.make_opsetid("", 17)], ir_version=8), str(path))
     return path
 
 
-def store_input(store, layout: str, size: float, folder: Path) -> tuple[str, np.ndarray]:
+def store_input(store, layout: str, size: float, width: int, folder: Path) -> tuple[str, np.ndarray]:
     """The key, and the right outputs."""
-    rows = GROUP_ROWS[layout]
-    values = np.random.default_rng(0).random((WIDTH, rows))
-    groups, path = max(1, round(size / (rows * ROW_BYTES))), folder / "input.parquet"
+    row_bytes = 8 * (width + 1)
+    rows = 1024 * 1024 if layout == "pandas" else 128_000_000 // row_bytes
+    values = np.random.default_rng(0).random((width, rows))
+    groups, path = max(1, round(size / (rows * row_bytes))), folder / "input.parquet"
     columns = {f"x{at}": column for at, column in enumerate(values)}
     tables = [pa.table({"id": np.arange(rows) + at * rows, **columns}) for at in range(groups)]
     if layout == "pandas":
@@ -83,10 +82,10 @@ def note_peaks(peaks: dict[str, int], client: int, nodes: list[int]) -> None:
 
 def measure(server: seaweed.Seaweed, layout: str, options: argparse.Namespace, folder: Path) -> None:
     store = server.store()
-    key, expected = store_input(store, layout, options.gb * 1e9, folder)
+    key, expected = store_input(store, layout, options.gb * 1e9, options.columns, folder)
     size = sum(one["size"] for one in store.list().collect() if one["path"].startswith(key))
     with cluster_of(options.nodes, options.port) as (cluster, directory):
-        cluster.deploy("sum", save_model(folder / "sum.onnx"))
+        cluster.deploy("sum", save_model(folder / "sum.onnx", options.columns))
         nodes = [running_pid(path.parent) for path in directory.glob("n*/node.toml")]
         url, keep = f"s3://{seaweed.BUCKET}", "id,day" if layout == "spark" else "id"
         words = ["infer", "sum", f"{url}/{key}", "-o", f"{url}/scored.parquet", "--keep", keep, "--cluster", directory]
@@ -112,10 +111,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("layouts", nargs="*", metavar="LAYOUT")
     parser.add_argument("--gb", type=float, default=2.0)
+    parser.add_argument("--columns", type=int, default=64)
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--port", type=int, default=27_700)
     options = parser.parse_args()
-    for layout in options.layouts or GROUP_ROWS:
+    for layout in options.layouts or LAYOUTS:
         with tempfile.TemporaryDirectory(prefix="idunno-bench-") as name, seaweed.Seaweed(Path(name)) as server:
             measure(server, layout, options, Path(name))
 

@@ -17,14 +17,10 @@ from idunno.inputs.common.column_matching import ColumnSpec, match_columns
 from idunno.inputs.common.detection import ARROW_STREAM, HEAD_BYTES
 from idunno.inputs.common.rows import CELLS_AT_ONCE, EXPANSION_BYTES_MAX, ArrowRows, Budget, Chunk
 from idunno.inputs.tables.objects import Objects
+from idunno.inputs.tables.row_groups import BUFFER_BYTES, batches_of_group
 from idunno.models.plans import Index, Plan
 from idunno.models.signature import TEXT, Signature, takes_frame, takes_raw
 
-BATCH_ROWS: Final = 16_384
-"""The most rows that are decoded at a time."""
-BATCH_BYTES: Final = 16 * 1024 * 1024
-BUFFER_BYTES: Final = 256 * 1024
-"""For each column of a Parquet file. Without it, pyarrow reads a whole row group at once."""
 WRONG_PYARROW: Final = (
     "the worker's pyarrow is incompatible with the model's packages: name a compatible one in requirements.txt"
 )
@@ -155,13 +151,6 @@ class Columnar:
     def close(self) -> None:
         self._later = None  # it refers to this reader, and the garbage collector seldom runs
         self._file.close()
-
-
-def batches_of_group(parquet: Any, number: int, columns: list[str] | None) -> Iterator[Any]:
-    """One row group of a ParquetFile, in batches of bounded size."""
-    group = parquet.metadata.row_group(number)
-    rows = max(1, min(BATCH_ROWS, BATCH_BYTES * group.num_rows // max(1, group.total_byte_size)))
-    yield from parquet.iter_batches(rows, [number], columns, use_threads=False)
 
 
 def _with_integers(row: dict[str, object]) -> dict[str, object]:

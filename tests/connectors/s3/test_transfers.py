@@ -193,7 +193,6 @@ async def test_a_failed_write_leaves_the_old_object_and_no_upload(s3, s3_server,
             return super().read(size)
 
     monkeypatch.setattr(outputs, "PART_BYTES", 5 * MIB)
-    monkeypatch.setattr(outputs, "PARTS_AT_ONCE", 1)
     fill(s3, {"out": "old"})
     line.on_bytes = lambda count: fault == "server gone" and count > MIB
     loop, before = asyncio.get_running_loop(), s3_server.uploads()

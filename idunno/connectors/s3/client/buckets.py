@@ -32,7 +32,7 @@ RETRY_S: Final = 20.0
 _BUCKET: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,254}")
 _CODE: Final = re.compile(r"<Code>(\w{1,64})</Code>")
 _STATUS: Final = re.compile(r"status code: (\d{3})")
-_CAUSE: Final = re.compile(r"(?i)connection (refused|reset)|timed ?out|dns error|invalid peer certificate|broken pipe")
+_CAUSE: Final = re.compile(r"(?i)connection (refused|reset)|timed out|dns error|invalid peer certificate|broken pipe")
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,7 @@ class Bucket:
             return PermissionDenied(f"{what}: {server} denies access with {self.settings.origin}{reason}; {step}")
         if status.startswith(("3", "4")) and status not in ("408", "429"):
             return InvalidArgument(f"{what}: {server} responds with {code or status}; check the URL and the endpoint")
-        cause = _CAUSE.search(text)
+        cause = _CAUSE.search(text.replace("TimedOut", "timed out"))
         reason = code or (f"status {status}" if status else cause[0].lower() if cause else "no valid response")
         return Unavailable(f"{what}: {server} is not available ({reason}); check the server, and try again")
 

@@ -4,6 +4,8 @@
 #         appears only when the upload completes.
 # Rule 2: an upload that fails or is cancelled is aborted, because its parts would cost money.
 #         obstore does that when its source raises, but not when its task is cancelled.
+# Rule 3: a part that is under way can outlast the abort, and obstore can be made to wait only for a
+#         single one. So parts are sent one by one.
 from __future__ import annotations
 
 import asyncio
@@ -24,9 +26,8 @@ from idunno.sdfs.core.block_id import block_id
 PART_BYTES: Final = 8 * 1024 * 1024
 PARTS_MAX: Final = 10_000
 """S3's limit."""
-PARTS_AT_ONCE: Final = 3
 ABORT_S: Final = 10.0
-"""For the parts under way and the abort, after the user has pressed Ctrl-C."""
+"""For the part under way and the abort, after the user has pressed Ctrl-C."""
 
 
 class _Abort(Exception):
@@ -113,12 +114,13 @@ async def upload(bucket: Bucket, file: IO[bytes], progress: Progress | None) -> 
             if not (part := file.read(part_bytes)):
                 return
             yield part
+            yield b""  # obstore takes this when the part has arrived
         raise _Abort
 
     with bucket.errors("write"):
         content = parts() if size > part_bytes else await asyncio.to_thread(file.read)
         putting = asyncio.ensure_future(
-            bucket.store.put_async(bucket.key, content, chunk_size=part_bytes, max_concurrency=PARTS_AT_ONCE)
+            bucket.store.put_async(bucket.key, content, chunk_size=part_bytes, max_concurrency=1)
         )
         try:
             await asyncio.shield(putting)

@@ -15,7 +15,8 @@ import pyarrow.parquet as pq
 from idunno.base.errors import InvalidArgument
 from idunno.client.tables.writers import in_groups, parquet_writer
 from idunno.connectors.s3.client.datasets import Part
-from idunno.inputs.tables.columnar import BUFFER_BYTES, batches_of_group, index_columns
+from idunno.inputs.tables.columnar import index_columns
+from idunno.inputs.tables.row_groups import BUFFER_BYTES, batches_of_group
 from idunno.models.columns import listed
 
 
@@ -113,7 +114,7 @@ def _batches(part: Part, stored: list[str], schema: Any) -> Iterator[Any]:
     added = [pa.scalar(part.partition[field.name], field.type) for field in list(schema)[len(stored) :]]
     with _opened(part) as reader:
         for number in range(reader.metadata.num_row_groups):
-            for batch in batches_of_group(reader, number, None):
+            for batch in batches_of_group(reader, number, stored):
                 columns = [_cast(batch.column(name), schema.field(name).type) for name in stored]
                 columns += [pa.repeat(value, len(batch)) for value in added]
                 yield pa.RecordBatch.from_arrays(columns, schema=schema)
