@@ -249,7 +249,7 @@ class Jobs(Saving):
             source = replace(data, signature=await self._stored_signature(serving, deadline), options=chosen)
             opened = await source.open(any_files=await self._takes_files(serving, deadline), deadline=deadline)
             if isinstance(opened, tuple):
-                return *opened, chosen
+                return opened[0], opened[1], chosen
             with local_copy(data.name, opened) as folder:
                 return await self._open_input(serving, folder, chosen, deadline)
         is_path = isinstance(data, (str, os.PathLike))
