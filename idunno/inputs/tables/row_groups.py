@@ -31,10 +31,11 @@ def batches_of_group(parquet: Any, number: int, columns: list[str]) -> Iterator[
     rows = max(1, min(BATCH_ROWS, BATCH_BYTES * group.num_rows // max(1, group.total_byte_size)))
     pages_bytes = _pages_bytes(group, set(columns))
     if pages_bytes <= PAGES_BYTES_MAX:
-        return iter(parquet.iter_batches(rows, [number], columns, use_threads=False))
+        yield from parquet.iter_batches(rows, [number], columns, use_threads=False)
+        return
     width = max(1, len(columns) * PAGES_BYTES_MAX // (2 * pages_bytes))
     slabs = [columns[at : at + width] for at in range(0, len(columns), width)]
-    return _through_files(parquet, number, slabs, max(1, min(rows, BATCH_BYTES // (8 * len(columns)))))
+    yield from _through_files(parquet, number, slabs, max(1, min(rows, BATCH_BYTES // (8 * len(columns)))))
 
 
 def _pages_bytes(group: Any, names: set[str]) -> int:
