@@ -41,16 +41,17 @@ class Streams(Base):
         max_failures: int = MAX_FAILURES,
         wait: bool = True,
     ) -> StreamInfo:
-        """Create or update a stream, which sends each message of the topic `source` to a model or
-        application, and writes the responses to `target`. Only admins may.
+        """Create or update a stream, which runs a model or application between two topics.
 
-        The defaults are the target's name with `.dlq` for `dead_letters`, and `idunno-NAME` for the
-        consumer `group`. A group without offsets begins at `start`. The stream waits if the model
-        fails on more than `max_failures` messages in a row (0: never). With `wait`, this waits some
-        seconds for the first report, so `reason` shows a problem such as a wrong host. See
-        `idunno docs streams`. Raises InvalidArgument, NotFound, Conflict, Exhausted.
+        Only admins may. The defaults are the target's name with `.dlq` for `dead_letters`, and
+        `idunno-NAME` for the consumer `group`. A group without offsets begins at `start`. The
+        stream waits if the model fails on more than `max_failures` messages in a row (0:
+        never). With `wait`, this waits some seconds for the first report, so `reason` shows a
+        problem such as a wrong host. See `idunno docs streams`. Raises InvalidArgument,
+        NotFound, Conflict, Exhausted.
 
-        >>> await cluster.add_stream("scores", "digits", source="kafka://k1/in", target="kafka://k1/out")
+        >>> source, target = "kafka://k1/images", "kafka://k1/labels"
+        >>> await cluster.add_stream("scores", "digits", source=source, target=target)
         """
         spec = spec_of(name, model, source, target, dead_letters, group, start=start, max_failures=max_failures)
         await self._call_streams(ADD_STREAM, AddStream(spec))
@@ -64,16 +65,19 @@ class Streams(Base):
         return (await self._call_streams(STREAMS, Empty())).streams
 
     async def pause_stream(self, name: str) -> None:
-        """Stop a stream until `resume_stream`, and wait until it has finished its batch. Raises
-        NotFound, Unconfirmed (it is paused, but its node does not respond).
+        """Stop a stream until `resume_stream`, and wait until it has finished its batch.
+
+        Raises NotFound, Unconfirmed (it is paused, but its node does not respond).
 
         >>> await cluster.pause_stream("scores")
         """
         _check_stopped(name, "paused", await self._call_streams(PAUSE_STREAM, ByName(name)))
 
     async def resume_stream(self, name: str, *, wait: bool = True) -> StreamInfo:
-        """Continue a stream from its committed offsets. This also lets the present owners of its
-        model see the messages. `wait` is as for `add_stream`. Raises NotFound.
+        """Continue a stream from its committed offsets.
+
+        This also lets the present owners of its model see the messages. `wait` is as for
+        `add_stream`. Raises NotFound.
 
         >>> (await cluster.resume_stream("scores")).state
         """
@@ -81,8 +85,10 @@ class Streams(Base):
         return await self._started(name, START_S if wait else 0.0)
 
     async def remove_stream(self, name: str) -> None:
-        """Remove a stream, and wait until it has finished its batch. Its topics and offsets stay in
-        the broker. Raises NotFound, Unconfirmed (as `pause_stream`).
+        """Remove a stream, and wait until it has finished its batch.
+
+        Its topics and offsets stay in the broker. Raises NotFound, and Unconfirmed as
+        `pause_stream` does.
 
         >>> await cluster.remove_stream("scores")
         """

@@ -6,6 +6,7 @@ import json
 import msgspec
 import pytest
 
+from idunno.coordinator.api import Attention
 from idunno.features.dashboard.core.keys import COOKIE_S, LINK_S, Signer
 from idunno.features.dashboard.core.log_lines import newest
 from idunno.features.dashboard.core.snapshot import changes, seen_by
@@ -103,6 +104,13 @@ def test_who_sees_what(name, role, sees):
     parts = {"jobs": seen.jobs, "tasks": seen.tasks, "requests": seen.requests, "differs": seen.models[1].differs}
     assert [part for part, shown in parts.items() if shown] == sees
     assert any(request.error for request in seen.requests) == (name in ("shop", "root"))
+
+
+def test_a_viewer_who_is_not_signed_in_learns_no_broker_of_a_stream():
+    issue = Attention("now", "Stream s is waiting", "There is no broker.", "idunno stream ls", stream="s")
+    whole = msgspec.structs.replace(snapshot(SCENES["calm"], NOW), attention=[issue])
+    assert b"no broker" not in msgspec.json.encode(seen_by(Actor("", Role.READER), whole))
+    assert msgspec.json.encode(seen_by(Actor("ana", Role.READER), whole)).count(b"no broker") == 2
 
 
 def test_log_lines_come_newest_first_in_words():
