@@ -28,6 +28,7 @@ nav:
           - guides/hugging-face.md
           - guides/scikit-learn.md
           - guides/xgboost-and-lightgbm.md
+          - guides/spark-ml.md
           - guides/pytorch.md
           - guides/tensorflow.md
           - guides/mlflow.md

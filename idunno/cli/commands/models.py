@@ -96,9 +96,9 @@ def deploy(
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 
     PATH is a model file or folder: ONNX, a .py file with load(folder) and predict(batch), or a
-    model saved by scikit-learn, XGBoost, LightGBM, PyTorch, TensorFlow, MLflow, BentoML, MLServer
-    or TorchServe. A .toml file of the same name adds settings. example:echo, example:iris and
-    example:diabetes are built in.
+    model saved by scikit-learn, XGBoost, LightGBM, Spark ML, PyTorch, TensorFlow, MLflow, BentoML,
+    MLServer or TorchServe. A .toml file of the same name adds settings. example:echo, example:iris
+    and example:diabetes are built in.
 
     PATH may also be s3://BUCKET/KEY, hf:ORG/NAME[@REVISION] for a model on the Hugging Face Hub, or
     a folder that save_pretrained has written. With openai:URL[,URL...], an admin deploys

@@ -34,15 +34,14 @@ _DOUBLE: Final = re.compile(r"-?(0|[1-9][0-9]*)\.[0-9]+(E-?[0-9]+)?|NaN|-?Infini
 
 def _labels(graph: Graph, index: int, position: int) -> list[str]:
     stage = graph.stages[index]
+
+    def read() -> list[list[str]]:
+        if stage.release < (3, 0):
+            return tables.learnt(stage, labels=list[str])
+        return list(tables.learnt(stage, labelsArray=list[list[str]])[0])
+
     with reading(stage):
-        if index not in graph.cache:
-            is_old = stage.release < (3, 0)
-            graph.cache[index] = (
-                tables.learnt(stage, labels=list[str])
-                if is_old
-                else tables.learnt(stage, labelsArray=list[list[str]])[0]
-            )
-        return list(graph.cache[index][position])
+        return graph.once(index, read)[position]
 
 
 def labels_of(graph: Graph, name: str, before: int) -> list[str]:
@@ -119,7 +118,9 @@ def _index_to_string(slot: Slot) -> Column:
 
 def _one_hot(slot: Slot) -> Column:
     source, keeps = slot.source(NUMBERS), slot.stage.choice("handleInvalid", "error", "keep") == "keep"
-    size = tables.learnt(slot.stage, categorySizes=list[tables.Size])[0][slot.position]
+    size = slot.graph.once(slot.index, lambda: tables.learnt(slot.stage, categorySizes=list[tables.Size]))[0][
+        slot.position
+    ]
     width = max(0, size + keeps - slot.stage.param("dropLast", bool))
 
     def compute(cells: Array) -> Vectors:
@@ -158,11 +159,14 @@ def _vector_indexer(slot: Slot) -> Column:
     )
     source, keeps = slot.source(VECTORS, width=width), slot.stage.choice("handleInvalid", *INVALID) == "keep"
     lookups = [(range(width)[at], _Lookup(dict(pairs)), len(pairs)) for at, pairs in maps]
+    overhead = 2.0 if slot.stage.release >= (4, 1) else 1.5  # of a sparse vector, in the sizes of a value
 
     def compute(given: Vectors) -> Array:
         matrix = vectors.dense(given)
         # Spark leaves the zeros of a sparse vector alone, even where zero is no category.
-        is_sparse = 1.5 * (np.count_nonzero(matrix, axis=1) + 1) < width if source.is_compressed else source.is_sparse
+        is_sparse = (
+            1.5 * np.count_nonzero(matrix, axis=1) + overhead < width if source.is_compressed else source.is_sparse
+        )
         found = matrix.copy()
         is_new = np.zeros(matrix.shape, bool)
         for at, lookup, size in lookups:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 import numpy as np
 
@@ -22,6 +22,7 @@ from idunno.models.parts import Parts
 from idunno.models.signature import TEXT
 from idunno.runtimes.sparkml.folder import Stage
 
+T = TypeVar("T")
 Form: TypeAlias = Literal["numbers", "vectors", "strings", "lists of strings"]
 NUMBERS: Final = "numbers"
 VECTORS: Final = "vectors"
@@ -113,8 +114,13 @@ class Graph:
         for index, stage in enumerate(stages):
             for position, name in enumerate(stage.outputs()):
                 self._makers.setdefault(name, []).append((index, position))
-        self.cache: dict[int, Any] = {}
-        """By stage: what its outputs share."""
+        self._shared: dict[int, Any] = {}
+
+    def once(self, index: int, make: Callable[[], T]) -> T:
+        """What the outputs of a stage share."""
+        if index not in self._shared:
+            self._shared[index] = make()
+        return self._shared[index]  # type: ignore[no-any-return]
 
     def maker(self, name: str, before: int) -> tuple[int, int] | None:
         """The stage and the position of the column, as the stage `before` sees it."""

@@ -12,7 +12,7 @@ from idunno.models.kinds.contents import head, yaml_value
 from idunno.models.kinds.files import FILES_MAX, model_file, toml_files
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.parts import Parts
-from idunno.runtimes.sparkml.folder import Folder, Stage, is_saved, parts
+from idunno.runtimes.sparkml.folder import Folder, Stage, parts
 
 TABLES: Final = ("data", "treesMetadata")
 
@@ -35,7 +35,7 @@ def _root(path: Path) -> Path | None:
         return None
     if (path / "MLmodel").is_file() and yaml_value(head(path / "MLmodel", 1 << 20), "loader_module") == "mlflow.spark":
         path /= "sparkml"
-    return path if is_saved(path) else None
+    return path if parts(path / "metadata") else None
 
 
 def settings_in(folder: Path) -> Parts:

@@ -15,7 +15,6 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.kinds.contents import head
 from idunno.models.kinds.folders import whole
 
 METADATA_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -81,8 +80,8 @@ _NOT_FINITE: Final = {"Inf": float("inf"), "-Inf": float("-inf"), "NaN": float("
 
 class _Metadata(msgspec.Struct, rename="camel"):
     class_: str = msgspec.field(name="class")
-    spark_version: str
-    param_map: dict[str, Any]
+    spark_version: str = ""
+    param_map: dict[str, Any] = {}
     default_param_map: dict[str, Any] = {}
     num_features: int = 0
     num_classes: int = 0
@@ -153,11 +152,6 @@ def _damaged(what: object, why: str) -> InvalidArgument:
 def parts(folder: Path) -> list[Path]:
     """The files of a table, without Hadoop's _SUCCESS and checksums."""
     return [whole(path) for path in sorted(folder.glob("part-*")) if not path.is_dir()]
-
-
-def is_saved(folder: Path) -> bool:
-    files = parts(folder / "metadata")
-    return any(b'"sparkVersion"' in head(path) or not path.stat().st_size for path in files)
 
 
 class Folder:

@@ -74,7 +74,8 @@ def _slicer(slot: Slot) -> Column:
 
 def _imputer(slot: Slot) -> Column:
     source, marker = slot.source(NUMBERS), slot.stage.param("missingValue", float)
-    (filler,) = tables.fields(slot.stage, tables.table(slot.stage), {source.name: float})
+    rows = slot.graph.once(slot.index, lambda: tables.table(slot.stage))
+    (filler,) = tables.fields(slot.stage, rows, {source.name: float})
     filler = float(np.array(filler).astype(source.type))  # Spark casts it to the column's type
 
     def compute(cells: Array) -> Array:

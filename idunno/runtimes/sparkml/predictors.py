@@ -149,23 +149,25 @@ class Results:
 
 def results(slot: Slot) -> Results:
     """Raises InvalidArgument, and what `reading` takes."""
+    return slot.graph.once(slot.index, lambda: _results(slot))
+
+
+def _results(slot: Slot) -> Results:
     graph, stage = slot.graph, slot.stage
-    if slot.index not in graph.cache:
-        head, names = _HEADS[stage.kind](stage), stage.outputs()
-        if not 0 < head.features <= tables.VALUES_MAX or head.classes > CLASSES_MAX:
-            raise stage.damaged(f"it has {head.features:,} features and {head.classes:,} classes")
-        source = slot.source(VECTORS, width=head.features, name=stage.inputs()[0])
-        raw = Column(names[2], VECTORS, _checked(slot, head, source), [source], head.classes)
-        labels = labels_of(graph, stage.param("labelCol", str), slot.index)
-        # With handleInvalid = keep, only some releases count a class for the unknown label.
-        labels = labels[: head.classes] if len(labels) >= head.classes else []
-        decide = _prediction(stage, head)
-        graph.cache[slot.index] = Results(
-            Column(names[0], NUMBERS, lambda raw: decide(raw).astype(float), [raw], labels=labels),
-            head.probabilities and Column(names[1], VECTORS, head.probabilities, [raw], head.classes),
-            raw if head.classes else None,
-        )
-    return graph.cache[slot.index]  # type: ignore[no-any-return]
+    head, names = _HEADS[stage.kind](stage), stage.outputs()
+    if not 0 < head.features <= tables.VALUES_MAX or head.classes > CLASSES_MAX:
+        raise stage.damaged(f"it has {head.features:,} features and {head.classes:,} classes")
+    source = slot.source(VECTORS, width=head.features, name=stage.inputs()[0])
+    raw = Column(names[2], VECTORS, _checked(slot, head, source), [source], head.classes)
+    labels = labels_of(graph, stage.param("labelCol", str), slot.index)
+    # With handleInvalid = keep, only some releases count a class for the unknown label.
+    labels = labels[: head.classes] if len(labels) >= head.classes else []
+    decide = _prediction(stage, head)
+    return Results(
+        Column(names[0], NUMBERS, lambda raw: decide(raw).astype(float), [raw], labels=labels),
+        head.probabilities and Column(names[1], VECTORS, head.probabilities, [raw], head.classes),
+        raw if head.classes else None,
+    )
 
 
 def _checked(slot: Slot, head: Head, source: Column) -> Callable[[Vectors], Array]:

@@ -21,8 +21,12 @@ HASHES_KEPT: Final = 1 << 16
 KEPT_LENGTH_MAX: Final = 40
 """Longer words are rare, and would let the cache of hashes grow without a bound."""
 _SPACE: Final = re.compile(r"\s", re.ASCII)
-_LETTERS: Final = r"(?:[^\W\d_\u3005\u3041-\u30ff\u4e00-\u9fff][\u0300-\u036f]*)+"
-_WORD: Final = re.compile(rf"""(?:{_LETTERS}(?:[-_.'"\u2010-\u2015\u2027]{_LETTERS})*|\d+(?:[.,'"]\d+)*)+""")
+_MARKS: Final = r"[\u0300-\u036f]*"
+_LETTERS: Final = rf"(?:[^\W\d_\u3005\u3041-\u30ff\u4e00-\u9fff]{_MARKS})+"
+_DIGITS: Final = rf"(?:\d{_MARKS})+"
+_WORD: Final = re.compile(
+    rf"""(?:{_LETTERS}(?:[-_.'"\u2010-\u2015\u2027]{_LETTERS})*|{_DIGITS}(?:[.,'"]{_DIGITS})*)+"""
+)
 """What Java's BreakIterator keeps together."""
 _OWN_CASE_RULES: Final = ("tr", "az", "lt")
 _MASK: Final = 0xFFFF_FFFF

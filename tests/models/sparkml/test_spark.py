@@ -4,13 +4,18 @@ from __future__ import annotations
 import json
 import math
 import os
+import random
 import shutil
 from pathlib import Path
 
 import pytest
 
+from idunno.runtimes.sparkml import patterns
+from tests.models.reader import answers, blocks, shell
+from tests.models.samples import passengers
 from tests.models.sparkml import pipelines
 from tests.support import python_models
+from tests.support.samples import spark_folders
 
 serve = python_models.serve
 
@@ -68,3 +73,43 @@ def test_each_row_gets_sparks_answer_or_an_error_where_spark_has_none(saved, ser
         assert is_error or is_close(ours, expected(answer, model.signature.labels)), (row, ours, answer)
     assert sum(answer is not None for answer in found["answers"]) > 30
     assert model("\n".join(map(json.dumps, rows[:60])), "jsonl", task_rows=7) == outputs[:60]
+
+
+def test_patterns_split_and_match_as_javas(spark):
+    chance, java, taken = random.Random(1), spark._jvm.java.util.regex.Pattern, 0
+    listed = r"a b - ] } , . é 😀 \s \S \w \W \d \. \- \x61 \u00e9 \n \p{L} \P{L} \p{Punct} ( ) (?: | [ [^ ] ]"
+    pieces = [*listed.split(), "+", "+", "?", "*", "+?", "{2}", "{1,2}", "a-c", "&", "^", " "]
+    sample = "".join(chance.choices("aabbc-]},.é😀𝒜_1٤ \n\r\x85\u00a0&^", k=300))
+    for pattern in ("".join(chance.choices(pieces, k=chance.randint(1, 6))) for _ in range(2000)):
+        try:
+            ours = patterns.translate(pattern)
+        except patterns.Untranslatable:
+            continue
+        taken += 1
+        assert ours.sub("<\\g<0>>", sample) == java.compile(pattern).matcher(sample).replaceAll("<$0>"), pattern
+    assert taken > 400
+
+
+def test_spark_loads_the_folders_that_the_default_tests_write(spark, serve, tmp_path):
+    from pyspark.ml import PipelineModel
+
+    trees = [(0, 0.1, [3, 1], (1, ([0, 1, 3], 4), [0, 2], [5, 1])), (1, ([1], 4), [1, 3], [1, 0])]
+    rows = [{"a": a, "b": b} for a in (0.1, 0.2, math.nan) for b in (0.0, 1.0, 2.0, 1.5, 4.0, -1.0, math.nan)]
+    for at, last in enumerate([spark_folders.forest(trees, 2), spark_folders.logistic([1, -2], 0.5)]):
+        folder = spark_folders.pipeline(spark_folders.assembler(["a", "b"], "keep"), last).save(tmp_path / f"{at}")
+        theirs = PipelineModel.load(str(folder)).transform(spark.createDataFrame(rows)).collect()
+        for ours, row in zip(serve(folder)("\n".join(map(json.dumps, rows)), "jsonl"), theirs, strict=True):
+            assert is_close(ours, {"label": int(row.prediction), "probabilities": row.probability.tolist()}), row
+
+
+@pytest.mark.usefixtures("folder")
+def test_the_guide(spark, compare):
+    passengers().to_csv("passengers.csv", index=False)
+    (code,) = blocks("guides/spark-ml.md", "Deploy a pipeline", "python")
+    for name in ("passengers.csv", "survival"):  # the JVM has another working directory
+        code = code.replace(f'"{name}"', repr(str(Path(name).resolve())))
+    exec(code, said := {})
+    shell(*blocks("guides/spark-ml.md", "Deploy a pipeline", "bash"))
+    theirs, labels = said["model"].transform(said["table"]).collect(), said["model"].stages[0].labels
+    assert [one["label"] for one in answers()] == [labels[int(row.prediction)] for row in theirs]
+    compare("Spark ML", [one["probabilities"] for one in answers()], [row.probability.tolist() for row in theirs])
