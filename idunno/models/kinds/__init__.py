@@ -49,6 +49,8 @@ BUILT_IN: Final = {
 }
 """The first kind that recognises a path wins. Kinds that wrap other models come first."""
 FILES_SHOWN: Final = 8
+LISTED_LENGTH_MAX: Final = 320
+"""Longer names are generated ones, such as Spark's, which tell a user nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +73,8 @@ class FoundModel:
     def listed(self) -> str:
         """The user's files with their sizes."""
         shown = [f"{file.name} ({size_text(file.size)})" for file in self.local[:FILES_SHOWN]]
+        if len(shown) > 1 and sum(map(len, shown)) > LISTED_LENGTH_MAX:
+            return f"{len(self.local)} files ({size_text(sum(file.size for file in self.local))})"
         more = self.local[FILES_SHOWN:]
         return ", ".join(
             [*shown, f"{len(more)} more ({size_text(sum(file.size for file in more))})"] if more else shown

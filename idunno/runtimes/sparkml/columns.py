@@ -15,7 +15,6 @@ from typing import Any, Final, Literal, TypeAlias, TypeVar
 import numpy as np
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.rows import Array
 from idunno.models import model_toml
 from idunno.models.kinds.interface import RowsRejected
 from idunno.models.parts import Parts
@@ -94,7 +93,7 @@ class Slot:
     def made(self, form: Form, compute: Callable[..., Any], *sources: Column, **traits: Any) -> Column:
         return Column(self.stage.outputs()[self.position], form, compute, sources, **traits)
 
-    def reject(self, rows: Array, why: Callable[[int], str]) -> None:
+    def reject(self, rows: Any, why: Callable[[int], str]) -> None:
         """`rows`: a mask. Raises RowsRejected."""
         if rows.any():
             does = "skips" if self.stage.params.get("handleInvalid") == "skip" else "refuses"
@@ -171,7 +170,7 @@ def reading(stage: Stage) -> Iterator[None]:
         yield
     except InvalidArgument:
         raise
-    except (ValueError, LookupError, TypeError) as error:
+    except (ValueError, LookupError, TypeError, AttributeError, OverflowError) as error:
         raise stage.damaged(str(error).strip("'\"")[:200]) from error
 
 

@@ -199,7 +199,9 @@ class Folder:
             raise _damaged(folder, f"the metadata has more than {METADATA_BYTES_MAX >> 20} MiB")
         self.metadata += files
         try:
-            return msgspec.convert(json.loads(files[0].read_bytes()), _Metadata)  # Python's stages may have NaN
+            found = json.loads(files[0].read_bytes())  # stages of Python may have NaN, which msgspec refuses
+            msgspec.json.encode(found)  # refuses lone surrogates
+            return msgspec.convert(found, _Metadata)
         except (ValueError, RecursionError) as error:
             raise _damaged(files[0], str(error)) from None
 

@@ -87,7 +87,7 @@ class Pipeline:
 
     def __call__(self, arrays: Mapping[str, Array]) -> Any:
         """Raises RowsRejected."""
-        blocks, reasons = [], {}
+        blocks, reasons = [], dict[int, str]()
         for first in range(0, len(arrays[self.inputs[0].name]), self._block_rows):
             try:
                 blocks.append(self._run(arrays, slice(first, first + self._block_rows)))

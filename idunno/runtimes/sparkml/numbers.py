@@ -42,7 +42,7 @@ def _assembler(slot: Slot) -> Column:
     runs = [(form, [at for at, _ in run]) for form, run in groupby(enumerate(sources), lambda one: one[1].form)]
 
     def numbers(values: tuple[Any, ...], places: list[int]) -> Array:
-        matrix = np.array([values[at] for at in places]).T + 0.0  # Spark drops -0.0 with the zeros
+        matrix: Array = np.array([values[at] for at in places]).T + 0.0  # Spark drops -0.0 with the zeros
         if not keeps:  # NaN inside a vector passes
             is_missing = np.isnan(matrix)
             slot.reject(
@@ -92,7 +92,7 @@ def _binarizer(slot: Slot) -> Column:
 
     def compute(given: Vectors) -> Vectors:
         if source.form == VECTORS and threshold < 0:  # Spark starts from ones here, so NaN becomes one
-            return ~(vectors.dense(given) <= threshold) * 1.0
+            return np.where(vectors.dense(given) <= threshold, 0.0, 1.0)
         return vectors.mapped(given, lambda values: (values > threshold) * 1.0)
 
     return slot.made(source.form, compute, source, width=source.width, is_sparse=is_sparse, is_compressed=True)
@@ -123,7 +123,9 @@ def _min_max(slot: Slot) -> Column:
 
     def compute(given: Vectors) -> Array:
         matrix = vectors.dense(given)
-        return np.where((factors == 0) & ~np.isnan(matrix), (low + high) / 2, (matrix - lows) * factors + low)
+        found: Array = (matrix - lows) * factors + low
+        found[(factors == 0) & ~np.isnan(matrix)] = (low + high) / 2
+        return found
 
     return slot.made(VECTORS, compute, slot.source(VECTORS, width=len(lows)), width=len(lows), is_compressed=True)
 

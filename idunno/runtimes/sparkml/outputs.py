@@ -44,6 +44,8 @@ def choose(graph: Graph, wanted: Sequence[str]) -> Outputs:
             known = [*usual.columns, *(one for stage in graph.stages[::-1] for one in stage.outputs() if one)]
             raise InvalidArgument(f"{model_toml.NAME}: the pipeline has no output {name}: use {listed(known, 9)}")
     chosen = wanted or [*usual.columns, *names]
+    if not chosen:
+        raise InvalidArgument("the pipeline has no output column: set the outputCol of its last stage")
     return Outputs({name: usual.columns.get(name) or graph.column(name, end) for name in chosen}, usual.labels)
 
 

@@ -98,7 +98,7 @@ class _Parser:
         return f"[{self._member()[0]}]", False
 
     def _class(self) -> str:
-        negation, members = "^" * self._take("^"), []
+        negation, members = "^" * self._take("^"), list[str]()
         while not (members and self._take("]")):
             if not self.rest or self.rest.startswith(("[", "]", "&&")):
                 raise Untranslatable("a class that is nested, intersected or not closed")

@@ -34,13 +34,13 @@ class Head:
 def _affine(weights: Array, intercepts: Array | float, is_sparse: bool = False) -> Callable[[Vectors], Array]:
     """`is_sparse`: Spark has left out the zero weights, so NaN in their features does no harm."""
     weights = np.ascontiguousarray(weights)
-    intercepts, is_used = np.broadcast_to(intercepts, len(weights)), weights.any(axis=0)
+    intercepts, is_used = np.broadcast_to(intercepts, len(weights)), np.count_nonzero(weights, axis=0) > 0
 
     def score(given: Vectors) -> Array:
         if is_sparse:
             kept = is_used[given.columns] if isinstance(given, vectors.Sparse) else is_used
             given = vectors.mapped(given, lambda values: np.where(kept, values, 0.0))
-        return vectors.products(given, weights) + intercepts  # type: ignore[no-any-return]
+        return vectors.products(given, weights) + intercepts
 
     return score
 

@@ -148,7 +148,8 @@ def _counter(slot: Slot, width: int, column_of: Callable[[str], int], least: flo
 
 
 def _hashing(slot: Slot) -> Column:
-    width, is_old = slot.stage.param("numFeatures", _Positive), slot.stage.release < (3, 0)
+    width: int = slot.stage.param("numFeatures", _Positive)
+    is_old = slot.stage.release < (3, 0)
 
     def column_of(word: str) -> int:
         return murmur3(word, is_old) % width

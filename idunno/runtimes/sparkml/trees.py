@@ -88,11 +88,9 @@ def scorer(stage: Stage, value: Callable[[Leaves], Array], classes: int = 0) -> 
         if len(categorical):  # a walk would round 1.5 down to a category
             codes = matrix[:, categorical]
             matrix[:, categorical] = np.where(codes == np.floor(codes), codes, -1)
-        if len(matrix) <= step:
-            return walk(matrix)
-        return np.concatenate([walk(matrix[first : first + step]) for first in range(0, len(matrix), step)])
+        return walk(matrix)
 
-    return score, len(trees)
+    return lambda given: np.concatenate(list(map(score, vectors.blocks(given, step)))), len(trees)
 
 
 def _nodes(stage: Stage) -> tuple[Any, Array, Array]:

@@ -3,7 +3,7 @@
 # Rule 1: a row's sums are added in one order, whatever the other rows are.
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias
 
@@ -46,6 +46,19 @@ def sparse(vectors: Vectors) -> Sparse:
         return vectors
     rows, columns = np.nonzero(vectors)
     return Sparse(rows, columns, vectors[rows, columns], (len(vectors), vectors.shape[1]))
+
+
+def blocks(vectors: Vectors, rows: int) -> Iterator[Vectors]:
+    """Of at most so many rows."""
+    count, width = vectors.shape
+    for first in range(0, count, rows):
+        if count <= rows:
+            yield vectors
+        elif isinstance(vectors, Sparse):
+            kept, shape = (vectors.rows >= first) & (vectors.rows < first + rows), (min(rows, count - first), width)
+            yield Sparse(vectors.rows[kept] - first, vectors.columns[kept], vectors.values[kept], shape)
+        else:
+            yield vectors[first : first + rows]
 
 
 def joined(parts: Sequence[Vectors]) -> Vectors:
@@ -91,8 +104,8 @@ def products(vectors: Vectors, weights: Array) -> Array:
     """With each row of `weights`."""
     if not isinstance(vectors, Sparse):  # with BLAS, the last bits of a sum depend on the size of the batch
         return np.asarray(np.einsum("ij,kj->ik", np.ascontiguousarray(vectors), weights))
-    terms = weights[:, vectors.columns] * vectors.values
-    return np.stack([np.bincount(vectors.rows, one, vectors.shape[0]) for one in terms], axis=1).astype(float)
+    sums = [np.bincount(vectors.rows, one[vectors.columns] * vectors.values, vectors.shape[0]) for one in weights]
+    return np.array(sums, float).T.copy()
 
 
 def as_objects(vectors: Sparse) -> list[dict[str, Any]]:

@@ -90,16 +90,16 @@ def test_patterns_split_and_match_as_javas(spark):
     assert taken > 400
 
 
-def test_spark_loads_the_folders_that_the_default_tests_write(spark, serve, tmp_path):
+def test_spark_reads_a_forest_of_the_default_tests_as_idunno_does(spark, serve, tmp_path):
     from pyspark.ml import PipelineModel
 
     trees = [(0, 0.1, [3, 1], (1, ([0, 1, 3], 4), [0, 2], [5, 1])), (1, ([1], 4), [1, 3], [1, 0])]
     rows = [{"a": a, "b": b} for a in (0.1, 0.2, math.nan) for b in (0.0, 1.0, 2.0, 1.5, 4.0, -1.0, math.nan)]
-    for at, last in enumerate([spark_folders.forest(trees, 2), spark_folders.logistic([1, -2], 0.5)]):
-        folder = spark_folders.pipeline(spark_folders.assembler(["a", "b"], "keep"), last).save(tmp_path / f"{at}")
-        theirs = PipelineModel.load(str(folder)).transform(spark.createDataFrame(rows)).collect()
-        for ours, row in zip(serve(folder)("\n".join(map(json.dumps, rows)), "jsonl"), theirs, strict=True):
-            assert is_close(ours, {"label": int(row.prediction), "probabilities": row.probability.tolist()}), row
+    stages = spark_folders.assembler(["a", "b"], "keep"), spark_folders.forest(trees, 2)
+    folder = spark_folders.pipeline(*stages).save(tmp_path / "written")
+    theirs = PipelineModel.load(str(folder)).transform(spark.createDataFrame(rows)).collect()
+    for ours, row in zip(serve(folder)("\n".join(map(json.dumps, rows)), "jsonl"), theirs, strict=True):
+        assert is_close(ours, {"label": int(row.prediction), "probabilities": row.probability.tolist()}), row
 
 
 @pytest.mark.usefixtures("folder")

@@ -1,5 +1,4 @@
-# Writes small folders in the format of Spark ML, without Spark. tests/models/sparkml checks that
-# Spark loads them.
+# Writes small folders in the format of Spark ML, without Spark.
 from __future__ import annotations
 
 import json

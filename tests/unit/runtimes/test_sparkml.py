@@ -14,7 +14,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
-from idunno.runtimes.sparkml import folder, load, patterns, tables, text
+from idunno.runtimes.sparkml import folder, load, patterns, tables, text, trees
 from tests.support import python_models
 from tests.support.samples import spark_folders as spark
 from tests.support.samples.spark_folders import Stage, assembler, feature, indexer, pipeline
@@ -90,6 +90,13 @@ def test_blocks_change_neither_outputs_nor_errors(serve, saved, monkeypatch):
     whole = serve(path)(rows)
     monkeypatch.setattr(load, "BLOCK_CELLS", 20)
     assert serve(path)(rows) == whole
+
+
+def test_a_forest_reads_sparse_vectors_in_blocks(serve, saved, monkeypatch):
+    monkeypatch.setattr(trees, "BLOCK_LEAVES", 2)
+    forest = spark.forest([(113432, 0.5, [1, 0], (17291, 0.5, [0, 1], [1, 1]))], 2**18)
+    found = serve(saved(*words(numFeatures=2**18), forest))(["bad", "good", "good film", "film", "good"])
+    assert [one["probabilities"][1] for one in found] == [0, 1, 0.5, 0, 1]
 
 
 def test_a_kept_new_category_gets_the_extra_index_and_a_note(serve, saved):
@@ -222,6 +229,7 @@ def test_wrappers_and_several_part_files_give_the_same_model(serve, tmp_path):
     (tmp_path / "mlflow" / "requirements.txt").write_text("pyspark\n")
     for path in (tuned, tmp_path / "mlflow"):
         assert all("/part-" in file.name for file in find_model(path).files)
+        assert find_model(path).listed().startswith("8 files (")
         assert [one["probabilities"][1] for one in serve(path)([{"a": a} for a in (0, 2, 4)])] == [0, 0.5, 1]
 
 
