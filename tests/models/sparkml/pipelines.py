@@ -236,7 +236,7 @@ def cases() -> dict[str, Case]:
                 step(f.PCA, "v", "components", k=2),
             ],
             ["standard", "range", "largest", "robust", "signs", "sign", "sliced", "components", *norms],
-            missing[:3],
+            odd(("x", math.nan), ("y", None), ("x", 0.0)),
         ),
         "imputers": Case(
             [
