@@ -65,13 +65,13 @@ def on_polars(pairs, frame):
 
 def on_ray(pairs, frame):
     with engines.ray_node() as ray:
-        data = ray.data.from_pandas(frame, override_num_blocks=PARTITIONS).materialize()
+        data = ray.data.from_pandas([frame[at::PARTITIONS] for at in range(PARTITIONS)])
         compare("Ray", pairs, lambda f, _: data.map_batches(f, batch_format="pandas").to_pandas().iloc[:, 3].sum())
 
 
 def on_spark(pairs, frame):
     def total(function, predict):
-        scored = data.mapInPandas(partial(map, function), predict.schema(data))
+        scored = data.mapInPandas(lambda parts: map(function, parts), predict.schema(data))
         return scored.groupBy().sum("probability_yes").first()[0]
 
     with engines.spark_session() as spark:
