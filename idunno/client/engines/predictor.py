@@ -11,7 +11,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.engines.requests import Plan, check_same_model, send
+from idunno.client.engines.requests import Plan, send
 from idunno.client.serving.predictions import Prediction
 
 if TYPE_CHECKING:
@@ -67,7 +67,6 @@ class Predictor:
             values, errors = [None] * len(partition), dict[int, str]()
         else:
             values, errors = self._scoring.outputs(scoring.inputs_of(plan, partition))
-            self._cluster._thread.run(check_same_model(self._cluster._original, plan))
         return partition.joined(kept, columns.table_of(values, errors, self._form, plan, kept))
 
     def schema(self, frame: Any = None) -> Any:

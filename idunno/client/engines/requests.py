@@ -117,13 +117,6 @@ async def _check_serves(cluster: Predictions, plan: Plan, error: IdunnoError) ->
         raise error
 
 
-async def check_same_model(cluster: Predictions, plan: Plan) -> None:
-    """After an undeploy, other files may get the same name and version. Raises Conflict."""
-    found = await cluster._signature_of(plan.model, plan.version, Deadline(plan.retry_s, 0))
-    if found is None or found.files != plan.signature.files:
-        raise _replaced(plan, "was removed")
-
-
 def _replaced(plan: Plan, what: str) -> Conflict:
     return Conflict(
         f"this predictor is for version {plan.version} of {plan.model}, which {what}; so that results do not mix "

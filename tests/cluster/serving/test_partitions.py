@@ -172,6 +172,5 @@ def test_rows_that_interact_are_not_cut_and_versions_are_not_mixed(client, tmp_p
     with pytest.raises(idunno.Conflict, match="version 1 of mixing, which does not serve: version 2 does"):
         predict(frame)
     client.undeploy("mixing")
-    client.deploy("mixing", code)
-    with pytest.raises(idunno.Conflict, match="version 1 of mixing"):
+    with pytest.raises(idunno.Conflict, match="version 1 of mixing, which was removed"):
         predict(frame)
