@@ -24,7 +24,8 @@ TEXT_NAMES: Final = frozenset(
 """Common names of a string column."""
 _COUNT_PREFIXES: Final = frozenset(("num", "number", "no", "nr", "n", "count", "total"))
 """Prefixes that make such a name a count: num_comments."""
-_BRACKETS: Final = re.compile(r"\s*[(\[][^)\]]*[)\]]\s*$")
+_BRACKETS: Final = re.compile(r"(?<!\s)\s*[(\[][^)\]]{0,200}[)\]]\s*$")
+"""A unit at the end of a name. The bound and the lookbehind keep a search linear."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument, Unavailable
 from idunno.inputs.common import decompression, record_file
-from idunno.inputs.common.column_matching import column_spec
+from idunno.inputs.common.column_matching import bare_name, column_spec
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.tables import json_files
 from idunno.inputs.tables.json_files import JsonLines
@@ -266,3 +266,7 @@ def test_large_json_values_are_made_one_after_the_other(monkeypatch: pytest.Monk
     monkeypatch.setattr(json_files, "EAGER_BYTES_MAX", 10)
     assert not isinstance(JsonLines(io.BytesIO(content), FOUR, column_spec(FOUR)).read(0, 3, Budget()).rows, list)
     assert read(PATH, content, FOUR, "jsonl") == at_once
+
+
+def test_a_name_of_many_brackets_or_spaces_does_not_take_minutes():
+    assert bare_name("[" * 100_000 + "a") == bare_name(" " * 500_000 + "a") == bare_name("a  (cm)") == "a"
