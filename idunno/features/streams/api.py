@@ -84,6 +84,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     lag: int | None = None  # messages that are not committed; None: unknown
     problem: str = ""  # what it waits for
     is_local: bool = False  # it cannot reach a broker, which another node may
+    warning: str = ""  # for the node's log, and in one report only
 
 
 class PredictEach(msgspec.Struct, frozen=True):

@@ -53,6 +53,19 @@ def test_a_refused_batch_is_not_overtaken_and_only_its_culprit_is_refused(client
     assert [(one.partition, one.value[0]) for one in kafka.read(topic, 10)] == [(1, n) for n in range(11) if n != 1]
 
 
+def test_the_neighbours_of_an_invalid_record_are_written_without_an_outage(clients, kafka, topic, monkeypatch):
+    kafka.create(topic)
+    producer, invalid = clients.producer(kafka.url(topic)), KafkaError.INVALID_RECORD
+    report, other = producer._report, KafkaError(KafkaError._INVALID_DIFFERENT_RECORD)
+    # Unlike the mock, a broker names the invalid records.
+    monkeypatch.setattr(producer, "_report", lambda at, error, _: report(at, error if at == 0 else other, _))
+    monkeypatch.setattr(connection, "WAIT_S", 20)
+    kafka.fail(PRODUCE, invalid, invalid)
+    producer.send([Message(b"0"), Message(b"1")])
+    assert [*producer.flush()] == [0]
+    assert values(kafka.read(topic, 1)) == [b"1"]
+
+
 def test_a_missing_source_is_reported_and_not_created(kafka, topic):
     for _ in range(2):
         reason(client.consumer, spec(kafka.url(topic)), 1, expected="the topic does not exist")
@@ -67,13 +80,14 @@ def test_a_partition_that_is_added_is_read_from_its_start(clients, kafka, topic,
     assert (values(take(consumer, 1)), persist(consumer.lag)) == ([b"new"], 1)
 
 
-def test_retention_does_not_make_it_skip_what_is_left(clients, kafka, topic):
+def test_retention_does_not_make_it_skip_what_is_left(clients, kafka, topic, caplog):
     kafka.create(topic)
     clients.consumer(kafka.url(topic), start="latest").close()
     kafka.write(topic, [Message(bytes([n]) * 900_000) for n in range(8)])
     consumer = clients.consumer(kafka.url(topic), 2, start="latest")
     assert persist(consumer.lag) == 5
     assert [value[0] for value in values(take(consumer, 5))] == [3, 4, 5, 6, 7]
+    assert "offset reset" in caplog.text
 
 
 def test_offsets_are_renewed_and_a_reset_by_a_tool_is_followed(clients, kafka, topic, monkeypatch):

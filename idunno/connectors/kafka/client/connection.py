@@ -108,7 +108,9 @@ class Connection:
         return f"Kafka topic {self.topic} at {self.address.servers}: {text}"
 
     def log(self, level: int, form: str, *arguments: object) -> None:
-        """librdkafka's logger."""
+        """librdkafka's logger. Only skipped offsets are a warning: an outage is raised as well, and
+        would be logged again with each try."""
+        level = level if arguments[0] == "OFFSET" else min(level, logging.INFO)
         log.log(level, "%s", self._clean(form % arguments))
 
     def _note(self, error: KafkaError) -> None:

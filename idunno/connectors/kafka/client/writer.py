@@ -38,6 +38,7 @@ _FAULTS_OF_A_MESSAGE: Final = (
     KafkaError.MSG_SIZE_TOO_LARGE,
     KafkaError.RECORD_LIST_TOO_LARGE,
     KafkaError.INVALID_RECORD,
+    KafkaError._INVALID_DIFFERENT_RECORD,  # for the others in its batch, so never for one that is alone
 )
 
 

@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import sys
 import threading
@@ -125,6 +126,17 @@ def _print(progress: Progress) -> None:
         os.write(1, line + b"\n")
 
 
+class _Warnings(logging.Handler):
+    """Passes them to the node, which discards standard error."""
+
+    def __init__(self, process: Process) -> None:
+        super().__init__(logging.WARNING)
+        self._process = process
+
+    def emit(self, record: logging.LogRecord) -> None:
+        _print(replace(self._process.progress, warning=record.getMessage()[:PROBLEM_CHARACTERS_MAX]))
+
+
 def _follow_node(process: Process) -> None:
     for line in sys.stdin.buffer:
         process.assignment = msgspec.json.decode(line, type=Assignment)
@@ -136,6 +148,7 @@ def _follow_node(process: Process) -> None:
 async def run(node: Path) -> NoReturn:
     assignment = msgspec.json.decode(sys.stdin.buffer.readline(), type=Assignment)
     process = Process(await connect_async(node), assignment)
+    logging.getLogger("idunno.kafka").addHandler(_Warnings(process))
     threading.Thread(target=_follow_node, args=[process], daemon=True).start()
     pumping = asyncio.ensure_future(asyncio.to_thread(process.run))
     while not pumping.done():

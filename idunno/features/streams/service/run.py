@@ -121,11 +121,13 @@ class Run:
 
     def _note(self, progress: Progress) -> None:
         fields = {"stream": self.assignment.spec.name}
+        if progress.warning:
+            log.warning("stream's broker warns", extra={**fields, "why": one_line(progress.warning)})
         if progress.problem and not self.progress.problem:
             log.warning("stream waits", extra={**fields, "why": progress.problem})
         elif self.progress.problem and not progress.problem:
             log.info("stream continues", extra=fields)
-        self.progress = progress
+        self.progress = replace(progress, warning="")
         if progress.is_local:
             now_s = self._processes.now_s()
             if now_s - self._last_fault_s > CALM_S:
