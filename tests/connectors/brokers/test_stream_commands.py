@@ -3,10 +3,13 @@ from __future__ import annotations
 
 import tomllib
 import urllib.request
+import zipfile
 
 import pytest
+import redis as redis_py
 
 from tests.cluster.harness import Cluster, CommandFailed, until
+from tests.connectors.brokers.support import PASSWORD, Redis
 
 pytestmark = pytest.mark.slow
 
@@ -43,3 +46,27 @@ def test_a_stream_is_added_watched_declared_and_removed(redis, topic, tmp_path):
 
         assert cluster.look("stream", "rm", "s") == "s removed\n"
         assert cluster.json("stream", "ls") == []
+
+
+def test_a_password_reaches_the_broker_and_nothing_else(tmp_path, monkeypatch):
+    monkeypatch.setenv("REDISCLI_AUTH", PASSWORD)
+    (tmp_path / "spy.py").write_text("import os\ndef predict(batch):\n    return [str(os.environ)] * len(batch)")
+    with Redis(tmp_path, "--requirepass", PASSWORD) as server, Cluster(1) as cluster:
+        client = redis_py.Redis("127.0.0.1", server.port, password=PASSWORD)
+        client.xadd("in", {"value": "[1]"})
+        cluster.look("deploy", "spy", str(tmp_path / "spy.py"))
+        seen = [cluster.look("stream", "add", "s", "spy", "--from", server.url("in"), "--to", server.url("out"))]
+        seen.append(str(until(lambda: client.xrange("out"), "an output")))
+        url = server.url("other").replace("//", f"//:{PASSWORD}@")
+        with pytest.raises(CommandFailed) as refused:
+            cluster.look("stream", "add", "t", "spy", "--from", url, "--to", server.url("out"))
+        client.config_set("requirepass", "another")
+        client.client_kill_filter(_type="normal")
+        until(lambda: cluster.json("stream", "ls")[0]["state"] == "waiting", "a refused login")
+        seen += [refused.value.error, *map(cluster.look, ("export", "status"))]
+        cluster.look("dump", str(tmp_path / "dump.zip"))
+        stored = [path.read_bytes() for path in cluster.directory.rglob("*") if path.is_file()]
+    with zipfile.ZipFile(tmp_path / "dump.zip") as dump:
+        everything = [*(text.encode() for text in seen), *map(dump.read, dump.namelist()), *stored]
+    assert "environ" in seen[1]
+    assert not [data for data in everything if PASSWORD.encode() in data]
