@@ -75,6 +75,9 @@ async def test_a_kept_number_is_exact_and_the_model_still_gets_floats(db):
     assert table.to_pylist() == [{"id": "123456789012345678901.50", "price": 2.25, "doc": "{}"}]
     with pytest.raises(InvalidArgument, match=r'column "id" is kept, but .* cannot hold all its digits'):
         await read(db.url, "SELECT 123456789012345678901 AS id", keep_all=True)
+    assert (await read(db.url, "SELECT ARRAY[1.10, NULL] AS x", keep_all=True))["x"].to_pylist() == [[1.1, None]]
+    with pytest.raises(InvalidArgument, match=r'all its digits: select "x"::float8\[\]'):
+        await read(db.url, "SELECT 1.5 AS id, ARRAY[1.123456789012345678901] AS x", keep_all=True)
 
 
 async def test_a_query_may_end_with_a_semicolon_and_comments(db):

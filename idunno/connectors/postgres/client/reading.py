@@ -12,7 +12,7 @@ import pyarrow as pa
 from idunno.base.errors import InvalidArgument
 from idunno.client.tables.writers import write_parquet
 from idunno.connectors.postgres.client.session import Session
-from idunno.connectors.postgres.core.columns import SOURCE_TYPE, Column, Selected, select
+from idunno.connectors.postgres.core.columns import SOURCE_TYPE, Column, select
 from idunno.connectors.postgres.core.sql import as_subquery, quoted
 from idunno.inputs.common.column_matching import bare_name, find_column
 from idunno.models.options import Options
@@ -36,11 +36,12 @@ def read_query(
     columns = _columns(session.schema(query), enums, signature, options)
     references = [f"c{at}" for at in range(len(columns))]
     selected = list(map(select, columns, references))
-    refusals = "".join(f" WHEN {one.refused_if} THEN {at}" for at, one in enumerate(selected) if one.refused_if)
-    values = [*(one.value for one in selected), f"CASE{refusals} END" if refusals else "NULL::int"]
+    refusals = {condition: why for one in selected for condition, why in one.refusals.items()}
+    cases = "".join(f" WHEN {condition} THEN {at}" for at, condition in enumerate(refusals))
+    values = [*(one.value for one in selected), f"CASE{cases} END" if cases else "NULL::int"]
     statement = f"SELECT {', '.join(values)} FROM {as_subquery(query)} AS query ({', '.join(references)})"
     with closing(session.batches(statement)) as batches:
-        checked = _checked(batches, columns, selected, progress)
+        checked = _checked(batches, columns, list(refusals.values()), progress)
         if (first := next(checked, None)) is None:
             raise InvalidArgument(f"the query returned no rows from {session.name}, so no job was started")
         write_parquet(file, first.schema, chain([first], checked))
@@ -79,14 +80,14 @@ def _names_in(signature: Signature | None) -> Iterator[str]:
 
 
 def _checked(
-    batches: Iterator[Any], columns: Sequence[Column], selected: Sequence[Selected], progress: Callable[[int], None]
+    batches: Iterator[Any], columns: Sequence[Column], reasons: Sequence[str], progress: Callable[[int], None]
 ) -> Iterator[Any]:
     """The batches with their names, and without the last column, which flags refused rows."""
     read_bytes = 0
     for batch in filter(len, batches):
         *arrays, refused = batch.columns
         if refused.null_count < len(refused):
-            raise InvalidArgument(selected[refused.drop_null()[0].as_py()].why)
+            raise InvalidArgument(reasons[refused.drop_null()[0].as_py()])
         fields = [
             pa.field(column.name, array.type, metadata={SOURCE_TYPE: column.type})
             for column, array in zip(columns, arrays, strict=True)

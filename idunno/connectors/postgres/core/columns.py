@@ -6,6 +6,7 @@
 #         around, and gives money in cents. So the server converts each column, and flags such rows.
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
@@ -48,18 +49,17 @@ class Column(NamedTuple):
 
 class Selected(NamedTuple):
     value: str
-    refused_if: str = ""
-    """A condition on a row."""
-    why: str = ""
+    refusals: Mapping[str, str] = {}
+    """Conditions on a row, each with its message."""
 
 
 def select(column: Column, reference: str) -> Selected:
     """`reference`: the column in SQL. Raises InvalidArgument."""
     name, is_array = quoted(column.name), column.type.startswith("_")
-    item = "enum" if column.is_enum else column.type.removeprefix("_")
+    item, brackets = "enum" if column.is_enum else column.type.removeprefix("_"), "[]" * is_array
     if column.type in _MISREAD:
         why = f"has a time that Python cannot hold, such as infinity: select nullif({name}, 'infinity') or {name}::text"
-        return Selected(reference, _MISREAD[column.type].format(reference), f"column {name} {why}")
+        return Selected(reference, {_MISREAD[column.type].format(reference): f"column {name} {why}"})
     if column.type == "bytea":
         return Selected(reference)
     if not column.is_input and (is_array or item == "numeric" or item not in _CASTS):
@@ -67,16 +67,16 @@ def select(column: Column, reference: str) -> Selected:
     if item not in _CASTS:
         advice = _ADVICE.get(column.type, "{}::text").format(name)
         raise InvalidArgument(
-            f"column {name} has the type {item}{'[]' * is_array}, which a model cannot get: leave it out, or select {advice}"
+            f"column {name} has the type {item}{brackets}, which a model cannot get: leave it out, or select {advice}"
         )
-    value = reference + "".join(f"::{cast}{'[]' * is_array}" for cast in _CASTS[item])
+    value = reference + "".join(f"::{cast}{brackets}" for cast in _CASTS[item])
+    refusals = {}
     if is_array:
         why = f"has an array of several dimensions: select ARRAY(SELECT unnest({name})) to flatten it"
-        return Selected(value, f"array_ndims({reference}) > 1", f"column {name} {why}")
+        refusals[f"array_ndims({reference}) > 1"] = f"column {name} {why}"
     if item == "numeric" and column.is_kept:
-        why = (
-            "is kept, but the model gets it as a float, which cannot hold all its digits: "
-            f"select {name}::float8 for the model, and keep a copy with another name"
+        refusals[f"{value}::text::numeric{brackets} <> {reference}"] = (
+            f"column {name} is kept, but the model gets it as a float, which cannot hold all its digits: "
+            f"select {name}::float8{brackets} for the model, and keep a copy with another name"
         )
-        return Selected(value, f"{value}::text::numeric <> {reference}", f"column {name} {why}")
-    return Selected(value)
+    return Selected(value, refusals)
