@@ -65,6 +65,8 @@ def connector_of(url: object) -> Connector | None:
 def without_secrets(url: str) -> str:
     """The URL for messages and logs: without user, password and query. Users do not escape
     passwords, so all before the last @ is left out."""
+    if connector_of(url) is _S3 and not re.search("[:@]", url.split("/")[2]):
+        return url  # it has no login, and @, ? and # are part of its key
     scheme, (base, *query) = url.partition(":")[0], re.split("[?#;]", url, maxsplit=1)
     if query and "@" in query[0]:  # either the @ or the ? may be part of a password
         return f"{scheme}://..."

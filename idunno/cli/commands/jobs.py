@@ -138,7 +138,7 @@ def infer(
         import msgspec
 
         document["answer"] = msgspec.Raw(only_line.rstrip()) if only_line else None
-    result(document, lambda: _show_job(info, output, only_line))
+    result(document, lambda: _show_job(info, output, table, only_line))
     if (keep or keep_all) and target is None and _has_results(info):
         note(f"the kept columns come with a table: `idunno results {info.job} --output FILE.csv`")
     _check(info, whole=True)
@@ -265,7 +265,7 @@ def _show_submitted(info: JobInfo) -> None:
     note(f"job {info.job} is {info.state}: `idunno results {info.job}` waits for its results")
 
 
-def _show_job(info: FinishedJob, output: str | None, only_line: bytes = b"") -> None:
+def _show_job(info: FinishedJob, output: str | None, table: str, only_line: bytes = b"") -> None:
     if not _has_results(info):
         return  # `_check` reports the cause
     text = f"job {info.job}: {info.succeeded} of {info.queries} rows succeeded"
@@ -273,8 +273,10 @@ def _show_job(info: FinishedJob, output: str | None, only_line: bytes = b"") -> 
         note(text)
     elif only_line:
         click.echo(only_line, nl=False)
+    elif output:
+        click.echo(f"{text}; results in {f'table {table} of ' if table else ''}{output}")
     else:
-        click.echo(f"{text}; results {f'in {output}' if output else f'with `idunno results {info.job}`'}")
+        click.echo(f"{text}; results with `idunno results {info.job}`")
 
 
 def _check(job: FinishedJob, *, whole: bool) -> None:
@@ -417,7 +419,7 @@ def results(
 
     info = work(body)
     written = target.name if _has_results(info) else None
-    result(_finished_result(info, written, seconds_since(began)), lambda: _show_job(info, written))
+    result(_finished_result(info, written, seconds_since(began)), lambda: _show_job(info, written, table))
     _check(info, whole=False)
 
 

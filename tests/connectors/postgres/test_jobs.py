@@ -39,7 +39,8 @@ def test_a_query_is_scored_into_a_table_again_and_again(postgres, db, tmp_path):
         assert db.rows(JOINED) == [(0.125, "price", False), (0.5, "price", False), (0.25, "price", False)]
         assert db.rows("SELECT count(*) FROM scores") == [(3,)]
 
-        cluster.look("results", first["job"], "--keep", "number", "-o", url, "--table", "public.First")
+        said = cluster.look("results", first["job"], "--keep", "number", "-o", url, "--table", "public.First")
+        assert said.endswith(f"results in table public.First of {postgres.url('')}\n")
         assert db.types('"First"') == {"number": "numeric", "share": "double precision", "got": "text", "error": "text"}
 
         if os.environ.get("IDUNNO_LONG"):  # test_connections.py cancels without a new process
