@@ -7,7 +7,7 @@ import io
 import json
 import mmap
 from bisect import bisect_right
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import accumulate, pairwise
 from typing import IO, Any, Final
@@ -107,6 +107,11 @@ class Columnar:
                 batch.validate(full=True)  # its offsets may point anywhere
                 yield batch
                 continue
+            if (name := overflowing_column(self._file, self._parquet, [number], self._columns)) is not None:
+                raise InvalidArgument(
+                    f"the column {name!r} has a time outside the years 1677 to 2262, which INT96 would turn into "
+                    "another: write the file with spark.sql.parquet.outputTimestampType=TIMESTAMP_MICROS"
+                )
             yield from batches_of_group(self._parquet, number, self._columns)
 
     def _table(self, first: int, last: int) -> Any:
@@ -151,6 +156,29 @@ class Columnar:
     def close(self) -> None:
         self._later = None  # it refers to this reader, and the garbage collector seldom runs
         self._file.close()
+
+
+def overflowing_column(file: Any, parquet: Any, groups: Sequence[int], columns: Collection[str]) -> str | None:
+    """pyarrow reads Spark's INT96 timestamps as nanoseconds, as pandas gives them to a model, and
+    silently makes 1816 of the year 9999. `parquet` is the ParquetFile of `file`."""
+    import pyarrow.parquet
+
+    paths = [leaf.path for leaf in parquet.schema if leaf.physical_type == "INT96"]
+    for name in (name for name in columns if any(f"{path}.".startswith(f"{name}.") for path in paths)):
+        coarse = pyarrow.parquet.ParquetFile(
+            file,
+            metadata=parquet.metadata,
+            buffer_size=BUFFER_BYTES,
+            pre_buffer=False,
+            coerce_int96_timestamp_unit="us",
+        )
+        kind = parquet.schema_arrow.field(name).type
+        for batch in (batch for number in groups for batch in batches_of_group(coarse, number, [name])):
+            try:
+                batch.column(name).cast(kind, safe=True)
+            except pyarrow.ArrowInvalid:
+                return name
+    return None
 
 
 def _with_integers(row: dict[str, object]) -> dict[str, object]:

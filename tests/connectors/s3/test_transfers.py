@@ -69,10 +69,28 @@ async def test_parquet_parts_are_one_table_in_natural_order_with_their_folders_a
     }
 
 
-async def test_the_late_timestamps_of_spark_survive(s3):
-    end = datetime(9999, 12, 31)
-    fill(s3, dict.fromkeys(("a.parquet", "b.parquet"), parquet({"use_deprecated_int96_timestamps": True}, t=[end])))
-    assert pq.read_table(io.BytesIO((await read(s3.url))[0]))["t"].to_pylist() == [end, end]
+@pytest.mark.parametrize(("year", "unit"), [(2026, "ns"), (9999, "us")])
+async def test_the_timestamps_of_spark_are_nanoseconds_if_they_fit(s3, year, unit):
+    times = [datetime(2020, 1, 1), datetime(year, 12, 31)]
+    fill(s3, {f"{time.year}.parquet": parquet({"flavor": "spark"}, t=[time]) for time in times})
+    assert pq.read_table(io.BytesIO((await read(s3.url))[0]))["t"] == pa.chunked_array([times], pa.timestamp(unit))
+
+
+@pytest.mark.parametrize(
+    ("log", "folder"),
+    [("_delta_log/0.json", "k=1/m=2"), ("metadata/v1.metadata.json", "data"), ("metadata/0.metadata.json", "data/k=1")],
+)
+async def test_a_folder_of_a_table_with_a_log_is_refused(s3, log, folder):
+    fill(s3, {f"{folder}/a.parquet": ONE, "metadata/notes.txt": "no log"})
+    assert await read(f"{s3.url}/{folder}") == (ONE, "parquet")
+    fill(s3, {log: "{}"})
+    with pytest.raises(InvalidArgument, match="may hold deleted"):
+        await read(f"{s3.url}/{folder}")
+
+
+def test_a_message_has_the_whole_key_but_no_login():
+    assert target_of("s3://data/to=a@b.org/run#1.csv").name == "s3://data/to=a@b.org/run#1.csv"
+    assert target_of("s3://id:se/cret@data/a.csv").name == "s3://data/a.csv"
 
 
 @pytest.mark.parametrize(
@@ -87,6 +105,7 @@ async def test_the_late_timestamps_of_spark_survive(s3):
             {"k=a;b/a.csv": 'x;t\n1;"two\nlines"\n2;5" disk\n', "k=c/a.csv": 'x;t\n3;"a \\"b\n"\n'},
             'x;t;k\n1;"two\nlines";"a;b"\n2;5" disk;"a;b"\n3;"a \\"b\n";c\n',
         ),
+        ({"a.csv": 'x,t\r\n1,"a\r\nb"\r\n', "b.csv": 'x,t\n2,"C:\\"\n'}, 'x,t\n1,"a\r\nb"\n2,"C:\\"\n'),
         ({"k=1/a.csv": "k,x\n1,2\n"}, "k,x\n1,2\n"),
         ({"a.jsonl": "[1]", "b.jsonl.gz": gzip.compress(b"[2]\n\n")}, "[1]\n[2]\n"),
         (
@@ -122,7 +141,8 @@ ONE = parquet(x=[1])
         ({"a.csv": "0,1\n5,6\n", "b.csv": "0,1\n7,8\n"}, "may not be a header"),
         ({"a.csv": "report\nx,y\n1,2\n", "b.csv": "report\ny,x\n2,1\n"}, "may not be a header"),
         ({"k=1/a.csv": "1,2\n", "k=2/a.csv": "3,4\n"}, "has no header"),
-        ({"k=1/a.csv": 'x,y\n1,"2\n'}, "never closed"),
+        ({"a.csv": 'x,y\n1,"2', "b.csv": 'x,y\n3,4\n5,6"\n'}, "a.csv has a quotation mark that is never closed"),
+        ({"a.csv": '"x\n1",y\n1,2\n', "b.csv": '"x\n2",z\n3,4\n'}, "has a line break"),
         ({"a.csv": "x\n1\n", "b.csv.gz": gzip.compress(b"x\n2\n3\n4\n")[:-6]}, "b.csv.gz is truncated"),
         ({"a.json": "[\n1\n]", "b.json": "[2]"}, "not a JSON object"),
     ],

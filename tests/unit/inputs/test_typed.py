@@ -83,6 +83,18 @@ def test_parquet_keeps_its_types(tmp_path, by_pandas):
     assert_frame_equal(frame_of(read_all(tmp_path / "t", FRAME, step=4)), pd.read_parquet(tmp_path / "t"))
 
 
+@pytest.mark.parametrize("cell", [lambda time: time, lambda time: [time]], ids=["plain", "list"])
+def test_a_timestamp_of_spark_that_would_overflow_is_refused(tmp_path, cell):
+    def save(*years):
+        table = pa.table({"id": years, "until": [cell(datetime(year, 12, 31)) for year in years]})
+        pq.write_table(table, tmp_path / "t", flavor="spark", row_group_size=1)
+        return tmp_path / "t"
+
+    assert_frame_equal(frame_of(read_all(save(1700, 2026), FRAME, step=1)), pd.read_parquet(tmp_path / "t"))
+    with pytest.raises(InvalidArgument, match="'until' has a time outside"):
+        read_all(save(2026, 9999), FRAME)
+
+
 def test_row_groups_with_their_own_categories_get_the_same_codes(tmp_path):
     parts = [pa.table({"plan": pa.array(words).dictionary_encode()}) for words in (["b", "a"], ["c", "a"])]
     pq.write_table(pa.concat_tables(parts), tmp_path / "t", row_group_size=2)

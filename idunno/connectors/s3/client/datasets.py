@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import unquote
@@ -25,6 +25,7 @@ _LOGGED: Final = {
     "Iceberg": re.compile(r"(^|/)metadata/[^/]*\.metadata\.json"),
     "Spark streaming": re.compile(r"(^|/)_spark_metadata/"),
 }
+_LOG_FOLDERS: Final = ("_delta_log", ".hoodie", "_spark_metadata")
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,17}")
 _DECIMAL: Final = re.compile(r"-?(0|[1-9][0-9]{0,8})\.(0|[0-9]{0,5}[1-9])")
 """Other spellings, such as 007 and 1.10, would not survive as numbers."""
@@ -37,13 +38,28 @@ class Part(NamedTuple):
     """The columns that its folders name."""
 
 
+def logs_above(key: str) -> list[str]:
+    """The prefixes with a table's log, if `key` is one of its partitions or Iceberg's `data`."""
+    folders = key.split("/")
+    while folders and "=" in folders[-1]:
+        folders.pop()
+    logs = ["/".join([*folders, log]) for log in _LOG_FOLDERS] if "/".join(folders) != key else []
+    return [*logs, "/".join([*folders[:-1], "metadata"])] if folders[-1:] == ["data"] else logs
+
+
+def check_no_log(url: str, names: Collection[str]) -> None:
+    """Raises InvalidArgument."""
+    for system, pattern in _LOGGED.items():
+        if any(map(pattern.search, names)):
+            raise InvalidArgument(
+                f"{url} has files of a table of {system}, which may hold deleted or uncommitted rows: export it as "
+                "plain Parquet"
+            )
+
+
 def part_names(url: str, sizes: Mapping[str, int]) -> list[str]:
     """The objects that hold rows, with part-9 before part-10. Raises InvalidArgument, NotReady."""
-    for system, pattern in _LOGGED.items():
-        if any(map(pattern.search, sizes)):
-            raise InvalidArgument(
-                f"{url} is a {system} table, whose files may hold deleted or uncommitted rows: export it as plain Parquet"
-            )
+    check_no_log(url, sizes)
     if any("_temporary" in name.split("/") for name in sizes):
         raise NotReady(f"{url} is still being written, or its writer has failed: wait, or delete its folder _temporary")
     names = [name for name, size in sizes.items() if size and not any(map(_is_hidden, name.split("/")))]

@@ -4,10 +4,11 @@ from __future__ import annotations
 import asyncio
 import tempfile
 from collections.abc import Generator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import IO, Final
 
+from idunno.base.errors import PermissionDenied
 from idunno.client.files.local_files import in_thread
 from idunno.client.files.remote import local_copy
 from idunno.client.jobs.connectors import Input, Source
@@ -37,6 +38,7 @@ async def open_input(source: Source, *, any_files: bool) -> Input:
             on_error.pop_all()
         return folder
     names = datasets.part_names(bucket.url(), {name: one.size for name, one in found.items()})
+    await _check_no_log_above(bucket)
     if len(names) == 1 and not datasets.partitions(bucket.url(), names)[0]:
         return await _one(bucket, download, found[names[0]], any_files)
     # Names are checked first, so that a wrong prefix is refused before it is downloaded.
@@ -45,6 +47,14 @@ async def open_input(source: Source, *, any_files: bool) -> Input:
         await download.to_folder({name: found[name] for name in names}, copies)
         await check_unchanged(bucket, found)
         return await _merged(bucket.url(), copies, names)
+
+
+async def _check_no_log_above(bucket: Bucket) -> None:
+    for prefix in datasets.logs_above(bucket.key):
+        # A user may have the right to list only the input.
+        with suppress(PermissionDenied), bucket.errors("list", prefix):
+            async for page in bucket.store.list(prefix, chunk_size=1000):
+                datasets.check_no_log(bucket.url(), [meta["path"] for meta in page])
 
 
 async def _one(bucket: Bucket, download: Download, one: Object, any_files: bool) -> tuple[IO[bytes], str]:

@@ -15,16 +15,22 @@ import pyarrow.parquet as pq
 from idunno.base.errors import InvalidArgument
 from idunno.client.tables.writers import in_groups, parquet_writer
 from idunno.connectors.s3.client.datasets import Part
-from idunno.inputs.tables.columnar import index_columns
+from idunno.inputs.tables.columnar import index_columns, overflowing_column
 from idunno.inputs.tables.row_groups import BUFFER_BYTES, batches_of_group
 from idunno.models.columns import listed
 
 
 def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, None]:
     """Yields after each step, and deletes each part once it is read. Raises InvalidArgument."""
-    schema, first, filled = None, parts[0], []
+    schema, first, filled, unit = None, parts[0], [], "ns"
     for part in parts:
-        with _opened(part) as reader:
+        with _opened(part, unit) as reader:
+            if overflowing_column(part.path, reader, range(reader.num_row_groups), reader.schema_arrow.names):
+                unit = "us"
+                break
+        yield True
+    for part in parts:
+        with _opened(part, unit) as reader:
             if reader.metadata.num_rows:  # an empty part may have any types
                 own = _own_columns(part, reader.schema_arrow)
                 schema, first = (own, part) if schema is None else (_unified(schema, first, own, part), first)
@@ -37,17 +43,17 @@ def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, Non
         if key not in stored:  # Polars writes it into the files too
             schema = schema.append(pa.field(key, pa.array([part.partition[key] for part in parts]).type))
     with parquet_writer(file, schema) as writer:
-        for group in in_groups(batch for part in filled for batch in _batches(part, stored, schema)):
+        for group in in_groups(batch for part in filled for batch in _batches(part, unit, stored, schema)):
             writer.write_table(pa.Table.from_batches(group))
             yield True
 
 
 @contextmanager
-def _opened(part: Part) -> Iterator[Any]:
+def _opened(part: Part, unit: str) -> Iterator[Any]:
+    """`unit`: of Spark's timestamps."""
     try:
-        # As nanoseconds, Spark's timestamps would overflow after the year 2262.
         with pq.ParquetFile(
-            part.path, buffer_size=BUFFER_BYTES, pre_buffer=False, coerce_int96_timestamp_unit="us"
+            part.path, buffer_size=BUFFER_BYTES, pre_buffer=False, coerce_int96_timestamp_unit=unit
         ) as reader:
             yield reader
     except (pa.ArrowException, OSError) as error:
@@ -110,9 +116,9 @@ def _family(kind: Any) -> str:
     return "time" if pa.types.is_timestamp(kind) else "decimal" if pa.types.is_decimal(kind) else ""
 
 
-def _batches(part: Part, stored: list[str], schema: Any) -> Iterator[Any]:
+def _batches(part: Part, unit: str, stored: list[str], schema: Any) -> Iterator[Any]:
     added = [pa.scalar(part.partition[field.name], field.type) for field in list(schema)[len(stored) :]]
-    with _opened(part) as reader:
+    with _opened(part, unit) as reader:
         for number in range(reader.metadata.num_row_groups):
             for batch in batches_of_group(reader, number, stored):
                 columns = [_cast(batch.column(name), schema.field(name).type) for name in stored]

@@ -30,7 +30,7 @@ def merge_csv(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, N
     for part in parts:
         with closing(_lines(part)) as lines:
             if top := next(filter(bytes.strip, lines), b""):
-                tops.append((part, top, next(lines, b"")))
+                tops.append((part, top.removesuffix(b"\r"), next(lines, b"")))
         yield True
     if not tops:
         raise InvalidArgument(f"{parts[0].path} and the other parts have no rows: check the prefix")
@@ -46,10 +46,8 @@ def merge_csv(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, None, N
         with closing(_lines(part)) as lines:
             top = next(filter(bytes.strip, lines))
             rows: Iterable[bytes] = lines if names else chain([top], lines)
-            if added:
-                cells = _cells_after([part.partition[key] for key in added], separator)
-                rows = _with_cells(part, rows, cells, separator, len(names))
-            yield from _write(rows, file)
+            cells = _cells_after([part.partition[key] for key in added], separator)
+            yield from _write(_rows(part, rows, cells, separator, len(names)), file)
         part.path.unlink()
 
 
@@ -66,6 +64,8 @@ def _header(tops: Sequence[tuple[Part, bytes, bytes]], separator: str) -> list[s
                 f"{first.path} and {part.path} begin with different lines: write all parts with a header, and with the "
                 "same columns in the same order"
             )
+    if _cells(header + b"\n", separator) != names:  # its other lines would become rows
+        raise InvalidArgument(f"a column's name in {first.path} has a line break: rename it, or write Parquet")
     for part, top, second in tops:
         is_title = b'"' not in second and len(_cells(second, separator)) > len(names)
         if is_title or top.lower().startswith((b"#", b"sep=")) or any(map(is_number, names)):
@@ -92,19 +92,22 @@ def _cells_after(values: Sequence[object], separator: str) -> bytes:
     return text.getvalue().removesuffix("\r\n").encode() if values else b""
 
 
-def _with_cells(part: Part, lines: Iterable[bytes], cells: bytes, separator: str, width: int) -> Iterator[bytes]:
+def _rows(part: Part, lines: Iterable[bytes], cells: bytes, separator: str, width: int) -> Iterator[bytes]:
     """Appends `cells` to each line that ends a record, which a line break in quotes does not."""
     between = re.escape(separator.encode())
-    plain, escaped = (
-        re.compile(rb'((" INSIDE *+"|(?!"))[^SEP]*+(SEP|\Z))*+'.replace(b" INSIDE ", inside).replace(b"SEP", between))
-        for inside in (rb'([^"]++|"")', rb'([^"\\]++|\\.|"")')  # Spark writes \" for a quote
+    plain, strict, escaped = (
+        re.compile(rb'((QUOTED|(?!")[^SEP]*+)(SEP|\Z))*+'.replace(b"QUOTED", quoted).replace(b"SEP", between))
+        for quoted in (rb'"([^"]++|"")*+"[^SEP]*+', rb'"([^"]++|"")*+"', rb'"([^"\\]++|\\.|"")*+"[^SEP]*+')
     )
     is_open = False
     for line in lines:
+        bare = line.removesuffix(b"\r")
         if b'"' in line:
-            is_open = not (escaped if b'\\"' in line else plain).fullmatch(b'"' * is_open + line)
-        yield line if is_open or (not line and width > 1) else line + cells
-    if is_open:
+            text = b'"' * is_open + bare
+            # Spark writes \" for a quote, but a Windows path may end in it too.
+            is_open = not (strict.fullmatch(text) or (escaped if b'\\"' in line else plain).fullmatch(text))
+        yield line if is_open else bare + cells if bare or width == 1 else bare
+    if is_open:  # the cell would swallow rows of the next part
         raise InvalidArgument(f"{part.path} has a quotation mark that is never closed: correct it, or write Parquet")
 
 
@@ -146,7 +149,7 @@ def _lines(part: Part) -> Generator[bytes, None, None]:
             while line := file.readline(MEMBER_BYTES_MAX + 1):
                 if len(line) > MEMBER_BYTES_MAX:
                     raise InvalidArgument(f"a line of {part.path} has more than {MEMBER_BYTES_MAX} bytes: shorten it")
-                yield line.removesuffix(b"\n").removesuffix(b"\r")
+                yield line.removesuffix(b"\n")
     except decompression.DAMAGE_ERRORS as error:
         raise InvalidArgument(f"{part.path} is truncated or damaged ({error}): write it again") from error
 
