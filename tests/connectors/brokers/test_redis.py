@@ -31,7 +31,7 @@ def numbers(messages):
         (b'data {"a":1}', None, Message(b'{"a":1}', None, [])),
         (b"key k value [1]", None, Message(b"[1]", b"k", [])),
         (b"age 41 zip 01067", None, Message(b'"age","zip"\n"41","01067"\n', None, [CSV])),
-        (b"key k value 3.5", None, Message(b'"key","value"\n"k","3.5"\n', None, [CSV])),
+        (b"key k value 3.5", None, Message(b'"key","value"\n"k","3.5"\n', b"k", [CSV])),
         (b'text [urgent],"a"', None, Message(b'"text"\n"[urgent],""a"""\n', None, [CSV])),
         (b"a 1 header:h x", None, Message(b'"a"\n"1"\n', None, [CSV, ("h", b"x")])),
         (b"id 7 image \xff key k", "image", Message(b"\xff", b"k", [("id", b"7")])),

@@ -59,7 +59,7 @@ def message_of(entry: str, fields: list[bytes] | None, field: str | None) -> Mes
     except UnicodeDecodeError:
         return _faulty(entry, pairs, "the entry is not UTF-8 text: add ?field=NAME to the source's URL")
     headers = [("content-type", b"text/csv"), *(_header(*pair) for pair in pairs if pair[0] not in columns)]
-    return Message(table, None, headers, 0, entry)
+    return Message(table, columns.get(_KEY), headers, 0, entry)
 
 
 def _line(cells: list[bytes]) -> bytes:
