@@ -1,7 +1,7 @@
 # Lays out one screen of `idunno top`.
 #
 # Rule: when the screen is too short, each table keeps its rows that matter most: unhealthy
-#       machines, the busiest models, the oldest jobs.
+#       machines, the busiest models, the oldest jobs, waiting streams.
 from __future__ import annotations
 
 import time
@@ -42,7 +42,9 @@ class _Section(NamedTuple):
 def screen(snapshot: Screen, height: int | None) -> RenderableType:
     """`height`: the lines of the terminal; None: there is no limit, and no key to press."""
     parts: list[RenderableType] = [*_head(snapshot, is_live=height is not None)]
-    sections = [one for one in (_machines(snapshot), _models(snapshot), _jobs(snapshot)) if one.rows]
+    sections = [
+        one for one in (_machines(snapshot), _models(snapshot), _jobs(snapshot), _streams(snapshot)) if one.rows
+    ]
     wanted = [len(section.rows) for section in sections]
     room = wanted if height is None else shares(wanted, height - len(parts) - 2 * len(sections))
     for section, lines in zip(sections, room, strict=True):
@@ -133,3 +135,12 @@ def _jobs(snapshot: Screen) -> _Section:
             progress = f"[{bar:<{PROGRESS_WIDTH}}] {job.done:,} of {job.queries:,} {job.reason}"
             rows.append([render.short_ids(job.job), job.model, job.state, progress])
     return _Section(("job", "model", "state", "progress"), rows)
+
+
+def _streams(snapshot: Screen) -> _Section:
+    streams = snapshot.status.streams if snapshot.status else []
+    rows = [
+        [one.name, one.model, one.state, one.node, "-" if one.lag is None else f"{one.lag:,}", one.reason]
+        for one in sorted(streams, key=lambda one: (one.state != "waiting", -(one.lag or 0)))
+    ]
+    return _Section(("stream", "model", "state", "node", "lag", "reason"), rows)

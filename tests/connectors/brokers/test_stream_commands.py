@@ -24,6 +24,7 @@ def test_a_stream_is_added_watched_declared_and_removed(redis, topic, tmp_path):
         assert added.startswith("s is running on n1, lag ")
         until(lambda: "stream      s is running on n1, lag 0" in cluster.look("status") or None, "no lag")
         assert redis.client.xlen(f"{topic}-out") == 2
+        assert cluster.look("top").splitlines()[-1].split()[:4] == ["s", "echo", "running", "n1"]
         with urllib.request.urlopen(f"http://{cluster.members()[0]['http']}/metrics", timeout=10) as response:
             metrics = response.read().decode()
         assert 'idunno_stream_lag_messages{stream="s"} 0' in metrics
