@@ -287,7 +287,10 @@ def _all_nodes() -> list[Path]:
     where = settings().cluster or os.environ.get("IDUNNO_CLUSTER") or str(home(os.environ) / "local")
     path = expanded(where).absolute()
     if not path.is_dir():
-        raise usage(f"{where}: restore works on directories of stopped nodes; give them with --dir")
+        raise usage(
+            f"there is no stopped cluster in {where}: make an empty one with `idunno up` and `idunno down`, "
+            "or a first node with --dir DIR --listen HOST:PORT"
+        )
     return [path] if (path / "node.toml").exists() else existing_nodes(path) or [path]
 
 

@@ -120,7 +120,10 @@ def target_of(path: object, *, table: str = "", format: str = "", escape_formula
     is_url, url = bool(scheme_of(path)), str(path)
     if not (is_url and _is_database(url)):
         if table:
-            raise InvalidArgument("a table's name needs a database as the output: give postgresql://HOST/DATABASE")
+            raise InvalidArgument(
+                "a table's name needs a database as the output: give postgresql://HOST/DATABASE, "
+                "or read a table with the query 'SELECT * FROM NAME'"
+            )
         return Target(url, "", format_of(url, format), escape_formulas) if is_url else None
     if not table:
         raise InvalidArgument(f"{without_secrets(url)} is a database: name the table with `--table NAME` or `table=`")

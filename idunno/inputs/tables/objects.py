@@ -84,7 +84,8 @@ class Objects:
         except (KeyError, AttributeError):
             value = self._respell(value)
             if value.keys() - set(self._fields) or not value:
-                return Bad(f"has the fields {listed(list(value))}, the others have {listed(self._fields)}")
+                found = f"the fields {listed(list(value))}" if value else "no fields"
+                return Bad(f"has {found}, the others have {listed(self._fields)}")
             cells = tuple(value.get(key) for key in self.keys)
             cells = cells[0] if len(self.keys) == 1 else cells
         if len(self.keys) == 1:

@@ -101,9 +101,11 @@ class Process:
         self.check_lease()
         spec, attempt = self.assignment.spec, self.assignment.attempt
         with ExitStack() as opened:
-            target, dead_letters = (
-                opened.enter_context(closing(_broker(url).producer(url))) for url in (spec.target, spec.dead_letters)
-            )
+            target = opened.enter_context(closing(_broker(spec.target).producer(spec.target)))
+            try:
+                dead_letters = opened.enter_context(closing(_broker(spec.dead_letters).producer(spec.dead_letters)))
+            except IdunnoError as error:  # most users have never named this topic
+                raise type(error)(f"{error}; this is the topic for bad messages, which --dead-letters sets") from error
             source = opened.enter_context(closing(_broker(spec.source).consumer(spec, attempt)))
             pump = Pump(spec, parse(spec.source).name, self, source, target, dead_letters)
             while not self.stopping.is_set():

@@ -54,6 +54,7 @@ def test_a_restore_lists_what_has_no_blocks(idunno: Terminal, old: Remains, tmp_
     new = str(tmp_path / "new")
     wrong = idunno("restore", str(backup), "--listen", "127.0.0.1:960")
     assert (wrong.status, "give its directory with --dir" in wrong.error) == (2, True)
+    assert "`idunno up` and `idunno down`" in idunno("restore", str(backup), "--cluster", new).error
     done = idunno.ok("restore", str(backup), "--dir", new, "--listen", "127.0.0.1:960", "--name", "first")
     assert "holds 2 files, as of" in done.out
     assert "1 version without all blocks on these nodes" in done.err

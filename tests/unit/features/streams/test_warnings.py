@@ -2,8 +2,12 @@ import logging
 from types import SimpleNamespace
 
 import msgspec
+import pytest
+from msgspec.structs import replace
 
+from idunno.base.errors import Unavailable
 from idunno.features.streams.api import Assignment, Progress, StreamSpec
+from idunno.features.streams.main import process
 from idunno.features.streams.main.process import _Warnings
 from idunno.features.streams.service.run import Run
 
@@ -17,3 +21,15 @@ def test_a_warning_in_the_process_is_logged_once_by_its_node(capfd, caplog):
     run._note(msgspec.json.decode(capfd.readouterr().out, type=Progress))
     assert [(one.stream, one.why) for one in caplog.records] == [("s", "offset reset")]
     assert run.progress == progress
+
+
+def test_a_missing_topic_for_dead_letters_is_explained(monkeypatch):
+    def producer(url):
+        if url == "out.dlq":
+            raise Unavailable(f"{url} does not exist")
+        return SimpleNamespace(close=list)
+
+    monkeypatch.setattr(process, "_broker", lambda url: SimpleNamespace(producer=producer))
+    assignment = Assignment(spec=replace(SPEC, target="out", dead_letters="out.dlq"), attempt=1, owners=[], until_s=0)
+    with pytest.raises(Unavailable, match=r"out\.dlq does not exist; .* --dead-letters"):
+        process.Process._pump(SimpleNamespace(check_lease=list, assignment=assignment))
