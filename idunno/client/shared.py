@@ -1,12 +1,14 @@
-# The connections of pickled clients: one for each address in a process, made on first use.
+# The connections of pickled clients and of filesystems: one for each address in a process, made on
+# first use.
 #
-# Rule 1: a fork's child begins without connections, and never touches those of its parent.
+# Rule 1: a fork's child begins without connections. It must not touch those of its parent, because
+#         both processes would write into the same sockets.
 from __future__ import annotations
 
 import atexit
 import os
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, TypeAlias
 
 from idunno.client import api
@@ -15,10 +17,10 @@ from idunno.client.loop import LoopThread
 
 Connection: TypeAlias = tuple[LoopThread, api.Cluster]
 
-_open: dict[Address, Connection] = {}
+_open: dict[Hashable, Connection] = {}
 _lock = threading.Lock()
 # The parent's connections are kept, since their finalisers could close them for the parent too.
-_inherited: list[dict[Address, Connection]] = []
+_inherited: list[dict[Hashable, Connection]] = []
 
 
 def open_connection(opening: Callable[[], Coroutine[Any, Any, api.Cluster]]) -> Connection:
@@ -36,15 +38,20 @@ def connection(address: Address) -> Connection:
     def opening() -> Coroutine[Any, Any, api.Cluster]:
         return reconnect(address, lambda where: api.connect_async(where, timeout_s=address.timeout_s))
 
-    if (found := _open.get(address)) is not None:  # without waiting for a thread that connects elsewhere
+    return open_once(address, opening)
+
+
+def open_once(key: Hashable, opening: Callable[[], Coroutine[Any, Any, api.Cluster]]) -> Connection:
+    if (found := _open.get(key)) is not None:  # without waiting for a thread that connects elsewhere
         return found
     with _lock:
-        if address not in _open:
-            _open[address] = open_connection(opening)
-        return _open[address]
+        if key not in _open:
+            _open[key] = open_connection(opening)
+        return _open[key]
 
 
 def close_all() -> None:
+    """The next use makes a new connection."""
     with _lock:
         while _open:
             thread, cluster = _open.popitem()[1]

@@ -91,7 +91,7 @@ class ReadFile(AbstractBufferedFile):  # type: ignore[misc]
     def _hold(self, start: int, end: int) -> None:
         """Fetch the block of the byte at `start`, for a read to `end`."""
         connection = self.fs.connection()
-        if self._reader is None or self._connection is not connection:
+        if self._reader is None or self._connection != connection:
             # The first read, or the first after a fork.
             self._reader = Reader(connection.cluster.file_client, self._info, self.fs.transfer_s)
             self._connection = connection

@@ -16,8 +16,8 @@ import pandas as pd
 import pytest
 from pyarrow import parquet
 
+from idunno.client.shared import close_all
 from idunno.fs import ConflictError
-from idunno.fs.connection import close_all
 from tests.cluster.harness import Cluster
 
 pytestmark = pytest.mark.cluster

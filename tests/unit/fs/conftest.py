@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from idunno.client import shared
 from idunno.client.api import Cluster
 from idunno.fs import IdunnoFileSystem, connection
 from tests.support.fake_cluster import FakeCluster
@@ -20,7 +21,7 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
 
     monkeypatch.setattr(connection, "opener", opener)
     yield cluster
-    connection.close_all()
+    shared.close_all()
 
 
 @pytest.fixture

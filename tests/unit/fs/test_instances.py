@@ -16,7 +16,8 @@ import pyarrow
 import pytest
 from pyarrow import parquet
 
-from idunno.fs import IdunnoFileSystem, connection
+from idunno.client import shared
+from idunno.fs import IdunnoFileSystem
 from tests.support.fake_cluster import FakeCluster
 from tests.support.programs import in_child
 
@@ -124,9 +125,9 @@ def test_the_default_cluster_is_that_of_the_moment(fake: FakeCluster, monkeypatc
     monkeypatch.setenv("IDUNNO_CLUSTER", "/one")
     one = fs.connection()
     monkeypatch.setenv("IDUNNO_CLUSTER", "/two")
-    assert fs.connection() is not one
+    assert fs.connection() != one
     monkeypatch.setenv("IDUNNO_CLUSTER", "/one")
-    assert fs.connection() is one is IdunnoFileSystem("/one").connection()
+    assert fs.connection() == one == IdunnoFileSystem("/one").connection()
 
 
 def test_threads_share_one_connection(fake: FakeCluster) -> None:
@@ -176,7 +177,7 @@ def test_a_forked_child_makes_its_own_connection(fake: FakeCluster, fs: IdunnoFi
     writing.close()
     assert fs.cat_file("b") == b"from the parent"
     assert reading.read() == content[10:]
-    assert connection._inherited == []
+    assert shared._inherited == []
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning", "error::RuntimeWarning")
@@ -212,7 +213,7 @@ def test_an_open_file_is_read_on_in_a_forked_child(fake: FakeCluster, fs: Idunno
 def test_connections_end_with_the_process(fake: FakeCluster) -> None:
     IdunnoFileSystem("/fake").ls("")
     assert "idunno-client" in {thread.name for thread in threading.enumerate()}
-    connection.close_all()
+    shared.close_all()
     assert "idunno-client" not in {thread.name for thread in threading.enumerate()}
     assert IdunnoFileSystem("/fake").ls("") == []  # and is made anew when it is needed
 
