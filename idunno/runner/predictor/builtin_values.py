@@ -4,6 +4,7 @@
 # Rule 1: Java types are recognized by name, so JPype is never imported.
 from __future__ import annotations
 
+from collections import UserString
 from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import lru_cache
@@ -23,8 +24,10 @@ _BASES: Final[dict[type, Callable[[Any], Any]]] = {
     float: float.__float__,
     int: int.__int__,
     str: str.__str__,
+    UserString: str,  # its items are of its own type, without an end
     Sequence: list,
 }
+_OF_RECORDS: Final = ("__dataclass_fields__", "__attrs_attrs__", "model_dump")
 
 
 def as_builtin(value: Any) -> Any:
@@ -40,6 +43,6 @@ def as_builtin(value: Any) -> Any:
 def _conversion(cls: type) -> Callable[[Any], Any] | None:
     if cls in (float, int, str) or issubclass(cls, bool | list | tuple | bytes | bytearray | memoryview):
         return None
-    if issubclass(cls, Enum | np.generic):  # they have their own rules
-        return None
+    if issubclass(cls, Enum | np.generic) or any(hasattr(cls, name) for name in _OF_RECORDS):
+        return None  # they have their own rules
     return _JAVA.get(cls.__name__) or next((how for base, how in _BASES.items() if issubclass(cls, base)), None)

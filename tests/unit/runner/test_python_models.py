@@ -147,10 +147,16 @@ def test_a_bad_row_costs_only_its_own_answer_though_the_model_changes_its_batch(
         ("[{'n': type('Boxed', (int,), {})(2**60 + 1)} for row in batch]", {"n": 2**60 + 1}),
         ("[[type('Word', (str,), {'__str__': lambda _: 'no'})('yes')] for row in batch]", ["yes"]),
         ("__import__('collections').deque(range(2) for row in batch)", [0, 1]),
+        ("[__import__('collections').UserString('yes') for row in batch]", "yes"),
     ],
 )
 def test_answers_of_any_usual_form_become_json(serve, returned, answer):
     assert serve(f"async def predict(batch):\n    return {returned}")([[1, 2]] * 3) == [answer] * 3
+
+
+def test_a_record_that_is_also_a_sequence_keeps_its_fields(serve):
+    code = "import collections\nclass Found(collections.UserList):\n    def model_dump(self): return {'n': len(self)}\n"
+    assert serve(code + "def predict(batch): return Found([7]) if len(batch) == 1 else batch")([[1]]) == [{"n": 1}]
 
 
 def test_an_output_that_cannot_be_encoded_blames_no_input(serve):
