@@ -130,9 +130,12 @@ def test_spark_partitions(cluster, spark):
     assert frame.where("id < 0").mapInArrow(predict, predict.schema(frame)).count() == 0
 
 
-def test_spark_udf(cluster, spark):
+@pytest.mark.parametrize("has_arrow_udfs", [True, False])
+def test_spark_udf(cluster, spark, monkeypatch, has_arrow_udfs):
     from pyspark.sql import functions as F
 
+    if not has_arrow_udfs:
+        monkeypatch.delattr(F, "arrow_udf")
     frame, churn = spark.createDataFrame(FRAME), cluster.spark_udf("churn")
     for inputs in ([], ["plan", F.col("spend"), "age"], [F.struct(*FEATURES)], [F.struct("*")]):
         check(frame.withColumn("p", churn(*inputs)).select("id", "p.*").toPandas())
@@ -150,6 +153,14 @@ def test_spark_udf(cluster, spark):
     months = cluster.spark_udf("months", sample=FRAME[:20])
     found = frame.limit(50).select("age", "plan", months("age", "plan").alias("p")).collect()
     assert [tuple(row.p) for row in found] == [(row.age * 12, list(row.plan * (row.age % 3))) for row in found]
+
+
+def test_a_null_does_not_change_the_other_integers_of_a_udfs_batch(cluster, spark, tmp_path):
+    (tmp_path / "model.py").write_text("def predict(rows: list[dict]):\n    return [repr(row['n']) for row in rows]")
+    cluster.deploy("shown", tmp_path)
+    frame = spark.createDataFrame([(2**53 + 1, 0), (None, 0)], "n long, other int").coalesce(1)
+    found = frame.select(cluster.spark_udf("shown", schema=str)("n", "other")).collect()
+    assert [row[0] for row in found] == [str(2**53 + 1), "None"]
 
 
 def test_partitions_outlive_the_nodes_that_serve_them(running, cluster):

@@ -57,6 +57,8 @@ class Predictor:
         return f"<Predictor {self.model}@{self.version}>"
 
     def __call__(self, data: Any) -> Any:
+        import pyarrow as pa
+
         from idunno.client.engines import columns, frames, scoring
 
         if isinstance(data, Iterator):  # Spark's mapInPandas and mapInArrow
@@ -64,10 +66,11 @@ class Predictor:
         partition, plan = frames.partition_of(data), self._plan
         kept = scoring.kept_names(plan, partition.names)
         if not len(partition) or _is_dask_guessing():
-            values, errors = [None] * len(partition), dict[int, str]()
+            blocks = iter([([None] * len(partition), dict[int, str]())])
         else:
-            values, errors = self._scoring.outputs(scoring.inputs_of(plan, partition))
-        return partition.joined(kept, columns.table_of(values, errors, self._form, plan, kept))
+            blocks = self._scoring.blocks(scoring.inputs_of(plan, partition))
+        tables = [columns.table_of(values, errors, self._form, plan, kept) for values, errors in blocks]
+        return partition.joined(kept, pa.concat_tables(tables))
 
     def schema(self, frame: Any = None) -> Any:
         """The schema of the results for a DataFrame of Spark, or a frame of Polars, in that

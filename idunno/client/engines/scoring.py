@@ -3,8 +3,9 @@
 # Rule 1: a request takes about PIECE_S, so that a slow model meets its timeout, and online traffic
 #         gets its turn.
 # Rule 2: an error that names a row belongs to that row. Any other error fails the partition.
-# Rule 3: the cluster cannot know whether table code mixes rows like these, so each partition is
-#         checked: a few of its rows must get the same outputs in a request of their own.
+# Rule 3: the cluster cannot know whether table code mixes rows like these, so each block of a
+#         partition is checked: a few of its rows must get the same outputs in a request of
+#         their own.
 from __future__ import annotations
 
 import itertools
@@ -31,6 +32,8 @@ PIECE_S: Final = 1.0
 FIRST_ROWS: Final = 16
 GROWTH: Final = 4
 """A request has at most this many times the rows of the one before."""
+BLOCK_ROWS: Final = 8 * ROWS_MAX
+"""Outputs are held as Python objects for so many rows at once. They take hundreds of bytes each."""
 CHECKED_ROWS: Final = 8
 TOLERANCE: Final = 1e-3
 """Of a number, relative to the largest of its field, as in the cluster's own check."""
@@ -76,8 +79,14 @@ class Scoring:
         self._plan, self._send = plan, send
         self._rows = FIRST_ROWS  # of the next request; threads may overwrite each other's value
 
-    def outputs(self, data: Any) -> tuple[list[Any], dict[int, str]]:
-        """Each row's output, and the errors by position. Raises what `predict` raises."""
+    def blocks(self, data: Any) -> Iterator[tuple[list[Any], dict[int, str]]]:
+        """The `outputs` of consecutive parts of `data`."""
+        step = len(data) if self._plan.per_partition else BLOCK_ROWS
+        return (self.outputs(rows_of(data, start, start + step), start) for start in range(0, len(data), step))
+
+    def outputs(self, data: Any, start: int = 0) -> tuple[list[Any], dict[int, str]]:
+        """Each row's output, and the errors by position. `start`: where `data` begins in its
+        partition. Raises what `predict` raises."""
         if self._plan.per_partition:
             if len(data) > ROWS_MAX:
                 raise TooLarge(
@@ -98,7 +107,7 @@ class Scoring:
                     self._rows = (last - first) // 2
                     todo.append((first, last))
                     continue
-                row, reason = self._bad_row(error, first, last)
+                row, reason = self._bad_row(error, first, last, start)
                 errors[row] = reason
                 todo += [(a, b) for a, b in ((row + 1, last), (first, row)) if a < b]
                 self._rows = max(1, row - first)  # each bad row costs a request, so they shrink where many are
@@ -127,7 +136,7 @@ class Scoring:
             log.warning("%s: %s", plan.model, found.note)
         return found.outputs
 
-    def _bad_row(self, error: IdunnoError, first: int, last: int) -> tuple[int, str]:
+    def _bad_row(self, error: IdunnoError, first: int, last: int, start: int) -> tuple[int, str]:
         """Its position and its reason. Raises unless the error gets a cell."""
         named = _NAMES_ROW.match(str(error)) if last - first > 1 else None
         if named is None and last - first > 1:
@@ -137,7 +146,9 @@ class Scoring:
             raise error
         if not self._plan.error_column:
             advice = 'with on_error="column" such rows get their reason in a column'
-            raise type(error)(f"{self._plan.model} rejects row {row} of a partition: {reason}; {advice}") from None
+            raise type(error)(
+                f"{self._plan.model} rejects row {start + row} of a partition: {reason}; {advice}"
+            ) from None
         return row, reason
 
     def _check(self, data: Any, values: list[Any], errors: dict[int, str]) -> None:

@@ -26,13 +26,28 @@ def column_function(predictor: Predictor) -> Callable[..., Any]:
     is_plain = len(schema) == 1
 
     def predict(names, *columns):  # type: ignore[no-untyped-def]  # Spark would interpret annotations
+        import pyarrow as pa
+
+        parts: list[tuple[str, Any]] = []
+        for field, one in zip(names.type, columns, strict=True):
+            is_struct = pa.types.is_struct(one.type)
+            parts += (
+                zip((part.name for part in one.type), one.flatten(), strict=True) if is_struct else [(field.name, one)]
+            )
+        found = predictor(pa.record_batch([one for _, one in parts], [name for name, _ in parts]))
+        return found.column(0) if is_plain else found.to_struct_array()
+
+    def predict_in_pandas(names, *columns):  # type: ignore[no-untyped-def]
         import pandas
 
         parts = [one if one.ndim == 2 else one.rename(name) for name, one in zip(names, columns, strict=True)]
         found = predictor(pandas.concat(parts, axis=1))
         return found.iloc[:, 0] if is_plain else found
 
-    udf = functions.pandas_udf(predict, schema[0].dataType if is_plain else schema)
+    # In pandas, one null turns the integers of its batch into floats. Arrow UDFs need Spark 4.1.
+    returned = schema[0].dataType if is_plain else schema
+    has_arrow = hasattr(functions, "arrow_udf")
+    udf = functions.arrow_udf(predict, returned) if has_arrow else functions.pandas_udf(predict_in_pandas, returned)
 
     def column(*inputs: Any) -> Any:
         if not (inputs := inputs or tuple(f"`{name.replace('`', '``')}`" for name in model_columns(plan))):

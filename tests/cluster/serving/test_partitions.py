@@ -108,7 +108,8 @@ def test_an_executor_uses_its_own_login(cluster, client, tmp_path, monkeypatch):
         assert copy.stat(copy.put(b"x", "by").name).owner == "executor"
 
 
-def test_every_partition_gets_the_same_columns_in_its_own_library(client):
+def test_every_partition_gets_the_same_columns_in_its_own_library(client, monkeypatch):
+    monkeypatch.setattr("idunno.client.engines.scoring.BLOCK_ROWS", 2_000)
     predict = copy_of(client.predictor("share", keep="id", on_error="column"))
     messy = FRAME.assign(a=FRAME.a.mask(FRAME.id.isin(["00003", "04500"])))
     scored, good = predict(messy), messy.a.notna().to_numpy()

@@ -131,6 +131,19 @@ def test_bad_rows_cost_only_themselves(bad):
     assert sum(sizes) < 5 * 2_000
 
 
+def test_a_bad_row_of_a_later_block_is_named_by_its_place_in_the_partition(monkeypatch):
+    def send(content, kind):
+        if 9 in (rows := json.loads(content)):
+            raise ModelFailed(f"row {rows.index(9)}: no" if len(rows) > 1 else "no")
+        return Prediction("m", 1, rows)
+
+    monkeypatch.setattr(scoring, "BLOCK_ROWS", 4)
+    found = scoring.Scoring(plan(error_column=True), send).blocks(list(range(11)))
+    assert list(found) == [([0, 1, 2, 3], {}), ([4, 5, 6, 7], {}), ([8, None, 10], {1: "no"})]
+    with pytest.raises(ModelFailed, match="rejects row 9 of a partition"):
+        list(scoring.Scoring(plan(), send).blocks(list(range(11))))
+
+
 def test_a_random_output_is_not_taken_for_rows_that_interact_and_hides_none():
     chance, code = itertools.count(), signature(whole=True)
     scored(lambda rows: [{"n": row, "id": next(chance)} for row in rows], 50, of=code)
