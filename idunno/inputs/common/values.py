@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from datetime import date, time, timedelta
+from decimal import Decimal
 from itertools import chain
 from typing import Any, Final
 
@@ -158,7 +159,7 @@ def _cast_list(numbers: list[int | float], target: np.dtype[Any]) -> Array | Non
 
 
 def _to_number(item: object, spec: TensorSpec) -> int | float:
-    found = number(item) if isinstance(item, str) else math.nan if item is None else item
+    found = number(str(item)) if isinstance(item, str | Decimal) else math.nan if item is None else item
     if isinstance(found, int | float):
         return found
     if spec.meaning == IMAGE and isinstance(item, str):

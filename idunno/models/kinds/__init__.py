@@ -30,7 +30,6 @@ from idunno.models.kinds.unknown import incomplete, refusal, unsupported
 GROUP: Final = "idunno.kinds"
 BUILT_IN: Final = {
     "mlserver": "idunno.runtimes.mlserver.find:KIND",
-    "sparkml": "idunno.runtimes.sparkml.find:KIND",
     "mlflow": "idunno.runtimes.mlflow.find:KIND",
     "bentoml": "idunno.runtimes.bentoml.find:KIND",
     "torchserve": "idunno.runtimes.torchserve.find:KIND",
@@ -45,6 +44,7 @@ BUILT_IN: Final = {
     "gguf": "idunno.runtimes.gguf.find:KIND",
     "whisper": "idunno.runtimes.whisper.find:KIND",
     "encoder": "idunno.runtimes.encoder.find:KIND",
+    "sparkml": "idunno.runtimes.sparkml.find:KIND",
     "upstream": "idunno.runtimes.upstream.find:KIND",
 }
 """The first kind that recognises a path wins. Kinds that wrap other models come first."""

@@ -1,6 +1,6 @@
 # Recognises the folder of an MLflow model.
 #
-# Rule 1: the flavour onnx is left to the kind onnx, which needs no packages.
+# Rule 1: the flavours onnx and spark are left to their own kinds, which need no packages.
 from __future__ import annotations
 
 import re
@@ -29,7 +29,7 @@ def find(path: Path, api: str) -> Found | None:
         folder = below[0].parent  # of a run, or of a logged model
     config = (folder / DESCRIPTION).read_bytes()
     loader = yaml_value(config, "loader_module")
-    if loader == "mlflow.onnx" and path == folder:
+    if loader in ("mlflow.onnx", "mlflow.spark") and path == folder:
         return None
     if not loader:
         raise InvalidArgument(f"{folder / DESCRIPTION} has no flavour python_function: {BY_CODE}")

@@ -60,6 +60,16 @@ def _are_numbers(labels: Sequence[str]) -> bool:
     return is_spelled and 0 < len(labels) == len(set(map(float, labels)))
 
 
+def _may_be_float32(labels: Sequence[str]) -> bool:
+    """Whether each is the shortest spelling of a 32-bit float, or its exact value. In other
+    columns, a new id must not get the label that rounds to it."""
+    if not all(map(_DOUBLE.fullmatch, labels)):
+        return False
+    given = np.array(labels, float)
+    rounded = given.astype(np.float32)
+    return bool(((rounded.astype(str).astype(float) == given) | (rounded == given) | np.isnan(given)).all())
+
+
 class _Lookup:
     """Gives the code of each number, and -1 for an unknown one."""
 
@@ -86,7 +96,7 @@ def _string_indexer(slot: Slot) -> Column:
         if len(set(keys) - {None}) != len(labels):
             raise slot.stage.unsupported(f"strings as the labels of the numbers in {source.name}", "declare it as text")
     codes = {key: code for code, key in enumerate(keys)}
-    if source.form == NUMBERS:  # the label of a 32-bit float is its shortest spelling
+    if source.form == NUMBERS and _may_be_float32(labels):
         codes = dict(zip(np.array(keys, np.float32).tolist(), range(len(keys)), strict=True)) | codes
     if keeps:
         source.known.update(keys)

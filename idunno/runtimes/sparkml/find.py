@@ -31,8 +31,6 @@ def find(path: Path, api: str) -> Found | None:
 
 
 def _root(path: Path) -> Path | None:
-    if (path / "model.py").exists():
-        return None
     if (path / "MLmodel").is_file() and yaml_value(head(path / "MLmodel", 1 << 20), "loader_module") == "mlflow.spark":
         path /= "sparkml"
     return path if parts(path / "metadata") else None

@@ -177,8 +177,8 @@ def test_a_bundle_of_the_old_bentoml_answers_at_each_entry_point(tmp_path, serve
             del sys.modules[name]
 
 
-def test_only_two_built_in_kinds_run_no_code():
-    assert [name for name in kinds.BUILT_IN if not kinds.kind(name).runs_code] == ["sparkml", "onnx", "upstream"]
+def test_only_three_built_in_kinds_run_no_code():
+    assert [name for name in kinds.BUILT_IN if not kinds.kind(name).runs_code] == ["onnx", "sparkml", "upstream"]
 
 
 def install_example(site: Path) -> Path:

@@ -5,6 +5,7 @@ import io
 import json
 import math
 import shutil
+from decimal import Decimal
 
 import numpy as np
 import pyarrow as pa
@@ -111,12 +112,20 @@ def test_a_kept_new_category_gets_the_extra_index_and_a_note(serve, saved):
         (["7", "-1"], "", [7, 7.0, "007", -1, 2, None], [0, 0, 0, 1, 2, 2]),
         (["7", "-1"], '[[inputs]]\nname = "c"\ntype = "text"', [7, "007"], [0, 2]),
         (["1.0E7", "0.1", "NaN"], "", [10_000_000, 0.1, float(np.float32(0.1)), None], [0, 1, 1, 2]),
+        (["123456790", "7"], "", [123456790, 123456792], [0, 2]),  # equal as 32-bit floats
+        (["1.23456789E8", "1.2345671E8"], "", [123456789, 123456792, 123456712], [0, 2, 2]),
         (["01067", "10115"], "", ["01067", 10115, 1067], [0, 1, 2]),
         (["true", "false"], "", [True, False, "False"], [0, 1, 1]),
     ],
 )
 def test_an_indexed_column_takes_what_spark_has_cast_to_its_labels(serve, saved, labels, toml, cells, codes):
     assert serve(saved(indexer("c", "i", labels, "keep"), toml=toml))([{"c": cell} for cell in cells]) == codes
+
+
+def test_decimals_are_numbers_also_beside_text(serve, saved):
+    model = serve(saved(indexer("c", "i", COLOURS), assembler(["i", "price"]), spark.linear([1.0, 2.0])))
+    pq.write_table(pa.table({"c": ["green"], "price": [Decimal("1.50")]}), parquet := io.BytesIO())
+    assert model(parquet.getvalue(), "parquet") == [4.0]
 
 
 def test_the_mean_of_an_integer_column_loses_its_fraction_once_it_is_declared(serve, saved):
@@ -215,6 +224,11 @@ def test_a_pattern_that_python_might_match_differently_is_refused(pattern):
 
 def test_patterns_have_javas_classes():
     assert patterns.translate(r"[\w'-]+|\p{Punct}|.").findall("é it's!\r") == ["é", " ", "it's", "!"]
+
+
+def test_a_model_of_another_kind_may_have_part_files_beside_it(saved):
+    (path := saved(assembler(["a"]))).joinpath("model.joblib").write_bytes(b"\x80\x02csklearn.svm\nSVC\n.")
+    assert find_model(path).runtime == "sklearn"
 
 
 def test_wrappers_and_several_part_files_give_the_same_model(serve, tmp_path):
