@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
 
-_SCHEME: Final = re.compile(r"([A-Za-z][A-Za-z0-9+]*)://")
+_SCHEME: Final = re.compile(r"((?:jdbc:)?[A-Za-z][A-Za-z0-9+]*)://")  # as a path, JDBC's would show its password
 
 
 class Connector(NamedTuple):
@@ -67,7 +67,7 @@ def without_secrets(url: str) -> str:
     passwords, so all before the last @ is left out."""
     if connector_of(url) is _S3 and not re.search("[:@]", url.split("/")[2]):
         return url  # it has no login, and @, ? and # are part of its key
-    scheme, (base, *query) = url.partition(":")[0], re.split("[?#;]", url, maxsplit=1)
+    scheme, (base, *query) = url.partition(":")[0], re.split("[?#;&]", url, maxsplit=1)
     if query and "@" in query[0]:  # either the @ or the ? may be part of a password
         return f"{scheme}://..."
     return f"{scheme}://{base.rpartition('@')[2]}" if "@" in base else base

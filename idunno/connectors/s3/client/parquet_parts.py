@@ -45,6 +45,7 @@ def merge_parquet(parts: Sequence[Part], file: IO[bytes]) -> Generator[bool, Non
     with parquet_writer(file, schema) as writer:
         for group in in_groups(batch for part in filled for batch in _batches(part, unit, stored, schema)):
             writer.write_table(pa.Table.from_batches(group))
+            pa.default_memory_pool().release_unused()  # each step may get another thread, with its own heap
             yield True
 
 
