@@ -95,9 +95,9 @@ def test_an_interrupted_backup_is_none_and_the_next_resumes(old, s3, tmp_path):
 
 
 def test_runs_and_clusters_share_a_place(old, tmp_path):
-    with ThreadPoolExecutor() as pool:
-        runs = list(pool.map(lambda _: old.client.snapshot(tmp_path / "b", with_files=True), range(3)))
-    assert len({run.location for run in runs}) == 3
+    with ThreadPoolExecutor() as pool:  # a node refuses a third backup at once
+        runs = list(pool.map(lambda _: old.client.snapshot(tmp_path / "b", with_files=True), range(2)))
+    assert len({run.location for run in runs}) == 2
     newest = max(runs, key=lambda run: (run.index, run.location))
     folder = Path(newest.location).parent
     (folder / f"20990101T000000Z-{newest.cluster[:8]}-1-000000.backup").write_text("older, by a wrong clock")
