@@ -91,7 +91,7 @@ def test_a_file_that_a_thread_makes_for_a_writer_who_was_cancelled_goes_again(tm
             with pytest.raises(asyncio.CancelledError):
                 await beginning
             await until(lambda: not store._writing)
-        assert list((tmp_path / "tmp").iterdir()) == []
+        await until(lambda: not any((tmp_path / "tmp").iterdir()))  # a writer ends before its file goes
 
     offload = ThreadOffload(1, "test")
     asyncio.run(story())
