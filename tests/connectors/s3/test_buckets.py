@@ -9,19 +9,17 @@ from tests.connectors import seaweed
 pytestmark = pytest.mark.slow
 
 
-def test_errors_say_what_is_wrong_and_show_no_credentials(s3, monkeypatch):
+async def test_errors_say_what_is_wrong_and_show_no_credentials(s3, monkeypatch):
     s3.store.put("a", b"1")
     bucket = open_bucket(f"{s3.url}/a")
-    assert bucket.store.get(bucket.key).bytes() == b"1"
-    with pytest.raises(Conflict, match="exists already"), bucket.errors("write"):
-        bucket.store.put(bucket.key, b"2", mode="create")
-    with pytest.raises(NotFound, match="no such object"), bucket.errors("read"):
-        bucket.store.get(bucket.key + "b")
-    missing = open_bucket("s3://missing/a")
-    with pytest.raises(NotFound, match="no bucket missing"), missing.errors("list"):
-        missing.store.list().collect()
+    with pytest.raises(Conflict, match="exists already"):
+        await bucket.request("write", bucket.key, lambda store: store.put_async(bucket.key, b"2", mode="create"))
+    with pytest.raises(NotFound, match="no such object"):
+        await bucket.request("read", "missing", lambda store: store.get_async("missing"))
+    with pytest.raises(NotFound, match="no bucket missing"):
+        await anext(open_bucket("s3://missing/a").pages(""))
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong-secret")
     denied = open_bucket(s3.url)
-    with pytest.raises(PermissionDenied, match="SignatureDoesNotMatch") as raised, denied.errors("list"):
-        denied.store.list().collect()
+    with pytest.raises(PermissionDenied, match="SignatureDoesNotMatch") as raised:
+        await anext(denied.pages(""))
     assert not any(secret in f"{raised.value} {denied!r}" for secret in (seaweed.KEY, "wrong-secret"))

@@ -21,8 +21,9 @@ aws_secret_access_key = config-secret
 [services local]
 s3 =
   endpoint_url = http://127.0.0.1:9/
-[profile sso]
-sso_session = work
+[profile mfa]
+role_arn = scoring
+mfa_serial = phone
 """
 CREDENTIALS = """
 [default]
@@ -49,22 +50,22 @@ def find(tmp_path):
 def test_variables_come_before_profiles_and_credentials_before_config(find):
     default, lab = find(), find(AWS_PROFILE="lab")
     assert (default.region, default.endpoint) == ("eu-west-1", "")
-    assert default.credentials == {"access_key_id": "default-id", "secret_access_key": "default%secret"}
+    assert default.credentials.config == {"access_key_id": "default-id", "secret_access_key": "default%secret"}
     assert (lab.region, lab.endpoint) == ("us-west-2", "http://127.0.0.1:9")
-    assert list(lab.credentials.values()) == ["lab-id", "lab-secret", "lab-token"]
+    assert list(lab.credentials.config.values()) == ["lab-id", "lab-secret", "lab-token"]
     assert "secret" not in repr(lab)
     given = find(
         AWS_PROFILE="lab", AWS_ACCESS_KEY_ID="a", AWS_SECRET_ACCESS_KEY="b", AWS_ENDPOINT_URL="http://127.0.0.1:8"
     )
-    assert (list(given.credentials.values()), given.endpoint) == (["a", "b"], "http://127.0.0.1:8")
-    assert find(AWS_SKIP_SIGNATURE="true").origin == ANONYMOUS
+    assert (list(given.credentials.config.values()), given.endpoint) == (["a", "b"], "http://127.0.0.1:8")
+    assert find(AWS_SKIP_SIGNATURE="true").credentials.origin == ANONYMOUS
 
 
 @pytest.mark.parametrize(
     ("given", "message"),
     [
         ({"AWS_PROFILE": "missing"}, "no AWS profile 'missing'"),
-        ({"AWS_PROFILE": "sso"}, "export-credentials"),
+        ({"AWS_PROFILE": "mfa"}, "export-credentials"),
         ({"AWS_SECRET_ACCESS_KEY": "hidden"}, "give both"),
         ({"AWS_ACCESS_KEY_ID": "hid\nden", "AWS_SECRET_ACCESS_KEY": "hidden"}, "line break"),
         ({"AWS_ENDPOINT_URL": "127.0.0.1:9"}, "HOST"),
@@ -94,12 +95,12 @@ def test_the_metadata_service_is_asked_last_and_only_if_allowed(find, disabled, 
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         try:
             fake = {"AWS_EC2_METADATA_SERVICE_ENDPOINT": f"http://127.0.0.1:{server.server_port}"}
-            assert "profile" in find(AWS_EC2_METADATA_DISABLED=disabled, **fake).origin
+            assert "profile" in find(AWS_EC2_METADATA_DISABLED=disabled, **fake).credentials.origin
             found = find("", "", AWS_EC2_METADATA_DISABLED=disabled, **fake)
         finally:
             server.shutdown()
     assert len(paths) == asked
-    assert found.origin == ("the instance's role" if asked and status == 200 else ANONYMOUS)
+    assert found.credentials.origin == ("the instance's role" if asked and status == 200 else ANONYMOUS)
 
 
 def test_a_key_is_literal():

@@ -11,10 +11,13 @@ import errno
 import shutil
 import tempfile
 from collections.abc import Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
-from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, TooLarge, Unavailable
+from obstore.store import S3Store
+
+from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, PermissionDenied, TooLarge, Unavailable
 from idunno.base.ids import check_file_name
 from idunno.client.files.local_files import in_thread
 from idunno.client.files.transfer import Progress
@@ -41,8 +44,7 @@ class Object(NamedTuple):
 async def object_at(bucket: Bucket, key: str) -> Object | None:
     """None also for the empty object with which some tools mark a folder."""
     try:
-        with bucket.errors("read", key):
-            found = Object.of(await bucket.store.head_async(key)) if key else None
+        found = Object.of(await bucket.request("read", key, lambda store: store.head_async(key))) if key else None
     except NotFound:
         return None
     return None if found is None or _is_marker(found) else found
@@ -52,11 +54,10 @@ async def objects_below(bucket: Bucket, prefix: str) -> dict[str, Object]:
     """By their names below `prefix`, in the order of those."""
     found: dict[str, Object] = {}
     start = len(prefix) + 1 if prefix else 0
-    with bucket.errors("list", prefix):
-        async for page in bucket.store.list(prefix or None, chunk_size=1000):
-            found |= {meta["path"][start:]: Object.of(meta) for meta in page}
-            if len(found) > OBJECTS_MAX:
-                raise TooLarge(f"{bucket.url(prefix)} has more than {OBJECTS_MAX:,} objects: give a longer prefix")
+    async for page in bucket.pages(prefix):
+        found |= {meta["path"][start:]: Object.of(meta) for meta in page}
+        if len(found) > OBJECTS_MAX:
+            raise TooLarge(f"{bucket.url(prefix)} has more than {OBJECTS_MAX:,} objects: give a longer prefix")
     # obstore drops the slash at the end of a folder's marker.
     folders = {"", *(name[:at] for name in found for at, letter in enumerate(name) if letter == "/")}
     return {name: one for name, one in sorted(found.items()) if one.size or not (name in folders or _is_marker(one))}
@@ -67,12 +68,25 @@ def _is_marker(one: Object) -> bool:
     return not one.size and ("." not in name or "=" in name or name.endswith("_$folder$"))
 
 
+async def object_or_below(bucket: Bucket, key: str) -> Object | dict[str, Object]:
+    """The object at `key`, or else those below it, which may be none."""
+    try:
+        one = await object_at(bucket, key)
+    except PermissionDenied:
+        # S3 reports a missing key only to those who may list it. A policy for `key/*` does not
+        # allow that.
+        with suppress(PermissionDenied):
+            if below := await objects_below(bucket, key):
+                return below
+        raise
+    return one or await objects_below(bucket, key)
+
+
 async def find(bucket: Bucket, url: str) -> Object | dict[str, Object]:
     """The object that `url` names, or else those below it. Raises NotFound."""
-    if not url.endswith("/") and (one := await object_at(bucket, bucket.key)) is not None:
-        return one
-    if below := await objects_below(bucket, bucket.key):
-        return below
+    search = objects_below if url.endswith("/") else object_or_below
+    if found := await search(bucket, bucket.key):
+        return found
     hint = "a prefix takes no wildcards" if "*" in bucket.key else "a prefix is a whole folder's name"
     raise NotFound(f"there is no object at or below {bucket.url()}: check the key; {hint}")
 
@@ -147,11 +161,14 @@ class Download:
         """Raises Conflict if the object is no longer the one that was listed."""
         options: Any = {"range": (start, end)} | ({"if_match": f'"{one.tag}"'} if one.tag else {})
         url = self._bucket.url(one.key)
-        with self._bucket.errors("read", one.key):
-            response = await self._bucket.store.get_async(one.key, options=options)
+
+        async def get(store: S3Store) -> memoryview:
+            response = await store.get_async(one.key, options=options)
             if Object.of(response.meta) != one:  # not every server obeys If-Match
                 raise Conflict(f"cannot read {url}: it was replaced meanwhile; try again when nothing writes to it")
-            content = memoryview(await response.bytes_async())
+            return memoryview(await response.bytes_async())
+
+        content = await self._bucket.request("read", one.key, get)
         if len(content) != end - start:
             raise Unavailable(f"cannot read {url}: the server has sent only a part; check it, and try again")
         return content

@@ -52,8 +52,8 @@ async def open_input(source: Source, *, any_files: bool) -> Input:
 async def _check_no_log_above(bucket: Bucket) -> None:
     for prefix in datasets.logs_above(bucket.key):
         # A user may have the right to list only the input.
-        with suppress(PermissionDenied), bucket.errors("list", prefix):
-            async for page in bucket.store.list(prefix, chunk_size=1000):
+        with suppress(PermissionDenied):
+            async for page in bucket.pages(prefix):
                 datasets.check_no_log(bucket.url(), [meta["path"] for meta in page])
 
 

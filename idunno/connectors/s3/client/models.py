@@ -11,7 +11,7 @@ from idunno.base.errors import InvalidArgument, TooLarge
 from idunno.base.ids import check_file_name
 from idunno.client.files.transfer import Progress
 from idunno.connectors.s3.client.buckets import Bucket, open_bucket
-from idunno.connectors.s3.client.downloads import Download, Object, check_unchanged, find, object_at, objects_below
+from idunno.connectors.s3.client.downloads import Download, Object, check_unchanged, find, object_or_below
 from idunno.inputs.common.archive_names import wanted
 from idunno.models import configs, model_toml
 from idunno.models.kinds.files import REQUIREMENTS
@@ -50,8 +50,7 @@ def _by_key(bucket: Bucket, objects: dict[str, Object]) -> dict[str, Object]:
 async def _fetch_side_files(bucket: Bucket, download: Download, folder: Path) -> None:
     """What a deploy of the local file would take along or mention, and nothing else."""
     model, start = folder / bucket.key, bucket.key.removesuffix(PurePosixPath(bucket.key).name)
-    with bucket.errors("list", start):
-        listing = await bucket.store.list_with_delimiter_async(start or None)
+    listing = await bucket.request("list", start, lambda store: store.list_with_delimiter_async(start or None))
     files = {meta["path"].removeprefix(start) for meta in listing["objects"]}
     beside = files | {prefix.removeprefix(start).rstrip("/") for prefix in listing["common_prefixes"]}
     names = [model.name, f"{model.stem}.toml", f"{model.stem}.{REQUIREMENTS}", REQUIREMENTS, configs.PREPROCESSOR]
@@ -63,11 +62,11 @@ async def _fetch_side_files(bucket: Bucket, download: Download, folder: Path) ->
             continue
         seen.add(name)
         key = start + check_file_name(name)
-        one = await object_at(bucket, key)
-        objects = {key: one} if one is not None else _by_key(bucket, await objects_below(bucket, key))
+        found = await object_or_below(bucket, key)
+        objects = {key: found} if isinstance(found, Object) else _by_key(bucket, found)
         await download.to_folder({key: one for key, one in objects.items() if key not in fetched}, folder)
         fetched |= objects.keys()
-        if one is not None:
+        if isinstance(found, Object):
             names += await asyncio.to_thread(_named_by, folder / key, model)
 
 

@@ -14,6 +14,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import IO, Final
 
+from obstore.store import S3Store
+
 from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.client.jobs.connectors import Progress, Source, Target
 from idunno.client.jobs.saving import Results
@@ -51,8 +53,8 @@ async def check_target(target: Target, *, source: Source | None, keep: Sequence[
                 f"{bucket.url()} would become part of the input {bucket.url(key)}: name a key outside it"
             )
     # Some servers make a missing bucket when it is written to. Writing needs no right to list.
-    with suppress(PermissionDenied), bucket.errors("write"):
-        async for _ in bucket.store.list(bucket.key, chunk_size=1):
+    with suppress(PermissionDenied):
+        async for _ in bucket.pages(bucket.key, 1):
             raise InvalidArgument(f"{bucket.url()} is a prefix with objects in it: name a key that is not")
     await _try_upload(bucket)
 
@@ -68,8 +70,8 @@ async def _try_upload(bucket: Bucket) -> None:
         raise _Abort
 
     try:
-        with suppress(_Abort), bucket.errors("write"):
-            await bucket.store.put_async(bucket.key, nothing())
+        with suppress(_Abort):
+            await bucket.request("write", bucket.key, lambda store: store.put_async(bucket.key, nothing()))
     except PermissionDenied:
         if not began:  # else only the right to abort is missing
             raise
@@ -105,7 +107,6 @@ async def upload(bucket: Bucket, file: IO[bytes], progress: Progress | None) -> 
     """Store all of `file` under the bucket's key."""
     size, loop, is_cancelled = file.seek(0, 2), asyncio.get_running_loop(), False
     part_bytes = max(PART_BYTES, -(-size // PARTS_MAX))
-    file.seek(0)
 
     def parts() -> Iterator[bytes]:  # obstore runs it in a thread of its own
         while not is_cancelled:
@@ -117,11 +118,11 @@ async def upload(bucket: Bucket, file: IO[bytes], progress: Progress | None) -> 
             yield b""  # obstore takes this when the part has arrived
         raise _Abort
 
-    with bucket.errors("write"):
+    async def put(store: S3Store) -> None:
+        nonlocal is_cancelled
+        file.seek(0)
         content = parts() if size > part_bytes else await asyncio.to_thread(file.read)
-        putting = asyncio.ensure_future(
-            bucket.store.put_async(bucket.key, content, chunk_size=part_bytes, max_concurrency=1)
-        )
+        putting = asyncio.ensure_future(store.put_async(bucket.key, content, chunk_size=part_bytes, max_concurrency=1))
         try:
             await asyncio.shield(putting)
         except asyncio.CancelledError:
@@ -129,3 +130,5 @@ async def upload(bucket: Bucket, file: IO[bytes], progress: Progress | None) -> 
             with suppress(TimeoutError):  # the cancellation is what the caller must see
                 await asyncio.wait_for(asyncio.gather(putting, return_exceptions=True), ABORT_S)
             raise
+
+    await bucket.request("write", bucket.key, put)

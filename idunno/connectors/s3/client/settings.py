@@ -1,18 +1,29 @@
 # Finds the endpoint, the region and the credentials where AWS's own tools look for them.
 #
 # obstore reads the AWS_* variables by itself, but no files, and it asks the instance metadata
-# service even if AWS_EC2_METADATA_DISABLED forbids that.
+# service even if AWS_EC2_METADATA_DISABLED forbids that. Credentials that obstore cannot fetch come
+# from botocore, which is imported only for those (decision 48).
 from __future__ import annotations
 
 import configparser
 import http.client
+import importlib.util
+import logging
+import re
+import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from types import ModuleType
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from idunno.base.errors import InvalidArgument
+
+if TYPE_CHECKING:
+    from idunno.connectors.s3.client.temporary_credentials import TemporaryCredentials
+
+log = logging.getLogger("idunno.client")
 
 METADATA_ENDPOINT: Final = "http://169.254.169.254"
 METADATA_S: Final = 1.0
@@ -23,8 +34,18 @@ _KEYS: Final = {
     "aws_secret_access_key": "secret_access_key",
     "aws_session_token": "session_token",
 }
-_NEEDS_AWS_TOOLS: Final = ("role_arn", "sso_session", "sso_start_url", "login_session", "credential_process")
-_CONTAINER: Final = ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI")
+_TEMPORARY: Final = ("role_arn", "sso_session", "sso_start_url", "credential_process")
+_EXPORT: Final = 'first run `eval "$(aws configure export-credentials --format env)"`'
+_CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
+
+
+@dataclass(frozen=True, slots=True)
+class Credentials:
+    origin: str
+    """Which these are, for messages."""
+    config: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """As obstore's settings."""
+    provider: TemporaryCredentials | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,14 +53,14 @@ class Settings:
     endpoint: str
     """Empty for Amazon's own."""
     region: str
-    origin: str
-    """Which credentials these are, for messages."""
-    credentials: Mapping[str, str] = field(repr=False)
-    """As obstore's settings."""
+    certificates: str = field(repr=False)
+    """The CAs that are trusted besides the system's, as PEM."""
+    credentials: Credentials
 
 
 def find_settings(environment: Mapping[str, str]) -> Settings:
-    """This may block for a moment. Raises InvalidArgument."""
+    """This blocks while it fetches credentials. Raises InvalidArgument, PermissionDenied,
+    Unavailable."""
     given = {name: value for name, value in environment.items() if name.startswith("AWS_") and value}
     name = given.get("AWS_PROFILE") or given.get("AWS_DEFAULT_PROFILE") or "default"
     profile = _profile(name, given)
@@ -49,31 +70,60 @@ def find_settings(environment: Mapping[str, str]) -> Settings:
     if endpoint:
         _check_endpoint(endpoint)
     region = given.get("AWS_REGION") or given.get("AWS_DEFAULT_REGION") or profile.get("region") or "us-east-1"
-    return Settings(endpoint, region, *_credentials(given, name, profile))
+    bundle = given.get("AWS_CA_BUNDLE") or profile.get("ca_bundle")
+    certificates = _certificates(bundle) if bundle and not endpoint.startswith("http://") else ""
+    return Settings(endpoint, region, certificates, _credentials(given, name, profile, region))
 
 
-def _credentials(given: Mapping[str, str], name: str, profile: Mapping[str, str]) -> tuple[str, dict[str, str]]:
-    anonymous = ANONYMOUS, {"skip_signature": "true"}
+def _credentials(given: Mapping[str, str], name: str, profile: Mapping[str, str], region: str) -> Credentials:
+    anonymous = Credentials(ANONYMOUS, {"skip_signature": "true"})
     if _is_set(given, "AWS_SKIP_SIGNATURE"):
         return anonymous
     if keys := _keys({key.lower(): value for key, value in given.items()}, "the environment"):
-        return "the credentials in AWS_ACCESS_KEY_ID", keys
+        return Credentials("the credentials in AWS_ACCESS_KEY_ID", keys)
     if "AWS_WEB_IDENTITY_TOKEN_FILE" in given and "AWS_ROLE_ARN" in given:
-        return "the role in AWS_ROLE_ARN", {}
+        return Credentials("the role in AWS_ROLE_ARN")
+    origin = f"the AWS profile {name!r}"
+    if "login_session" in profile or ("mfa_serial" in profile and "role_arn" in profile):
+        raise InvalidArgument(f"{origin} uses `aws login` or an MFA code, which need AWS's own tools: {_EXPORT}")
     # Before the keys: beside a role, they are those of another identity.
-    if needs := next((key for key in _NEEDS_AWS_TOOLS if key in profile), None):
-        raise InvalidArgument(
-            f"the AWS profile {name!r} uses {needs}, which only AWS's own tools can follow: first run "
-            '`eval "$(aws configure export-credentials --format env)"`'
-        )
-    if keys := _keys(profile, f"the AWS profile {name!r}"):
-        return f"the credentials of the AWS profile {name!r}", keys
-    if any(variable in given for variable in _CONTAINER):
-        return "the container's role", {}
+    if any(key in profile for key in _TEMPORARY):
+        return Credentials(origin, provider=_botocore(origin).of_profile(name, region, origin))
+    if keys := _keys(profile, origin):
+        return Credentials(f"the credentials of {origin}", keys)
+    origin = "the container's role"
+    if "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI" in given:
+        return Credentials(origin)
+    if "AWS_CONTAINER_CREDENTIALS_FULL_URI" in given:
+        if "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE" in given:
+            return Credentials(origin)
+        # Without that file, obstore would take the instance's role.
+        return Credentials(origin, provider=_botocore(origin).of_container(given, origin))
     service = given.get("AWS_EC2_METADATA_SERVICE_ENDPOINT") or given.get("AWS_METADATA_ENDPOINT") or METADATA_ENDPOINT
     if not _is_set(given, "AWS_EC2_METADATA_DISABLED") and _has_role(service):
-        return "the instance's role", {"metadata_endpoint": service.rstrip("/")}
+        return Credentials("the instance's role", {"metadata_endpoint": service.rstrip("/")})
     return anonymous
+
+
+def _botocore(origin: str) -> ModuleType:
+    """An upgrade that did not name the extra has not installed it."""
+    if importlib.util.find_spec("botocore") is None:
+        raise InvalidArgument(f"{origin} needs botocore: pip install 'idunno[s3]'")
+    return importlib.import_module("idunno.connectors.s3.client.temporary_credentials")
+
+
+def _certificates(bundle: str) -> str:
+    """A bundle that cannot be used is no error, since the system's CAs may be enough."""
+    try:
+        certificates = "\n".join(_CERTIFICATE.findall(Path(bundle).expanduser().read_text("latin-1")))
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=certificates)
+    except (ssl.SSLError, ValueError, TypeError):
+        log.warning("the CA bundle %s is ignored: it must hold certificates in PEM format", bundle)
+    except OSError as error:
+        log.warning("the CA bundle %s is ignored: %s", bundle, error.strerror)
+    else:
+        return certificates
+    return ""
 
 
 def _is_set(given: Mapping[str, str], name: str) -> bool:
