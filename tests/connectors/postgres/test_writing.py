@@ -62,6 +62,21 @@ async def test_keys_from_files_get_fitting_types(db):
     assert db.rows("SELECT id, zip, part FROM csv") == [(17, "00017", "1.10")]
 
 
+async def test_an_identity_key_takes_the_kept_values(db):
+    db.run("CREATE TABLE scores (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, output float8, error text)")
+    await write(db.url, block({"id": [7, 8]}, [0.5, 1.5]))
+    await write(db.url, block({"id": [8]}, [2.5]))
+    assert db.rows(ALL) == [(7, 0.5, None), (8, 2.5, None)]
+
+
+@pytest.mark.parametrize("generated", ["AS IDENTITY", "AS (id * 2) STORED"])
+async def test_a_kept_column_that_the_table_generates_is_left_to_it(db, generated):
+    db.run(f"CREATE TABLE scores (id int PRIMARY KEY, n int GENERATED ALWAYS {generated}, output float8, error text)")
+    for output in (0.5, 1.5):
+        await write(db.url, block({"id": [7], "n": [14]}, [output]))
+    assert db.rows(ALL) == [(7, 14, 1.5, None)]
+
+
 async def test_an_existing_table_decides_the_key_and_keeps_its_other_columns(db):
     db.run(
         """CREATE TABLE scores (n serial PRIMARY KEY, id int, name varchar(9), output numeric, error text, seen bool,

@@ -9,7 +9,7 @@ from idunno.connectors.postgres.client.session import Session
 from idunno.connectors.postgres.core.sql import quoted, quoted_list
 
 COLUMNS: Final = """
-    SELECT attname, format_type(atttypid, -1), typcategory::text
+    SELECT attname, format_type(atttypid, -1), typcategory::text, attidentity = 'a', attgenerated <> ''
     FROM pg_catalog.pg_attribute JOIN pg_catalog.pg_type ON pg_type.oid = atttypid
     WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
@@ -39,6 +39,10 @@ class ColumnType(NamedTuple):
     """Without a length, since a cast to varchar(5) would cut a value where an INSERT refuses it."""
     category: str
     """A: an array. S: a string. U: jsonb, the types of extensions, and a few others."""
+    is_identity: bool
+    """GENERATED ALWAYS AS IDENTITY: an INSERT can override it, and an UPDATE cannot."""
+    is_computed: bool
+    """GENERATED ALWAYS AS (...): nothing can write it."""
 
 
 class Table(NamedTuple):
@@ -76,7 +80,7 @@ def find_table(session: Session, parts: Sequence[str]) -> Table | None:
         raise PermissionDenied(
             f"this user may not write to {name} in {session.name}: it needs SELECT, INSERT and UPDATE"
         )
-    columns = {column: ColumnType(kind, category) for column, kind, category in session.rows(COLUMNS, name)}
+    columns = {column: ColumnType(*facts) for column, *facts in session.rows(COLUMNS, name)}
     return Table(name, columns, [key for (key,) in session.rows(UNIQUE_KEYS, name)])
 
 

@@ -170,12 +170,16 @@ def _upsert(session: Session, table: Table, rows: str, columns: Sequence[_Column
         )
     values = {column.name: _value(column, table.columns[column.name]) for column in columns}
     _check_keys(session, rows, key, [values[name] for name in key])
-    updates = ", ".join(f"{quoted(name)} = excluded.{quoted(name)}" for name in values if name not in key)
+    computed = {column.name for column in columns if column.is_kept and table.columns[column.name].is_computed}
+    values = {name: value for name, value in values.items() if name not in computed}
+    updated = [name for name in values if name not in key and not table.columns[name].is_identity]
+    updates = ", ".join(f"{quoted(name)} = excluded.{quoted(name)}" for name in updated)
     session.execute(
-        f"INSERT INTO {table.name} AS target ({quoted_list(values)}) SELECT {', '.join(values.values())} "
-        f"FROM pg_temp.{rows} ON CONFLICT ({quoted_list(key)}) DO UPDATE SET {updates}"
+        f"INSERT INTO {table.name} AS target ({quoted_list(values)}) OVERRIDING SYSTEM VALUE "  # for identity keys
+        f"SELECT {', '.join(values.values())} FROM pg_temp.{rows} "
+        f"ON CONFLICT ({quoted_list(key)}) DO UPDATE SET {updates}"
     )
-    if others := [name for name in table.columns if name not in values]:
+    if others := [name for name in table.columns if name not in values and name not in computed]:
         results.notes.append(
             f"these columns of {table.name} are not in the results, and keep their values: {listed(others)}"
         )
