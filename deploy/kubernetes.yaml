@@ -38,9 +38,11 @@ metadata:
 spec:
   serviceName: idunno-nodes
   replicas: 5
-  # After a power cut no node can work until a majority has started.
+  # After a power cut no node can work until a majority has started. The price: a rolling update
+  # goes on while other pods are down. The guide shows how to update under the budget above.
   podManagementPolicy: Parallel
-  # A new release reaches the next node when the last one has had time to catch up.
+  # A ready node has caught up. This margin, which older controllers ignore, also lets a release
+  # that crashes soon after its start hold up the update.
   minReadySeconds: 20
   selector:
     matchLabels: {app: idunno}
