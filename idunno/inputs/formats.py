@@ -15,7 +15,7 @@ from idunno.inputs.arrays import numpy_files
 from idunno.inputs.common import decompression
 from idunno.inputs.common.archive_names import wanted as wanted_member
 from idunno.inputs.common.column_matching import ColumnSpec, column_spec
-from idunno.inputs.common.detection import HEAD_BYTES, is_text, kind_of_bytes
+from idunno.inputs.common.detection import HEAD_BYTES, framing_fault, is_text, kind_of_bytes
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import Reader
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
@@ -166,6 +166,8 @@ def _format_of(head: bytes, hint: str) -> str:
 
 def _reject_unsupported(head: bytes) -> None:
     """Raises InvalidArgument for known binary formats that are not supported."""
+    if fault := framing_fault(head):
+        raise InvalidArgument(fault)
     if head.startswith(b"FEA1"):
         raise InvalidArgument("the input is Feather version 1, which pyarrow has deprecated: save it again")
     for magic, name in _UNSUPPORTED_COMPRESSION.items():

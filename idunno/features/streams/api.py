@@ -43,7 +43,7 @@ class StreamInfo(StreamSpec, frozen=True, kw_only=True):
     succeeded: int = 0  # since its node took it
     failed: int = 0  # the dead letters since then
     takeovers: int = 0  # how often it has moved, or its node has restarted
-    reason: str = ""  # why it waits, or is paused
+    reason: str = ""  # why it waits or is paused, or that it runs but writes only dead letters
 
     @property
     def spec(self) -> StreamSpec:
@@ -85,6 +85,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""  # what it waits for
     is_local: bool = False  # it cannot reach a broker, which another node may
     warning: str = ""  # for the node's log, and in one report only
+    draining: str = ""  # says so while all messages become dead letters
 
 
 class PredictEach(msgspec.Struct, frozen=True):

@@ -66,6 +66,17 @@ def is_text(head: bytes) -> bool:
     return head[:1].isascii() and _CONTROL.search(head) is None
 
 
+def framing_fault(head: bytes) -> str | None:
+    """Why a message cannot be read, if it begins as Schema Registry's serializers write it. Ids are
+    counted up from 1, so the first of their bytes is zero too."""
+    if len(head) < 5 or head[:2] != b"\0\0" or not any(head[2:5]) or head[4:8] == b"ftyp":
+        return None
+    return (
+        f"the input begins with Schema Registry's framing (a zero byte, and the schema id {int.from_bytes(head[1:5])} "
+        "in four bytes), which is not decoded: write plain JSON, without a schema serializer"
+    )
+
+
 def kind_of_bytes(head: bytes) -> str | None:
     """The kind of a file that begins with these HEAD_BYTES; None if they are inconclusive."""
     if is_text(head):

@@ -60,7 +60,7 @@ def attention(
             "canaries were rolled back",
             "idunno models",
         ),
-        *_few([_halted(one) for one in status.streams if one.reason], "streams do not run", "idunno stream ls"),
+        *_few([_halted(one) for one in status.streams if one.reason], "streams have problems", "idunno stream ls"),
         *_few(
             [_stopped(member, since.get(member.name, 0.0)) for member in members if member.state == "stopped"],
             "machines are stopped",
@@ -128,7 +128,8 @@ def _rolled_back(report: CanaryReport, since: float) -> Attention:
 
 def _halted(stream: StreamInfo) -> Attention:
     level = "soon" if stream.state == "paused" else "now"
-    title = f"Stream {stream.name} is {stream.state}"
+    what = f"is {stream.state}" if stream.state in ("paused", "waiting") else "writes only dead letters"
+    title = f"Stream {stream.name} {what}"
     return Attention(level, title, _sentence(stream.reason), "idunno stream ls", stream=stream.name)
 
 

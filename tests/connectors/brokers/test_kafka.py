@@ -66,6 +66,58 @@ def test_the_neighbours_of_an_invalid_record_are_written_without_an_outage(clien
     assert values(kafka.read(topic, 1)) == [b"1"]
 
 
+KEYS = [b"kafka", "schön".encode(), *(b"%d" % 7**power for power in range(40))]
+
+
+def produce_keyed(kafka, topic, count, partitioner):
+    """librdkafka's own producer chooses the partitions. Returns them by key."""
+    kafka.create(topic, count)
+    sent = [Message(b"%d" % turn, key, partition=-1) for turn in range(2) for key in KEYS]
+    kafka.write(topic, sent, partitioner=partitioner)
+    return {one.key: one.partition for one in kafka.read(topic, len(sent))}
+
+
+@pytest.mark.parametrize(
+    ("source_count", "source_hash", "count", "setting", "expected_hash"),
+    [
+        (3, "murmur2", 12, "", "murmur2"),
+        (4, "consistent", 3, "", "murmur2"),
+        (6, "murmur2", 3, "", "murmur2"),
+        (4, "consistent", 4, "", "consistent"),
+        (4, "consistent", 4, "partitioner=murmur2_random", "murmur2"),
+        (3, "murmur2", 5, "partitioner=consistent_random", "consistent"),
+        (3, "murmur2", 5, "topic.partitioner=fnv1a", "fnv1a"),
+    ],
+)
+def test_a_key_lands_in_its_partition_and_in_order(
+    clients, kafka, topic, tmp_path, monkeypatch, source_count, source_hash, count, setting, expected_hash
+):
+    (tmp_path / "kcat.conf").write_text(setting)
+    monkeypatch.setenv("KCAT_CONFIG", str(tmp_path / "kcat.conf"))
+    produce_keyed(kafka, topic, source_count, source_hash)
+    expected = produce_keyed(kafka, f"{topic}.joined", count, expected_hash)
+    kafka.create(f"{topic}.out", count)
+    clients.write(kafka.url(f"{topic}.out"), take(clients.consumer(kafka.url(topic)), 2 * len(KEYS)))
+    found = kafka.read(f"{topic}.out", 2 * len(KEYS))
+    for key in KEYS:
+        places = [(one.partition, one.value) for one in found if one.key == key]
+        assert places == [(expected[key], b"0"), (expected[key], b"1")]
+
+
+def test_entries_of_redis_are_placed_as_java_places_their_keys(clients, kafka, redis, topic):
+    kafka.create(topic, 7)
+    clients.write(redis.url(topic), [Message(b"{}", key) for key in (b"kafka", b"giberish123456789", None)])
+    clients.write(kafka.url(topic), take(clients.consumer(redis.url(topic)), 3))
+    java_hashes = {b"kafka": 1348980580, b"giberish123456789": 257239820, None: 0}
+    assert {one.key: one.partition for one in kafka.read(topic, 3)} == {key: n % 7 for key, n in java_hashes.items()}
+
+
+def test_another_default_group_protocol_does_not_stop_a_stream(clients, kafka, topic, monkeypatch):
+    monkeypatch.setitem(reader._DEFAULTS, "group.protocol", "consumer")
+    kafka.create(topic)
+    assert persist(clients.consumer(kafka.url(topic)).lag) == 0
+
+
 def test_a_missing_source_is_reported_and_not_created(kafka, topic):
     for _ in range(2):
         reason(client.consumer, spec(kafka.url(topic)), 1, expected="the topic does not exist")
@@ -134,6 +186,8 @@ def test_the_file_cannot_weaken_delivery(clients, kafka, topic, tmp_path, monkey
         (f"sasl.password=\n{PASSWORD}", "line 2"),
         (f'sasl.jaas.config=Module required password="{PASSWORD}";', "JAAS"),
         (f"sasl.password={PASSWORD}\nsecurity.protocol={PASSWORD}", "security.protocol"),
+        (f"sasl.username=me\nsasl.password={PASSWORD}\nsecurity.protocol=SASL_SSL", "set sasl.mechanism to PLAIN"),
+        ("partitioner=random", "keep a key's messages in order"),
         (None, "cannot read the file that IDUNNO_KAFKA_CONFIG names"),
     ],
 )

@@ -45,6 +45,14 @@ def test_a_stream_is_added_watched_declared_and_removed(redis, topic, tmp_path):
         (listed,) = cluster.json("stream", "ls")
         assert (listed["state"], listed["max_failures"], listed["succeeded"]) == ("paused", 5, 2)
 
+        for _ in range(12):
+            redis.client.xadd(topic, {"key": "k", "value": b"\0\0\0\0\7{}", "header:content-type": "application/json"})
+        cluster.look("stream", "resume", "s")
+        (listed,) = until(lambda: [one for one in cluster.json("stream", "ls") if one["failed"] == 12], "dead letters")
+        assert listed["state"] == "running"
+        assert b"Schema Registry" in redis.client.xrange(f"{topic}-out.dlq")[0][1][b"header:idunno-error"]
+        assert "Schema Registry" in cluster.look("status")
+
         assert cluster.look("stream", "rm", "s") == "s removed\n"
         assert cluster.json("stream", "ls") == []
 

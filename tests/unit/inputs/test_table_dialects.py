@@ -208,6 +208,8 @@ WAYS: list[tuple[str, bytes, Signature, Any]] = [
     ("to_string()", FRAME.to_string().encode(), FOUR, ROWS),
     ("to_markdown()", b"| a | b | c | d |\n|---|---|---|---|\n| 5.1 | 3.5 | 1.4 | 0.2 |\n", FOUR, ROWS[:1]),
     ("to_pickle()", b"\x80\x05\x95" + bytes(40), FOUR, "neither text"),
+    ("Schema Registry's JSON", b'\0\0\0\0\x07{"text": "good"}', TEXT, "Schema Registry's framing"),
+    ("Schema Registry's Avro", b"\0\0\x01\x86\xa1\x08good", FOUR, "schema id 100001"),
     (
         "to_csv() with two rows of names",
         b"Price,Close,High\nTicker,AAPL,AAPL\nDate,,\n2024-01-02,4,3\n2024-01-03,5,4\n",

@@ -45,6 +45,10 @@ _CAUSES: Final = {
 }
 _SYMPTOMS: Final = (KafkaError._TRANSPORT, KafkaError._TIMED_OUT, KafkaError._WAIT_COORD, KafkaError._UNKNOWN_PARTITION)
 """A call fails with these whatever is wrong with the connection."""
+_NO_MECHANISM: Final = (
+    "set sasl.mechanism to PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER, in the URL or the properties file "
+    "(the default, GSSAPI, is not in this build of librdkafka)"
+)
 
 Handle = TypeVar("Handle", Consumer, Producer)
 
@@ -72,6 +76,8 @@ class Connection:
             )
         except (KafkaException, TypeError, ValueError) as error:
             text = error.args[0].str() if isinstance(error, KafkaException) else str(error)
+            if "No provider for SASL mechanism" in text:  # it would advise to recompile librdkafka
+                text = _NO_MECHANISM
             raise InvalidArgument(
                 f"the settings for Kafka at {self.address.servers} cannot work: {self._clean(text)}; "
                 "see `idunno docs brokers`"

@@ -41,6 +41,7 @@ _FIXED: Final = {
     "isolation.level": "read_committed",
     "allow.auto.create.topics": False,
     "enable.partition.eof": True,
+    "group.protocol": "classic",  # the announced default, `consumer`, refuses the next setting
     "session.timeout.ms": 2_000,  # without a session, only how long a commit waits for a coordinator
     "message.max.bytes": 1_000_000,  # a file's value is for producers, and may exceed fetch.max.bytes
 }
@@ -127,12 +128,12 @@ class KafkaConsumer:
         closing.join(connection.WAIT_S)
 
     def _messages(self, events: list[Any]) -> list[Message]:
-        messages, read = [], self._read
+        messages, read, count = [], self._read, len(self._read)
         for event in events:
             error = event.error()
             if error is None:
                 partition, offset = event.partition(), event.offset()
-                messages.append(Message(event.value(), event.key(), _headers(event), partition, str(offset)))
+                messages.append(Message(event.value(), event.key(), _headers(event), partition, str(offset), "", count))
                 read[partition] = offset + 1
             elif error.code() == KafkaError._PARTITION_EOF:
                 read[event.partition()] = event.offset()

@@ -16,6 +16,7 @@ import confluent_kafka as kafka
 from confluent_kafka import KafkaError, KafkaException
 
 from idunno.connectors.kafka.client import connection
+from idunno.connectors.kafka.client.partitions import partition_of, partitioner_of
 from idunno.features.streams.core.brokers import Message
 
 _BATCH_BYTES: Final = 900_000
@@ -45,6 +46,7 @@ _FAULTS_OF_A_MESSAGE: Final = (
 class KafkaProducer:
     def __init__(self, url: str) -> None:
         self._connection = connection.Connection(url)
+        self._partitioner = partitioner_of(self._connection.settings)
         self._handle = self._connection.open(kafka.Producer, _DEFAULTS, _FIXED)
         self._batch_bytes = min(_BATCH_BYTES, int(self._connection.settings.get("message.max.bytes", 10**6)) * 9 // 10)
         self._messages: list[Message] = []
@@ -72,7 +74,7 @@ class KafkaProducer:
         with self._connection.explaining(self._handle):
             self._refresh()
             for index in range(self._queued, len(self._messages)):
-                self._waiting[self._messages[index].partition % self._partitions].append(index)
+                self._waiting[partition_of(self._messages[index], self._partitions, self._partitioner)].append(index)
             self._queued = len(self._messages)
             deadline = time.monotonic() + connection.WAIT_S
             while self._in_flight or any(self._waiting.values()):

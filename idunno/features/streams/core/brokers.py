@@ -23,11 +23,13 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     key: bytes | None = None
     headers: Headers = ()
     partition: int = 0
-    """In the source. A producer writes to this one, modulo the number that its topic has."""
+    """In the source. A producer chooses its own by this and the key."""
     offset: str = ""
     """In the source."""
     fault: str = ""
     """Why the consumer cannot read it as a request, which makes it a dead letter."""
+    partition_count: int = 1
+    """Of the source."""
 
 
 def taken_by(stream: str, group: str) -> str:

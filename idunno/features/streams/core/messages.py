@@ -3,6 +3,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.base.errors import DecodeError, InvalidArgument, ModelFailed, TooLarge
 from idunno.features.streams.api import Input, Outcome
 from idunno.features.streams.core.brokers import Headers, Message
@@ -25,13 +27,13 @@ def output_of(message: Message, topic: str, value: bytes | None) -> Message:
     headers = [
         (name, b"application/json" if name.lower() in _CONTENT_TYPES else old) for name, old in _headers(message, topic)
     ]
-    return Message(value, message.key, headers, message.partition, message.offset)
+    return replace(message, value=value, headers=headers)
 
 
 def dead_letter_of(message: Message, topic: str, outcome: Outcome) -> Message:
     reason = outcome.body[:REASON_BYTES_MAX].decode(errors="ignore").encode()
     headers = [*_headers(message, topic), (ERROR, reason), (ERROR_CODE, outcome.code.encode())]
-    return Message(message.value, message.key, headers, message.partition, message.offset)
+    return replace(message, headers=headers, fault="")
 
 
 def stub_of(letter: Message) -> Message:

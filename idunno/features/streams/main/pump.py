@@ -16,7 +16,8 @@ from msgspec.structs import replace
 from idunno.base.errors import DecodeError, IdunnoError, ModelFailed, TooLarge, Unavailable
 from idunno.features.streams.api import BATCH_BYTES, BATCH_MESSAGES_MAX, Input, Outcome, Progress, StreamSpec
 from idunno.features.streams.core.brokers import Consumer, Message, Producer
-from idunno.features.streams.core.messages import OWN_FAULTS, dead_letter_of, output_of, request_of, stub_of
+from idunno.features.streams.core.messages import ERROR, OWN_FAULTS, dead_letter_of, output_of, request_of, stub_of
+from idunno.inputs.common.detection import framing_fault
 
 T = TypeVar("T")
 
@@ -27,6 +28,8 @@ BATCH_S: Final = 3.0
 SLOW_S: Final = 15.0
 PAUSE_S: Final = 0.1
 PAUSE_MAX_S: Final = 2.0
+DRAINING_LETTERS: Final = 10
+"""So many dead letters in a row suggest that the model can read nothing in the topic."""
 _TOMBSTONE: Final = Outcome(b"")
 
 
@@ -66,6 +69,7 @@ class Pump:
         self._outcomes: list[Outcome | None] = []  # one for each
         self._limit = 1  # messages in the next batch; it grows while the model keeps up
         self._failures = 0  # of the model, since it last succeeded
+        self._letters = 0  # dead letters since the last prediction that was delivered
         self._lag_due_s, self._lag_problem = 0.0, ""
 
     def step(self) -> None:
@@ -158,6 +162,20 @@ class Pump:
         self._persist(lambda: self._source.commit(messages))
         before = self._host.progress
         self._report(succeeded=before.succeeded + len(messages) - len(letters), failed=before.failed + len(letters))
+        self._report_draining(messages, outcomes)
+
+    def _report_draining(self, messages: Sequence[Message], outcomes: Sequence[Outcome]) -> None:
+        """Every user can read this, and an error may quote its message. So none is repeated."""
+        last = None
+        for message, outcome in zip(messages, outcomes, strict=True):
+            if outcome is not _TOMBSTONE:
+                self._letters = self._letters + 1 if outcome.code else 0
+                last = message.value
+        if self._letters < DRAINING_LETTERS:
+            self._report(draining="")
+        elif last is not None:
+            why = framing_fault(last) or f"their header {ERROR} has the reason"
+            self._report(draining=f"its last {self._letters:,} messages became dead letters: {why}")
 
     def _write(self, producer: Producer, messages: Sequence[Message]) -> dict[int, str]:
         if not messages:

@@ -87,5 +87,5 @@ def info_of(
         succeeded=progress.succeeded,
         failed=progress.failed,
         takeovers=stream.claim.takeovers,
-        reason=reason,
+        reason=reason or ("" if stream.is_paused else progress.draining),
     )

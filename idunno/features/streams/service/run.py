@@ -127,6 +127,8 @@ class Run:
             log.warning("stream waits", extra={**fields, "why": progress.problem})
         elif self.progress.problem and not progress.problem:
             log.info("stream continues", extra=fields)
+        if progress.draining and not self.progress.draining:
+            log.warning("stream writes only dead letters", extra={**fields, "why": progress.draining})
         self.progress = replace(progress, warning="")
         if progress.is_local:
             now_s = self._processes.now_s()

@@ -103,10 +103,10 @@ class World:
 def test_keys_headers_partitions_and_tombstones_are_kept():
     world = World([])
     headers = [("trace", b"7"), ("Content-Type", b"image/png"), ("idunno-error", b"an earlier one")]
-    world.source = [Message(b"a", b"k", headers, 3, "8"), Message(None, b"k", (), 3, "9")]
+    world.source = [Message(b"a", b"k", headers, 3, "8", partition_count=6), Message(None, b"k", (), 3, "9")]
     first, tombstone = world.run().target.messages
     assert world.batches[0][0].content_type == b"image/png"
-    assert (first.value, first.key, first.partition) == (b"A", b"k", 3)
+    assert (first.value, first.key, first.partition, first.partition_count) == (b"A", b"k", 3, 6)
     assert first.headers == [("trace", b"7"), ("Content-Type", b"application/json"), ("idunno-source", b"in/3/8")]
     assert (tombstone.value, tombstone.key) == (None, b"k")
 
@@ -173,6 +173,19 @@ def test_a_broken_model_does_not_turn_the_topic_into_dead_letters(max_failures, 
 
 def test_rejected_messages_and_scattered_failures_do_not_stop_a_stream():
     assert World([b"bad"] * 50 + [b"fail", b"fail", b"a"] * 20).run().committed == 110
+
+
+@pytest.mark.parametrize(("value", "cause"), [(b"\0\0\0\0\7{}", "Schema Registry"), (b"private", "idunno-error")])
+def test_a_topic_that_becomes_dead_letters_is_reported_until_a_message_succeeds(value, cause):
+    world = World([b"a", *[value, None] * 40])
+    world.model = lambda value: Outcome(b"A") if value == b"a" else Outcome(value, "invalid-argument")
+    progress = world.run().progress
+    assert (world.committed, progress.problem) == (81, "")
+    assert "last 40 messages" in progress.draining
+    assert cause in progress.draining
+    assert "private" not in progress.draining
+    world.source += [Message(b"a"), Message(value)]
+    assert world.run().progress.draining == ""
 
 
 def test_batches_are_bounded_by_time_count_and_size():
