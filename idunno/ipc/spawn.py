@@ -19,8 +19,13 @@ MODEL_NICE: Final = 5
 INHERITED: Final = ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH")
 VARIABLES: Final = {
     # numpy's own thread pool would cost each process a stack per core: the runtime has its own.
+    # OpenBLAS also cannot be kept from spinning.
     "OPENBLAS_NUM_THREADS": "1",
     "OMP_NUM_THREADS": "1",
+    # A thread that spins for one that has lost its core keeps that one waiting. GNU's OpenMP still
+    # spins for microseconds (docs/internals/decisions/0047-threads-spin-briefly.md).
+    "OMP_WAIT_POLICY": "passive",
+    "GOMP_SPINCOUNT": "1000",
     # Without this, onnxruntime makes an identifier of this machine when it is imported, and reports
     # to its makers.
     "ORT_DISABLE_TELEMETRY": "1",

@@ -70,7 +70,7 @@ UNCHECKED_ROWS_MAX: Final = 64
 """The limit of rows in one chunk while batching, and so their cost, is undecided."""
 FAST_ROWS_MAX: Final = 16_384
 """For a compiled model. With a quarter of this, XGBoost takes a third longer on two cores."""
-THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
+THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
 """Libraries read these when they are imported. Without them each model would take all cores."""
 HINTS: Final[dict[type, str]] = {
     ModuleNotFoundError: "name its package in requirements.txt in the model's folder, and deploy the folder",

@@ -414,7 +414,7 @@ def test_any_bytes_are_a_message_or_a_decode_error(content: bytes) -> None:
 
 def test_the_environment_is_a_short_list() -> None:
     made = child_environment({"PATH": "/bin", "HOME": "/root", "AWS_SECRET_ACCESS_KEY": "x", "PYTHONPATH": "/a"})
-    threads = {"OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS"}
+    threads = {"OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS", "OMP_WAIT_POLICY", "GOMP_SPINCOUNT"}
     assert set(made) == {"PATH", "PYTHONPATH", "PYTHONUNBUFFERED", "ORT_DISABLE_TELEMETRY", *threads}
     assert made["PYTHONPATH"].endswith(":/a")
 
