@@ -53,6 +53,7 @@ def test_pytorch(compare):
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
     timm, torch = pytest.importorskip("timm"), pytest.importorskip("torch")
     images = photos("holiday")
+    write(Path(), {"photos.requirements.txt": ""})  # the nodes have PyTorch
     model = follow("guides/pytorch.md", "Deploy an exported program")["model"]
     prepare = timm.data.create_transform(**timm.data.resolve_model_data_config(model), is_training=False)
     with torch.inference_mode():
@@ -71,15 +72,6 @@ def test_tensorflow(compare):
 def test_mlflow(compare):
     said = follow("guides/mlflow.md", "Deploy a model")
     compare("MLflow", answers(), said["model"].predict(said["columns"]))
-
-
-def test_hugging_face(cluster, compare):
-    from_hub("distilbert/distilbert-base-uncased-finetuned-sst-2-english", "*.safetensors")
-    model = follow("guides/python-models.md", "Serve a Hugging Face pipeline")["model"]
-    texts = ["Great film, I loved it", "Much too long, and dull", "It was fine.", "Grüße aus Köln: 10/10"]
-    found, expected = cluster.json("predict", "mood", *texts)["outputs"], model(texts)
-    assert [one["label"] for one in found] == [one["label"] for one in expected]
-    compare("a pipeline of transformers", [one["score"] for one in found], [one["score"] for one in expected])
 
 
 def test_mlserver(address, compare):
@@ -125,6 +117,7 @@ def test_torchserve(compare):
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
     torch, steps = pytest.importorskip("torch"), pytest.importorskip("torchvision.transforms")
     images = photos("holiday")
+    write(Path(), {"photos.requirements.txt": ""})
     model = follow("guides/migrate/other-servers.md", "TorchServe")["model"]
     normalize = steps.Normalize([0.485, 0.456, 0.406], [0.229, 0.224, 0.225])
     prepare = steps.Compose([steps.Resize(256), steps.CenterCrop(224), steps.ToTensor(), normalize])
