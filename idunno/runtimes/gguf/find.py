@@ -20,7 +20,10 @@ from idunno.runtimes.gguf.header import generator_header
 TASK: Final = "text-generation"
 ENGINE: Final = "xllamacpp~=2026.10.11549"
 """Its parameters are those of llama.cpp, which change from month to month."""
-PREFERRED: Final = ("Q4_K_M", "Q4_K_S", "Q4_K", "Q4_0", "Q5_K_M", "Q5_K_S", "Q6_K", "Q8_0", "F16", "BF16", "F32")
+PREFERRED: Final = (
+    *("Q4_K_M", "Q4_K_S", "Q4_K", "Q4_0", "MXFP4"),
+    *("Q5_K_M", "Q5_K_S", "Q6_K", "Q8_0", "F16", "BF16", "F32", "Q4_K_XL"),
+)
 """The default is the first that a repository has."""
 _TEXT_TASKS: Final = ("", TASK, "text2text-generation", "conversational", "image-text-to-text", "any-to-any")
 _OTHER_WEIGHTS: Final = (".safetensors", ".onnx", ".bin")
@@ -31,6 +34,9 @@ _QUANTISATION: Final = re.compile(
 _COMPANION: Final = re.compile(r"mmproj|imatrix|^ggml-vocab-", re.IGNORECASE)
 """Projectors for images, importance matrices and bare vocabularies. A model that was quantised with
 such a matrix may have "imatrix" in its name, beside its quantisation."""
+_DRAFT: Final = re.compile(r"(^|/)(mtp|eagle3|dflash|dspark)-[^/]*$", re.IGNORECASE)
+"""Draft heads for speculative decoding. Whole models that include one have "MTP" later in their
+names."""
 
 
 def select(repository: Repository, choices: Choices) -> Selection | None:
@@ -44,16 +50,19 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
         )
     choices.check_options(*sizes.OPTIONS)
     settings = {name: sizes.option(name, text) for name, text in choices.options.items()}
-    models = _models(files)
+    wanted = _PART.sub("", re.sub(r"\.gguf$", "", choices.quantize, flags=re.IGNORECASE))
+    models = {
+        name: parts for name, parts in _models(files).items() if not _DRAFT.search(name) or _is_named(name, wanted)
+    }
     if not models:
         raise InvalidArgument(f"{repository.name} has no model, only {listed(files)}: deploy the model's GGUF file")
-    name = _choose(list(models), choices.quantize, repository.name)
+    name = _choose(list(models), wanted, repository.name)
     parts, notes = models[name], []
     if (split := _PART.search(parts[0][:-5])) and int(split[2]) != len(parts):
         raise InvalidArgument(f"{name} has {int(split[2])} parts, not {len(parts)}: deploy a folder with all of them")
-    if len(models) > 1 and not choices.quantize:
+    if len(parts) < len(files) and not choices.quantize:
         size = sum(repository.sizes[part] for part in parts)
-        notes.append(f"chose {_label(name)} ({size / 1e9:.1f} GB) of {_labels(list(models))}: see --quantize")
+        notes.append(f"chose {parts[0]} ({size / 1e9:.1f} GB) of {_labels(list(models))}: see --quantize")
     if repository.folder is not None:
         header = generator_header([repository.folder / part for part in parts])
         sizes.choose(header, 0, settings)
@@ -86,18 +95,28 @@ def _models(files: list[str]) -> dict[str, list[str]]:
 
 def _choose(models: list[str], wanted: str, where: str) -> str:
     if wanted:
-        path = _PART.sub("", re.sub(r"\.gguf$", "", wanted, flags=re.IGNORECASE))
-        found = [name for name in models if path in (name, PurePosixPath(name).name)]
-        if not found and _QUANTISATION.fullmatch(wanted.upper()):
-            found = [name for name in models if _label(name) == _label(wanted)]
+        found = [name for name in models if _is_named(name, wanted)] or _tagged(models, wanted)
         if not found:
             raise InvalidArgument(f"{where} has no quantisation {wanted[:80]}: it has {_labels(models)}")
     else:
         best = next((label for label in PREFERRED if label in map(_label, models)), "")
         found = [name for name in models if _label(name) == best] or models
+    # Unsloth has its dynamic variant of a quantisation beside the plain one.
+    found = [name for name in found if "-UD-" not in name or name.replace("-UD-", "-") not in found]
     if len(found) > 1:
         raise InvalidArgument(f"{where} has several models: choose one of {listed(found, 30)} with --quantize")
     return found[0]
+
+
+def _is_named(model: str, wanted: str) -> bool:
+    return wanted in (model, PurePosixPath(model).name)
+
+
+def _tagged(models: list[str], tag: str) -> list[str]:
+    """A tag is a quantisation, and may have more of the name around it, as in UD-Q4_K_XL."""
+    found = [name for name in models if _label(name) == _label(tag)]
+    has_tag = re.compile(rf"(?<![A-Z0-9]){re.escape(tag)}(?![A-Z0-9])", re.IGNORECASE).search
+    return found if _QUANTISATION.fullmatch(tag.upper()) else list(filter(has_tag, found))
 
 
 def _label(model: str) -> str:
