@@ -25,12 +25,13 @@ CA_VARIABLE: Final = "IDUNNO_UPSTREAM_CA"
 OPTIONS: Final = ("model", "key_env", "timeout", "batch_requests")
 TASKS: Final = {
     "text-generation": (CHAT, COMPLETIONS),
+    "text-completion": (COMPLETIONS,),
     "feature-extraction": (EMBEDDINGS,),
     "text-ranking": (RERANK,),
     "automatic-speech-recognition": (TRANSCRIPTIONS,),
 }
-"""The endpoints of each task, by its name on the Hugging Face Hub."""
-SHORT_TASKS: Final = dict(zip(("chat", "embeddings", "rerank", "transcriptions"), TASKS, strict=True))
+"""The endpoints of each task, by its name on the Hugging Face Hub, if it has one there."""
+SHORT_TASKS: Final = dict(zip(("chat", "completions", "embeddings", "rerank", "transcriptions"), TASKS, strict=True))
 
 _address: Final = re.compile(
     r"(https?)://((?:([\w.-]{1,253})|\[([\da-f:.]{2,45})\])(?::([1-9]\d{0,4}))?)((?:/[\w.~%:+-]+){0,20})/?",

@@ -13,7 +13,7 @@ from idunno.base.errors import ModelFailed
 from idunno.base.text import one_line
 from idunno.models.columns import listed
 from idunno.models.kinds.upstream import TASKS, Upstream
-from idunno.models.openai import CHAT, EMBEDDINGS, RERANK, TRANSCRIPTIONS, ApiError, Call
+from idunno.models.openai import CHAT, COMPLETIONS, EMBEDDINGS, RERANK, TRANSCRIPTIONS, ApiError, Call
 from idunno.runtimes.upstream.handlers import request_for
 from idunno.runtimes.upstream.relay import Relay, Request
 
@@ -22,6 +22,7 @@ PROBES_S: Final = 80.0
 """For all tasks. Ollama loads a model at its first request; a load in idunno may take 120 s."""
 PROBES: Final[dict[str, dict[str, Any]]] = {
     CHAT: {"messages": [{"role": "user", "content": "Hello"}], "max_tokens": 1},
+    COMPLETIONS: {"prompt": "Hello", "max_tokens": 1},
     EMBEDDINGS: {"input": ["Hello"]},
     RERANK: {"query": "Hello", "documents": ["Hello"]},
     TRANSCRIPTIONS: {},
@@ -39,8 +40,10 @@ def checked_model(relay: Relay, upstream: Upstream) -> str:
         endpoint = TASKS[task][0]
         call = Call(PROBES[endpoint], _silence() if endpoint == TRANSCRIPTIONS else b"")
         responses = relay.ask_all(request_for(model, endpoint, call), PROBES_S / len(upstream.tasks))
-        if errors := [str(one) for one in responses if isinstance(one, ApiError) and one.http_status != 429]:
-            raise ModelFailed(f"a request to /{endpoint} failed: {_joined(errors)}")
+        if errors := [one for one in responses if isinstance(one, ApiError) and one.http_status != 429]:
+            is_base = endpoint == CHAT and errors[0].http_status in (400, 404, 422, 501)
+            advice = "; for a model without a chat template, use --task completions" * is_base
+            raise ModelFailed(f"a request to /{endpoint} failed: {_joined(list(map(str, errors)))}{advice}")
     return model
 
 

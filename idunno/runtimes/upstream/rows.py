@@ -12,7 +12,7 @@ import numpy as np
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor
-from idunno.models.openai import CHAT, EMBEDDINGS, RERANK, Call, Handler
+from idunno.models.openai import EMBEDDINGS, GENERATING, RERANK, Call, Handler
 from idunno.models.signature import TEXT, TensorSpec
 from idunno.models.timeouts import CALL_S
 from idunno.runtimes.common.chat import chat_predictor
@@ -82,8 +82,8 @@ def predictor(relay: Relay, model: str, handlers: Mapping[str, Handler], concurr
         found = (ask(_Scores, {"query": str(query), "documents": [str(text)]}) for query, text in pairs)
         return np.array([one.results[0].relevance_score for one in found], np.float32)
 
-    if endpoint == CHAT:
-        return chat_predictor(handlers, concurrency=concurrency)
+    if endpoint in GENERATING:
+        return chat_predictor({endpoint: handlers[endpoint]}, concurrency=concurrency)
     if endpoint == EMBEDDINGS:
         return Predictor(timed(vectors), "texts", independent=INDEPENDENT, outputs=[VECTOR])
     if endpoint == RERANK:

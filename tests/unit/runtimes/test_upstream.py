@@ -126,6 +126,21 @@ def test_the_first_load_says_what_is_wrong_and_later_ones_contact_nobody(servers
     assert b.seen[0][2]["model"] == "theirs"
 
 
+def test_a_model_without_a_chat_template_serves_completions(servers, load):
+    def respond(it):
+        if it.path == "/v1/completions":
+            return it.json({"choices": [{"text": it.body["prompt"] + "!", "finish_reason": "stop"}], "usage": USAGE})
+        return it.json({"error": {"message": "you must provide a chat template"}}, 400)
+
+    servers[0].respond = respond
+    with pytest.raises(ModelFailed, match="--task completions"):
+        load(servers[:1])
+    model = load(servers[:1], "completions")
+    assert model.signature.endpoints == ("completions",)
+    assert answer(model, "completions", prompt="hi")["choices"][0]["text"] == "hi!"
+    assert Process(model)(["hi"])[0][0]["text"] == "hi!"
+
+
 def test_only_the_name_changes_and_the_connection_is_reused(servers, load):
     model = load(servers[:1])
     _, ending = ask(model, top_k=3, Model="another")
