@@ -43,6 +43,8 @@ VIEWER_PAGES_MAX: Final = 16
 LOG_LINES_MAX: Final = 1_000
 """The limit on matching log lines per node. The newest are shown."""
 _OWN_PATHS: Final = (b"/dashboard/", b"/api/")
+_ONLY_OLLAMA: Final = ("options", "format", "keep_alive", "think")
+_OF_BOTH: Final = frozenset(("model", "messages", "stream", "tools", "logprobs", "top_logprobs"))
 
 
 class Dashboard:
@@ -195,6 +197,11 @@ class Dashboard:
             NativeRoutes(self._service).predict(request, model)
 
     async def _chat(self, request: Request) -> None:
+        if _is_for_ollama(request):
+            raise InvalidArgument(
+                "Ollama's API is not served, and this path is the dashboard's: send the request in OpenAI's form to "
+                "/v1/chat/completions; see `idunno docs openai-api`"
+            )
         if await self._may_predict(request):
             openai.serve(request, self._service, CHAT)
 
@@ -223,6 +230,16 @@ class Dashboard:
         workers = [worker.node for worker in info.workers if worker.state == "ready"]
         body = {"model": info.model, "version": info.version, "state": info.state, "workers": workers}
         respond_json(request, body | {"seconds": round(self._service.clock() - began_s, 3)})
+
+
+def _is_for_ollama(request: Request) -> bool:
+    """Ollama has the same path. A body is in its form if it has a field that only Ollama knows, or
+    none that only OpenAI does. The dashboard's pages always send `stream_options`."""
+    try:
+        names = msgspec.json.decode(request.body, type=dict[str, msgspec.Raw]).keys()
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # the OpenAI route says why
+        return False
+    return not names.isdisjoint(_ONLY_OLLAMA) or names <= _OF_BOTH
 
 
 def _cancel(task: asyncio.Task[Any]) -> None:

@@ -107,6 +107,17 @@ async def test_without_a_name_there_is_only_the_empty_page():
             assert (await site.ask(f"POST /api/{path}/digits"))[0] == 401
 
 
+async def test_a_request_for_ollama_is_pointed_to_the_openai_api():
+    async with serving() as site:
+        ada, chat = await site.sign_in(), {"model": "absent", "messages": [], "stream": True}
+        await site.ask("GET /api/snapshot", ada)
+        for body in (chat, chat | {"tools": []}, chat | {"options": {"num_predict": 4}, "temperature": 0}):
+            status, said = await site.ask("POST /api/chat", ada, json.dumps(body).encode())
+            assert (status, "/v1/chat/completions" in said) == (400, True)
+        for body in (chat | {"stream_options": {"include_usage": True}}, chat | {"max_tokens": 4}):
+            assert "there is no model" in (await site.ask("POST /api/chat", ada, json.dumps(body).encode()))[1]
+
+
 async def test_no_cookie_or_link_counts_before_the_node_has_caught_up():
     async with serving() as site:
         ada = await site.sign_in()
