@@ -20,3 +20,8 @@ def one_line(text: str, *, characters_max: int = 500) -> str:
         return line
     tail = characters_max // 2
     return f"{line[: characters_max - tail - 5].rstrip()} ... {line[-tail:].lstrip()}"
+
+
+def join_notes(*notes: str) -> str:
+    """Several warnings for a client as one, without those that are empty or repeated."""
+    return "; ".join(dict.fromkeys(filter(None, notes)))

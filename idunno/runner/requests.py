@@ -28,7 +28,7 @@ from idunno.base.errors import (
     TooLarge,
     from_code,
 )
-from idunno.base.text import one_line
+from idunno.base.text import join_notes, one_line
 from idunno.inputs.common.rows import Array, Bad
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.activity import Activity
@@ -410,13 +410,15 @@ def _predict_in_steps(model: Model, chosen: options.Options, call: Call) -> Step
 
     if step is not None and model.signature.streams and count == 1:
         try:
-            return dataclasses.replace((yield from rows.stream(call)), body=None, note=note)
+            reply = yield from rows.stream(call)
         except IdunnoError as error:
             fail(0, error)
+        return dataclasses.replace(reply, body=None, note=join_notes(note, reply.note))
     if step == "open":
         raise InvalidArgument(f"a stream takes one input, but the request has {count}")
     replies = [reply for _, reply in sorted((yield from rows.replies(call, fail)).items())]
     tokens = sum(one.prompt_tokens for one in replies), sum(one.completion_tokens for one in replies)
+    note = one_line(join_notes(note, *(one.note for one in replies)), characters_max=1000)
     return Reply({"outputs": [one.body for one in replies]}, note, *tokens)
 
 

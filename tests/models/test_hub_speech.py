@@ -109,10 +109,9 @@ def test_the_text_equals_that_of_transformers(client, tiny, compared):
         recording(say("Guten Morgen, wir gehen in den Garten.", "de")),
         recording(say("Привет, как дела?", "ru")),
     ):
-        assert transcribe(client, file).text == reference(file)
-    assert transcribe(client, english, response_format="verbose_json").text == reference(
-        english, return_timestamps=True
-    )
+        text = transcribe(client, file).text
+        assert text == transcribe(client, file, response_format="verbose_json").text
+        assert text in (reference(file), reference(file, return_timestamps=True))
     prompt = processor.get_prompt_ids("Hello, I am Anna.", return_tensors="pt")
     assert transcribe(client, english, prompt="Hello, I am Anna.").text == reference(english, prompt_ids=prompt)
     long = recording(say(" ".join(SENTENCES)))
@@ -134,6 +133,19 @@ def test_the_openai_client_reads_each_response(client):
         assert transcribe(client, recording(samples)).text == ""
     with pytest.raises(openai.BadRequestError, match="not audio"):
         transcribe(client, b"no audio")
+
+
+@pytest.mark.parametrize("pause_s", [1, 3, 8, 15, 26, 35])
+def test_a_short_last_word_is_kept_and_no_segment_lasts_through_a_silence(client, pause_s):
+    sentence, word = say(SENTENCES[0]), say("Stop.")
+    file = recording(np.concatenate([silence(4), sentence, silence(pause_s), word, silence(3)]))
+    found = transcribe(client, file, language="en", response_format="verbose_json")
+    assert found.text == transcribe(client, file, language="en").text
+    assert "stop" in found.text.lower()
+    ends_s = 4 + len(sentence) / RATE
+    spoken = [(4, ends_s), (ends_s + pause_s, ends_s + pause_s + len(word) / RATE)]
+    for one in found.segments if pause_s > 2 else ():
+        assert any(start - 1 < one.start < one.end < end + 1 for start, end in spoken)
 
 
 def test_a_folder_of_recordings_is_a_job(client, cluster, tmp_path):

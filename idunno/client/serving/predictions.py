@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing
@@ -21,6 +22,7 @@ from idunno.base.errors import (
     TooLarge,
 )
 from idunno.base.structs import AsDataclass
+from idunno.base.text import join_notes, one_line
 from idunno.client.connection.base import Deadline
 from idunno.client.files.open_files import Limited, is_arrow_stream, is_file, read_stream
 from idunno.client.serving.applications import Applications
@@ -61,6 +63,8 @@ FIRST_TOKEN_S: Final = 600.0
 """A chat model may read a long prompt for minutes."""
 STREAM_S: Final = 24 * 3600.0
 """For a whole stream. The client's timeout is for each chunk."""
+
+log = logging.getLogger("idunno.client")
 REPORT_S: Final = 3.0
 """After a chunk's timeout, the node has this long to report what the request waited for."""
 
@@ -185,7 +189,7 @@ class Predictions(Applications):
             pieces.append(piece)
             request, at = replace(request, version=piece.version), at + count
         outputs = [output for piece in pieces for output in piece.outputs]
-        note = next((piece.note for piece in pieces if piece.note), "")
+        note = one_line(join_notes(*(piece.note for piece in pieces)), characters_max=1000)
         requests = [(piece.request, len(piece.outputs)) for piece in pieces]
         joined = replace(pieces[0], outputs=outputs, note=note)
         return joined._with(**pieces[0].__dict__, index=index_of(data), requests=requests)
@@ -226,18 +230,20 @@ class Predictions(Applications):
                     yield response
                 elif response.outputs:
                     raise Incompatible("this node runs an earlier release, which cannot stream: upgrade it")
+                elif response.note:
+                    log.warning("%s: %s", model, response.note)
 
     async def _chat(
         self, model: str, messages: Sequence[Mapping[str, Any]], fields: Mapping[str, Any]
     ) -> AsyncGenerator[dict[str, Any], None]:
-        """The events of a streamed chat completion, over the cluster's own port."""
+        """The events of a streamed chat completion, over the cluster's own port. The last one has
+        only the `note`."""
         body = {**fields, "model": model, "messages": messages, "stream": True}
         content = msgspec.json.encode(body | {"stream_options": {"include_usage": True}})
         request = PredictFile(model, streaming="required", options=options.encode(Options(api=CHAT)))
         async with aclosing(self._responses(request, content, self._deadline(FIRST_TOKEN_S))) as responses:
             async for response in responses:
-                if not isinstance(response, Prediction):
-                    yield response
+                yield {"note": response.note} if isinstance(response, Prediction) else response
 
     async def _responses(self, request: PredictFile, content: bytes, deadline: Deadline) -> AsyncGenerator[Any, None]:
         """The chunks, if any, and then the Prediction."""

@@ -52,12 +52,13 @@ class Conversation:
         """Print the answer as it arrives. What the user has seen of it becomes part of the
         conversation, also after Ctrl-C."""
         asked, parts, printer = {"role": "user", "content": message}, list[str](), ChunkPrinter()
-        found: dict[str, Any] = {"model": self.model, "finish_reason": None, "usage": None}
+        found: dict[str, Any] = {"model": self.model, "finish_reason": None, "usage": None, "note": ""}
 
         async def stream(cluster: Cluster) -> None:
             async with aclosing(cluster._chat(self.model, [*self._first, *self.turns, asked], self._params)) as events:
                 async for event in events:
                     found["usage"] = event.get("usage") or found["usage"]
+                    found["note"] = event.get("note", "")
                     for choice in (event.get("choices") or [])[:1]:
                         found["finish_reason"] = choice.get("finish_reason") or found["finish_reason"]
                         parts.append((choice.get("delta") or {}).get("content") or "")
@@ -70,6 +71,8 @@ class Conversation:
             printer.end_line()
             if any(parts):
                 self.turns += asked, {"role": "assistant", "content": "".join(parts)}
+        if found["note"]:
+            note(found["note"])
         if found["finish_reason"] == "length":
             note("the answer is cut off: it reached max_tokens, or the end of the model's context")
         return found | {"content": "".join(parts)}

@@ -371,7 +371,7 @@ class Connection(asyncio.Protocol):
             return
         assert request.response is None, "a second response"
         request.on_disconnect = request.on_drain = None
-        headers += request.id_header
+        headers += request.id_header + request.note_header
         if self.site.origins:
             headers += cors.response_headers(self.site.origins, request.headers)
         if self._is_closing and self._in_flight[-1] is request:
@@ -395,7 +395,8 @@ class Connection(asyncio.Protocol):
         if not self._in_flight or self._in_flight[0] is not request:
             raise InvalidArgument("a streamed response cannot be pipelined behind other requests")
         self._is_closing |= HTTP_1_0 in request.headers
-        headers += request.id_header + (b"" if HTTP_1_0 in request.headers else b"transfer-encoding: chunked\r\n")
+        headers += request.id_header + request.note_header
+        headers += b"" if HTTP_1_0 in request.headers else b"transfer-encoding: chunked\r\n"
         if self.site.origins:
             headers += cors.response_headers(self.site.origins, request.headers)
         if self._is_closing and len(self._in_flight) == 1:

@@ -63,15 +63,15 @@ class Request:
     respond once, then or later."""
 
     __slots__ = (
-        *("began", "body", "connection", "handler", "headers", "id_header", "method", "on_disconnect", "on_drain"),
-        *("response", "siblings", "size", "target", "upload", "user"),
+        *("began", "body", "connection", "handler", "headers", "id_header", "method", "note_header", "on_disconnect"),
+        *("on_drain", "response", "siblings", "size", "target", "upload", "user"),
     )
 
     def __init__(self, connection: Connection, began: float = 0.0) -> None:
         self.connection = connection
         self.began = began  # when its first byte came
         self.user = ""  # the owner of the request's key
-        self.id_header = b""  # added to any response
+        self.id_header = self.note_header = b""  # added to any response
         self.target = b""  # the path with its query, as sent
         self.headers: dict[bytes, bytes] = {}  # by lower-case name
         self.method = b""

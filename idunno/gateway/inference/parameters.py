@@ -1,19 +1,25 @@
 # The parameters of a request over HTTP or RPC, for the model or application that it addresses.
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import parse_qs
 
+import msgspec
+
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import join_notes
 from idunno.gateway.inference.core import parameters
 from idunno.gateway.inference.core.parameters import Content, Declared, declared_by
 from idunno.gateway.inference.core.request import Body, ModelRoute
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.models import envelopes
+from idunno.models import envelopes, request_fields
 from idunno.models.signature import Signature
 
 QUERY_FIELDS_MAX: Final = 1_000
+_OF_ENCODERS: Final = request_fields.PREFIXES | request_fields.ENCODING
+_has_encoder_field: Final = re.compile(rf'"({"|".join(_OF_ENCODERS)})"\s*:'.encode()).search
 
 
 def of_query(target: bytes) -> dict[str, Any]:
@@ -37,7 +43,22 @@ def attach(
     TooLarge."""
     signature, declared = signature_and_names(service, endpoint)
     found = envelopes.split(content.content, signature, declared) if isinstance(content, Body) else None
-    return parameters.attach(content, offered, declared, found)
+    content, note = parameters.attach(content, offered, declared, found)
+    if isinstance(content, Body) and signature is not None and signature.kind == "encoder":
+        note = join_notes(note, _ignored_by_encoder(content.content, signature))
+    return content, note
+
+
+def _ignored_by_encoder(body: bytes, signature: Signature) -> str:
+    """A note on other servers' fields beside a text, which never reach the model."""
+    if not _has_encoder_field(body):
+        return ""
+    try:
+        rows = msgspec.json.decode(body)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # the readers say what it is
+        return ""
+    names = [one.name for one in signature.parameters]
+    return request_fields.ignored_note(rows if isinstance(rows, list) else [rows], _OF_ENCODERS, names)
 
 
 def signature_and_names(service: InferenceService, endpoint: ModelEndpoint) -> tuple[Signature | None, Declared]:
@@ -57,7 +78,3 @@ def _of_route(route: ModelRoute) -> tuple[Signature | None, Declared]:
 def takes_none(route: ModelRoute) -> bool:
     """Whether the model has no parameters, so that no field of a body can be one."""
     return declared_by([route]) == ()
-
-
-def joined(*notes: str) -> str:
-    return "; ".join(filter(None, notes))

@@ -181,7 +181,9 @@ class LineRunner:
         if (failure := ending.failure) is not None:
             result = Result(line.custom_id, NO_JSON, failure.message, failure.status, failure.code, failure.param)
         else:
-            result = Result(line.custom_id, ending.json or msgspec.Raw(msgspec.json.encode(ending.text)))
+            result = Result(
+                line.custom_id, ending.json or msgspec.Raw(msgspec.json.encode(ending.text)), note=ending.note
+            )
         # A handler may pass on JSON that another server has indented.
         self._results[row] = msgspec.json.encode(result).replace(b"\n", b" ") + b"\n"
         self._held_bytes += len(self._results[row]) - line.size

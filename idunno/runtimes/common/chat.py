@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.models import parameters
+from idunno.models import parameters, request_fields
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Predictor
 from idunno.models.openai import CHAT, COMPLETIONS, ApiError, Call, Handler, Reply, Steps
@@ -34,6 +34,7 @@ PARAMETERS: Final = (
 COMPLETION_TOKENS: Final = 256
 """The default for a model without chat, which seldom ends by itself."""
 _NAMES: Final = frozenset(one.name for one in PARAMETERS)
+_NOT_IN_ROWS: Final = request_fields.CONSTRAINTS | request_fields.GENERATION | request_fields.SAMPLING
 _FORMS: Final = 'send a text, {"prompt": TEXT} or {"messages": [...]}'
 
 
@@ -54,6 +55,7 @@ def chat_predictor(handlers: Mapping[str, Handler], *, concurrency: int, executi
         stream=stream,
         stepwise=True,
         concurrency=concurrency,
+        note=partial(request_fields.ignored_note, fields=_NOT_IN_ROWS, parameters=[one.name for one in PARAMETERS]),
     )
 
 
@@ -117,4 +119,5 @@ def _output(reply: Reply) -> dict[str, Any]:
         raise ApiError("the model's response has no choices", 500)
     choice = reply.body["choices"][0]
     tokens = {"prompt_tokens": reply.prompt_tokens, "completion_tokens": reply.completion_tokens}
-    return {"text": _text(choice), "finish_reason": choice.get("finish_reason"), **tokens}
+    note = {"note": reply.note} if reply.note else {}  # a job has no other place for that of one row
+    return {"text": _text(choice), "finish_reason": choice.get("finish_reason"), **tokens, **note}

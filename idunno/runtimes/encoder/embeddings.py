@@ -9,14 +9,16 @@ from typing import Annotated, Any, Final, Literal, TypeVar
 import msgspec
 import numpy as np
 
+from idunno.base.text import join_notes
 from idunno.inputs.common.rows import Array
-from idunno.models import openai
+from idunno.models import openai, request_fields
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Predictor
 from idunno.models.openai import ApiError, Call, Reply, Steps, refuse_token_ids
 from idunno.models.signature import Parameter, TensorSpec
 from idunno.runtimes.encoder.engine import Encoded, Engine
 from idunno.runtimes.encoder.functions import ACTIVATIONS, POOLINGS, normalize
+from idunno.runtimes.encoder.limits import forbids_truncation
 from idunno.runtimes.encoder.settings import Layer, Settings
 from idunno.runtimes.encoder.tokens import Row
 from idunno.runtimes.encoder.weights import tensors_in
@@ -37,8 +39,13 @@ class _Request(msgspec.Struct):
     model: str = ""
     encoding_format: Literal["float", "base64"] = "float"
     dimensions: Annotated[int, msgspec.Meta(ge=1)] | None = None
-    prompt_name: str | None = None
-    input_type: str | None = None
+    prompt: str | None = None
+    prompt_name: str = ""
+    input_type: str = ""
+    # the names of other servers
+    output_dimension: Annotated[int, msgspec.Meta(ge=1)] | None = None
+    normalize: bool | None = None
+    normalized: bool | None = None
 
 
 class Embedder:
@@ -71,17 +78,24 @@ class Embedder:
 
     def _handle(self, call: Call) -> Steps:
         request = call.read(_Request)
-        texts, dimensions = _texts(request.input), request.dimensions or self._width
+        request_fields.refuse(call.body, request_fields.PREFIXES, "embeddings", "send the prefix itself as `prompt`")
+        request_fields.refuse(call.body, request_fields.EMBEDDING, "embeddings")
+        forbidding = forbids_truncation(call.body, self._settings.tokenization)
+        texts, dimensions = _texts(request.input), request.dimensions or request.output_dimension or self._width
         if dimensions > self._width:
             raise ApiError(f"dimensions can be at most {self._width} for this model", param="dimensions")
+        is_scaled = dimensions < self._width or request.normalize or request.normalized
+        if is_scaled or any(not layer.weights for layer in self._embedding.layers[-1:]):
+            request_fields.refuse(call.body, {"normalize": (True,), "normalized": (True,)}, "vectors of length 1")
+        prompt, note = self._prompt_of(request)
 
         def written(vector: Array) -> object:
-            vector = vector if dimensions == self._width else normalize(vector[:dimensions])
+            vector = normalize(vector[:dimensions]) if is_scaled else vector
             if request.encoding_format == "base64":
                 return base64.b64encode(vector.astype("<f4").tobytes()).decode()
             return msgspec.Raw(msgspec.json.encode(vector.tolist()))  # now, so that the last step is short
 
-        found = yield from self._encode(texts, self._prompt_of(request), written)
+        found = yield from self._encode(texts, prompt, written, forbidding)
         body = {
             "object": "list",
             "model": request.model,
@@ -89,13 +103,14 @@ class Embedder:
             "usage": {"prompt_tokens": found.tokens, "total_tokens": found.tokens},
             "truncated": found.truncated,
         }
-        return Reply(body, self._truncation.note(len(found.truncated), len(texts)), found.tokens)
+        return Reply(body, join_notes(self._truncation.note(len(found.truncated), len(texts)), note), found.tokens)
 
     def _encode(
-        self, texts: Sequence[str], prompt: str, then: Callable[[Array], T]
+        self, texts: Sequence[str], prompt: str, then: Callable[[Array], T], forbidding: str = ""
     ) -> Generator[None, None, Encoded[T]]:
         first = 0 if self._embedding.include_prompt else self._engine.tokenizer.prompt_length(prompt)
-        return self._engine.encode(self._rows(texts, prompt=prompt), lambda tokens: then(self._vector(tokens, first)))
+        rows = self._rows(texts, prompt=prompt)
+        return self._engine.encode(rows, lambda tokens: then(self._vector(tokens, first)), forbidding=forbidding)
 
     def _vector(self, tokens: Array, first: int) -> Array:
         vector = np.concatenate(
@@ -105,12 +120,17 @@ class Embedder:
             vector = layer(vector)
         return vector[: self._embedding.dimensions]
 
-    def _prompt_of(self, request: _Request) -> str:
-        if request.prompt_name is not None or request.input_type is None:
-            return self._prompt(request.prompt_name, None)
+    def _prompt_of(self, request: _Request) -> tuple[str, str]:
+        """The prefix, and a note if `input_type` has not selected it. Raises ApiError."""
+        if request.prompt or request.prompt_name or not request.input_type:
+            note = "input_type has no effect beside prompt or prompt_name" if request.input_type else ""
+            return self._prompt(request.prompt_name or None, request.prompt), note
         if request.input_type not in _INPUT_TYPES:
             raise ApiError(f"input_type is one of {', '.join(_INPUT_TYPES)}", param="input_type")
-        return next(filter(None, map(self._settings.prompts.get, _INPUT_TYPES[request.input_type])), "")
+        if prompt := next(filter(None, map(self._settings.prompts.get, _INPUT_TYPES[request.input_type])), ""):
+            return prompt, ""
+        advice = "if its model card names a prefix, send that as `prompt`"
+        return "", f"input_type has no effect, because the model has no prompt for {request.input_type}: {advice}"
 
     def _prompt(self, name: str | None, given: str | None) -> str:
         """Raises ApiError."""

@@ -16,7 +16,7 @@ import onnxruntime as ort
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Array
 from idunno.models.kinds.interface import Setup, Truncation
-from idunno.models.openai import finish
+from idunno.models.openai import ApiError, finish
 from idunno.runtimes.encoder import bert
 from idunno.runtimes.encoder.settings import HEADS, Settings
 from idunno.runtimes.encoder.tokens import Row, TextTokenizer, Tokens
@@ -28,6 +28,9 @@ RUN_TOKENS: Final = 256
 PADDING_FRACTION: Final = 1 / 24
 """Another run costs about as much as this fraction of its tokens. A text that would add more
 padding to the shorter ones starts a new run."""
+SPINNING: Final = {"session.intra_op.spin_duration_us": "20", "session.force_spinning_stop": "1"}
+"""Threads spin between the operators of a run, which are short. Spinning for longer, or after the
+run, would take the cores from the threads that they wait for, and from other models."""
 _PROBES: Final = [("A short text.",), ("A longer text, so that the first one is padded when both are in one run.",)]
 
 T = TypeVar("T")
@@ -71,17 +74,24 @@ class Engine:
         self._run_tokens = RUN_TOKENS * setup.threads if may_share else 0
 
     def encode(
-        self, rows: Sequence[Row], reduce: Callable[[Array], T], *, keeps_second: bool = False
+        self, rows: Sequence[Row], reduce: Callable[[Array], T], *, keeps_second: bool = False, forbidding: str = ""
     ) -> Generator[None, None, Encoded[T]]:
         """`reduce` gets the graph's output for one row, without padding. It yields between parts of
-        the work."""
+        the work. `forbidding`: the request's field that allows no truncation. Raises ApiError."""
         tokens = yield from self.tokenizer.encode(rows, keeps_second=keeps_second)
+        truncated = [at for at, one in enumerate(tokens) if one.is_truncated]
+        if truncated and forbidding:
+            raise ApiError(
+                f"input {truncated[0]} has more than the model's {self.tokenizer.tokens_max:,} tokens, and {forbidding} "
+                "does not allow the model's truncation: shorten the text, or omit that field",
+                code="context_length_exceeded",
+                param=forbidding,
+            )
         outputs: dict[int, T] = {}
         for run in runs([len(one.ids) for one in tokens], self._run_tokens):
             if outputs:
                 yield
             outputs.update(zip(run, map(reduce, self._run([tokens[at] for at in run])), strict=True))
-        truncated = [at for at, one in enumerate(tokens) if one.is_truncated]
         return Encoded([outputs[at] for at in range(len(rows))], sum(len(one.ids) for one in tokens), truncated)
 
     def truncation(self, rows_of: Callable[..., Sequence[Row]]) -> Truncation:
@@ -125,9 +135,8 @@ def _session(setup: Setup, settings: Settings) -> ort.InferenceSession:
     options.intra_op_num_threads, options.inter_op_num_threads = 1 if settings.is_int8 else setup.threads, 1
     options.log_severity_level = 3
     options.enable_mem_pattern = False  # it would keep a plan for each shape
-    # Threads spin between the operators of a run, which are short. After it they would take the
-    # cores from the other models of this machine.
-    options.add_session_config_entry("session.force_spinning_stop", "1")
+    for name, value in SPINNING.items():
+        options.add_session_config_entry(name, value)
     model: str | bytes = str(setup.folder / settings.weights[0])
     if settings.bert is not None:
         tensors = tensors_in(setup.folder, settings.weights)

@@ -1,12 +1,13 @@
 # Selects the files of a text encoder from a repository, and decides what it is served as.
 #
 # Rule 1: the task comes from the user, else from the repository's files. The hub's tag is often
-#         wrong, and a folder has none.
+#         wrong, and a folder has none. No task is a default.
 # Rule 2: pooling is never guessed.
 # Rule 3: PyTorch is the last resort: first the safetensors of a BERT, then an ONNX file that the
 #         repository has, and only then an export.
 from __future__ import annotations
 
+import re
 from typing import Final
 
 import msgspec
@@ -50,6 +51,7 @@ ONNX_FILES: Final = ("onnx/model.onnx", "model.onnx")
 _OPTIONS: Final = {EMBEDDINGS: ("pooling", "normalize"), CLASSIFICATION: ("pairs",)}
 _CLASSES: Final = {"sequence": "ForSequenceClassification", "token": "ForTokenClassification"}
 _GENERATORS: Final = ("ForCausalLM", "LMHeadModel", "ForConditionalGeneration")
+_MEDIA: Final = re.compile("speech|audio|image|video")
 _TOKENIZER_FILES: Final = ("tokenizer.json", "tokenizer_config.json", "vocab.txt", "vocab.json", "spiece.model")
 
 
@@ -72,6 +74,8 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
         return None
     notes: list[str] = []
     task = task or (EMBEDDINGS if "pooling" in choices.options else _task(repository, config, model, notes))
+    if task == EMBEDDINGS and not (stack or choices.task or _is_encoder(repository, config, choices)):
+        return None
     choices.check_options("max_length", "export", *_OPTIONS.get(task, ()))
     options = checked(choices.options, _Options, "--option")
     if options.max_length and options.max_length > (most := min(config.positions or 1 << 30, transformer.TOKENS_MAX)):
@@ -110,6 +114,18 @@ def _is_text_model(repository: Repository) -> bool:
     has_tokenizer = any(name in names for name in _TOKENIZER_FILES)
     takes_media = "preprocessor_config.json" in names or "processor_config.json" in names
     return modules.NAME in names or ("config.json" in names and has_tokenizer and not takes_media)
+
+
+def _is_encoder(repository: Repository, config: Config, choices: Choices) -> bool:
+    """Whether a model without modules.json and without a head gives vectors. Models for speech and
+    translation have a tokenizer too, and a class that ends in "Model"."""
+    if config.model_type in plans.TEXT_TYPES[HEADS[EMBEDDINGS]]:
+        return True
+    if not (config.hidden_size or config.d_model or config.dim or config.n_embd):
+        return False
+    if ALIASES.get(repository.task, repository.task) in (EMBEDDINGS, "fill-mask"):
+        return True
+    return "pooling" in choices.options and not _MEDIA.search(repository.task)
 
 
 def _task(repository: Repository, config: Config, model: modules.Model, notes: list[str]) -> str:

@@ -12,18 +12,17 @@ import msgspec
 import numpy as np
 
 from idunno.inputs.common.rows import Array
-from idunno.models import openai
+from idunno.models import openai, request_fields
 from idunno.models.kinds.interface import Predictor
-from idunno.models.openai import ApiError, Call, Reply, Steps
+from idunno.models.openai import Call, Reply, Steps
 from idunno.models.signature import TEXT, TensorSpec
 from idunno.runtimes.encoder.engine import Engine
 from idunno.runtimes.encoder.functions import ACTIVATIONS, sigmoid
+from idunno.runtimes.encoder.limits import forbids_truncation
 from idunno.runtimes.encoder.settings import Settings
 from idunno.runtimes.encoder.tokens import Row
 
 DOCUMENTS_MAX: Final = 2_048
-_NOT_IMPLEMENTED: Final = {"rank_fields": ["text"], "max_chunks_per_doc": 1, "max_tokens_per_doc": None}
-"""Fields of Cohere's that would change the scores, and the value with which they do not."""
 
 
 class _Document(msgspec.Struct):
@@ -35,12 +34,14 @@ class _Request(msgspec.Struct):
     documents: Annotated[list[str | _Document], msgspec.Meta(max_length=DOCUMENTS_MAX)]
     model: str = ""
     top_n: Annotated[int, msgspec.Meta(ge=1)] | None = None
+    top_k: int = 0  # Voyage's name for it
     return_documents: bool = True
 
 
 class Reranker:
     def __init__(self, engine: Engine, settings: Settings) -> None:
         self._engine, self._activation, self._prompt = engine, ACTIVATIONS[settings.activation], settings.default_prompt
+        self._tokenization = settings.tokenization
         self._truncation = engine.truncation(self._rows)
 
     def predictor(self) -> Predictor:
@@ -62,17 +63,18 @@ class Reranker:
 
     def _handle(self, call: Call) -> Steps:
         request = call.read(_Request)
-        for name, harmless in _NOT_IMPLEMENTED.items():
-            if call.body.get(name, harmless) != harmless:
-                raise ApiError(f"{name} is not supported: omit it, and send the texts to rank", param=name)
+        request_fields.refuse(call.body, request_fields.PREFIXES | request_fields.RERANKING, "rerankers")
+        forbidding = forbids_truncation(call.body, self._tokenization)
         query = self._prompt + request.query
         texts = [one if isinstance(one, str) else one.text for one in request.documents]
-        found = yield from self._engine.encode([(query, text) for text in texts], lambda logits: float(logits[0]))
+        pairs = [(query, text) for text in texts]
+        found = yield from self._engine.encode(pairs, lambda logits: float(logits[0]), forbidding=forbidding)
         scores = sigmoid(np.array(found.outputs)).tolist()
+        count = request.top_n or (request.top_k if request.top_k > 0 else None)
         results = [
             {"index": at, "relevance_score": scores[at]}
             | ({"document": {"text": texts[at]}} if request.return_documents else {})
-            for at in sorted(range(len(texts)), key=lambda at: -found.outputs[at])[: request.top_n]
+            for at in sorted(range(len(texts)), key=lambda at: -found.outputs[at])[:count]
         ]
         body = {
             "id": str(uuid.uuid4()),

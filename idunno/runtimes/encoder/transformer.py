@@ -38,6 +38,7 @@ class Config(msgspec.Struct):
     hidden_size: int | None = None
     d_model: int | None = None
     dim: int | None = None
+    n_embd: int | None = None
     pad_token_id: int | None = None
     tokenizer_class: str | None = None
     sentence_transformers: dict[str, str | None] = {}

@@ -19,10 +19,10 @@ def load(setup: Setup) -> Predictor:
     engine = Engine(parts[0], chosen, setup.threads)
 
     def chat(call: Call) -> Steps:
-        return (yield from respond(*requests.chat(call, header), partial(engine.chunks, call=call)))
+        return (yield from respond(requests.chat(call, header), partial(engine.chunks, call=call)))
 
     def complete(call: Call) -> Steps:
-        return (yield from respond(*requests.completion(call), partial(engine.chunks, call=call)))
+        return (yield from respond(requests.completion(call), partial(engine.chunks, call=call)))
 
     # Without a template, llama.cpp would assume one that the model has never seen.
     handlers = {CHAT: chat, COMPLETIONS: complete} if header.template else {COMPLETIONS: complete}

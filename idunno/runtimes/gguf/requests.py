@@ -2,18 +2,22 @@
 #
 # Rule 1: only the fields of the structs below reach llama.cpp. It has others that read or write
 #         files, fetch URLs, or cut the prompt.
-# Rule 2: a field of the OpenAI API that would change the response, and is not implemented, is
-#         refused.
+# Rule 2: a known field that would change the response, and is not implemented, is refused
+#         (models/request_fields.py).
 from __future__ import annotations
 
+import dataclasses
 import re
-from collections.abc import Mapping
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import Meta, Struct
 
+from idunno.base.text import join_notes
+from idunno.models import request_fields
+from idunno.models.columns import listed
 from idunno.models.openai import ApiError, Call
+from idunno.runtimes.gguf import schemas
 from idunno.runtimes.gguf.header import Header
 
 CHOICES_MAX: Final = 128
@@ -21,16 +25,15 @@ COMPLETION_TOKENS: Final = 16
 """OpenAI's default for /v1/completions."""
 SEEDS: Final = 2**32 - 1
 """llama.cpp's seeds have 32 bits, and the last one means "random"."""
-_NOT_IMPLEMENTED: Final[dict[str, tuple[object, ...]]] = {
-    **dict.fromkeys(("logprobs", "echo"), (False,)),
-    **dict.fromkeys(("audio", "web_search_options", "function_call", "grammar", "json_schema", "guided_json"), ()),
-    "top_logprobs": (0,),
-    "suffix": ("",),
-    "best_of": (1,),
-    "functions": ([],),
-    "modalities": (["text"],),
+PENALTY_TOKENS_MAX: Final = 2**18
+"""llama.cpp allocates this window for each request. `repeat_last_n: -1` means all of it."""
+RANDOM_SEED: Final = -1
+"""As in llama.cpp and vLLM."""
+_UNSET: Final = {
+    "seed": (RANDOM_SEED,),
+    **dict.fromkeys(("n_predict", "num_predict", "max_new_tokens", "typical_p"), (-1, 0)),
 }
-"""Each with the values that change nothing."""
+"""Values with which other servers leave a field at its default."""
 
 Tokens = Annotated[int, Meta(ge=1, lt=2**31)]
 TokenId = Annotated[int, Meta(ge=0, lt=2**31)]
@@ -51,6 +54,17 @@ class Sampling(Struct, omit_defaults=True):
     repeat_penalty: Annotated[float, Meta(gt=0, le=10)] | None = None
     logit_bias: dict[Annotated[str, Meta(pattern=r"^[0-9]{1,9}\Z")], Annotated[float, Meta(ge=-100, le=100)]] = {}
     ignore_eos: bool = False
+    # llama.cpp's further samplers
+    typical_p: Share | None = None
+    top_n_sigma: float | None = None
+    xtc_probability: Share | None = None
+    xtc_threshold: Share | None = None
+    dynatemp_range: float | None = None
+    dynatemp_exponent: float | None = None
+    mirostat: Literal[0, 1, 2] | None = None
+    mirostat_tau: float | None = None
+    mirostat_eta: float | None = None
+    repeat_last_n: Annotated[int, Meta(ge=-1, le=PENALTY_TOKENS_MAX)] | None = None
 
 
 class _StreamOptions(Struct):
@@ -68,7 +82,23 @@ class Common(Struct):
     max_completion_tokens: Tokens | None = None
     seed: int | None = None
     stop: Stop | Annotated[list[Stop], Meta(max_length=16)] = []
-    repetition_penalty: Annotated[float, Meta(gt=0, le=10)] | None = None  # vLLM's name
+    # the names of other servers
+    repetition_penalty: Annotated[float, Meta(gt=0, le=10)] | None = None
+    do_sample: bool = True
+    n_predict: Tokens | None = None
+    num_predict: Tokens | None = None
+    max_new_tokens: Tokens | None = None
+
+    @property
+    def stops(self) -> list[str]:
+        return [one for one in ([self.stop] if isinstance(self.stop, str) else self.stop) if one]
+
+
+class Generation(NamedTuple):
+    asked: Common
+    bodies: list[dict[str, Any]]
+    """What llama.cpp gets for each choice."""
+    note: str = ""
 
 
 class _Part(Struct):
@@ -126,16 +156,25 @@ class _Chat(Struct):
     response_format: _Format | None = None
     reasoning_effort: str | None = None
     chat_template_kwargs: dict[str, str | bool | int | float] = {}
+    enable_thinking: bool | None = None  # Qwen's field for that variable
+    think: bool | None = None  # and Ollama's
 
 
 class _Completion(Struct):
     prompt: str | list[str | TokenId | list[TokenId]]
 
 
-def chat(call: Call, header: Header) -> tuple[Common, list[dict[str, Any]]]:
-    """The request, and a body for each of its choices. Raises ApiError."""
+def chat(call: Call, header: Header) -> Generation:
+    """Raises ApiError."""
+    call = _checked(call)
     asked = call.read(_Chat)
-    body = {"messages": list(map(_message, asked.messages)), **_tools(asked, header), **_format(asked.response_format)}
+    body, notes = {"messages": list(map(_message, asked.messages)), **_tools(asked, header)}, []
+    if (schema := _schema(asked.response_format)) is not None:
+        schema, ignored = schemas.for_response(schema)
+        body["response_format"] = {"type": "json_schema", "json_schema": {"schema": schema}}
+        notes.append(_schema_note("response_format", ignored))
+    ignored = [name for one in body.get("tools", ()) for name in schemas.ignored_in_tool(one.function.parameters)]
+    notes.append(_schema_note("the parameters of tools", ignored))
     if "tools" in body and "response_format" in body:
         raise ApiError("a request may have tools or a response_format, but not both", param="response_format")
     variables = dict(asked.chat_template_kwargs)
@@ -143,16 +182,21 @@ def chat(call: Call, header: Header) -> tuple[Common, list[dict[str, Any]]]:
         if "reasoning_effort" not in header.template:
             raise ApiError("the model's chat template has no reasoning_effort: omit it", param="reasoning_effort")
         variables["reasoning_effort"] = asked.reasoning_effort
-    return _choices(call, [body | {"chat_template_kwargs": variables}], None)
+    if "thinking" in call.body or "reasoning" in call.body:  # only the values that turn it off get here
+        variables.setdefault("enable_thinking", False)
+    if (thinks := asked.think if asked.enable_thinking is None else asked.enable_thinking) is not None:
+        variables.setdefault("enable_thinking", thinks)
+    return _choices(call, [body | {"chat_template_kwargs": variables}], None)._replace(note=join_notes(*notes))
 
 
-def completion(call: Call) -> tuple[Common, list[dict[str, Any]]]:
-    """As `chat`."""
+def completion(call: Call) -> Generation:
+    """Raises ApiError."""
+    call = _checked(call)
     prompt = call.read(_Completion).prompt
     prompts = [prompt] if isinstance(prompt, str) or all(isinstance(one, int) for one in prompt) else prompt
     if not all(one and not isinstance(one, int) for one in prompts):
         raise ApiError("a prompt must be a text or a list of token ids, and not empty", param="prompt")
-    if _format(call.read(_Formatted).response_format):
+    if _schema(call.read(_Formatted).response_format) is not None:
         raise ApiError("only /v1/chat/completions takes a response_format", param="response_format")
     return _choices(call, [{"prompt": one} for one in prompts], COMPLETION_TOKENS)
 
@@ -161,27 +205,38 @@ class _Formatted(Struct):
     response_format: _Format | None = None
 
 
-def _choices(call: Call, prompts: list[dict[str, Any]], tokens: int | None) -> tuple[Common, list[dict[str, Any]]]:
-    _refuse_not_implemented(call.body)
+def _checked(call: Call) -> Call:
+    """Without the fields that change nothing. Raises ApiError."""
+    advice = "use response_format with a json_schema, which may have an enum or a pattern"
+    request_fields.refuse(call.body, request_fields.CONSTRAINTS, "GGUF models", advice)
+    request_fields.refuse(call.body, request_fields.GENERATION, "GGUF models")
+    given = {
+        name: value for name, value in call.body.items() if name in ("messages", "prompt") or value not in ("", [], {})
+    }
+    return dataclasses.replace(call, body={name: one for name, one in given.items() if one not in _UNSET.get(name, ())})
+
+
+def _choices(call: Call, prompts: list[dict[str, Any]], tokens: int | None) -> Generation:
     common, shared = call.read(Common), msgspec.to_builtins(call.read(Sampling))
     if len(prompts) * common.n > (1 if common.stream else CHOICES_MAX):
         raise ApiError(f"a stream has one choice, and a response up to {CHOICES_MAX}: send several requests", param="n")
-    shared["stop"] = [one for one in ([common.stop] if isinstance(common.stop, str) else common.stop) if one]
-    if tokens := common.max_completion_tokens or common.max_tokens or tokens:
+    if not common.do_sample:
+        shared["temperature"] = 0
+    if shared.get("repeat_last_n") == -1:
+        shared["repeat_last_n"] = PENALTY_TOKENS_MAX
+    limits = (
+        common.max_completion_tokens,
+        common.max_tokens,
+        common.n_predict,
+        common.num_predict,
+        common.max_new_tokens,
+    )
+    if tokens := next(filter(None, limits), tokens):
         shared["max_tokens"] = tokens
     if common.repetition_penalty is not None:
         shared["repeat_penalty"] = common.repetition_penalty
     seeds = [{} if common.seed is None else {"seed": (common.seed + at) % SEEDS} for at in range(common.n)]
-    return common, [prompt | shared | seed for prompt in prompts for seed in seeds]
-
-
-def _refuse_not_implemented(body: Mapping[str, Any]) -> None:
-    for name, harmless in _NOT_IMPLEMENTED.items():
-        # By type too: `logprobs: 0` asks for those of the chosen tokens.
-        if name in body and not any(type(body[name]) is type(one) and body[name] == one for one in harmless):
-            raise ApiError(
-                f"{name} is not supported for GGUF models: omit it", param=name, code="unsupported_parameter"
-            )
+    return Generation(common, [prompt | shared | seed for prompt in prompts for seed in seeds])
 
 
 def _message(message: _Message) -> _Message:
@@ -218,10 +273,15 @@ def _tools(asked: _Chat, header: Header) -> dict[str, Any]:
     return {"tools": [_Tool("function", one) for one in functions], "tool_choice": choice, **parallel}
 
 
-def _format(asked: _Format | None) -> dict[str, Any]:
+def _schema(asked: _Format | None) -> dict[str, Any] | None:
     if asked is None or asked.type == "text":
-        return {}
+        return None
     schema = asked.json_schema.schema if asked.json_schema is not None else asked.schema or asked.value
     if schema is None and asked.type == "json_schema":
         raise ApiError("response_format has no json_schema", param="response_format")
-    return {"response_format": {"type": "json_schema", "json_schema": {"schema": schema or {"type": "object"}}}}
+    return schema or {"type": "object"}
+
+
+def _schema_note(where: str, ignored: list[str]) -> str:
+    names = listed(sorted(set(ignored)), 30)
+    return f"llama.cpp does not enforce {names} in {where}: check the response" if ignored else ""

@@ -6,19 +6,16 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
-from typing import Any
 
-from idunno.models.openai import WAIT, Reply, Steps, Wait
-from idunno.runtimes.gguf.requests import Common
-
-Json = dict[str, Any]
+from idunno.models.openai import WAIT, Reply, Steps
+from idunno.runtimes.gguf.requests import Generation
+from idunno.runtimes.gguf.stops import Chunks, Json, until_stop
 
 
-def respond(
-    asked: Common, bodies: Sequence[Json], chunks: Callable[[Json], Generator[Json | Wait, None, None]]
-) -> Steps:
+def respond(generation: Generation, chunks: Callable[[Json], Chunks]) -> Steps:
+    asked, bodies, note = generation
     is_chat = "messages" in bodies[0]
     prefix, kind = ("chatcmpl", "chat.completion") if is_chat else ("cmpl", "text_completion")
     head = {
@@ -30,9 +27,11 @@ def respond(
     event = head | {"object": f"{kind}.chunk" if is_chat else kind}
     event |= {"usage": None} if asked.stream_options.include_usage else {}
     choices, read, cached, written = list[Json](), 0, 0, 0
+    unsent = {"note": note} if note else {}  # the first event of a stream has it
     for index, body in enumerate(bodies):
         parts = []
-        with closing(chunks(body)) as arriving:
+        arriving = until_stop(chunks(body | {"timings_per_token": True}), asked.stops) if asked.stops else chunks(body)
+        with closing(arriving):
             for chunk in arriving:
                 if chunk is WAIT:
                     yield WAIT
@@ -41,7 +40,8 @@ def respond(
                 elif not asked.stream:
                     parts += chunk["choices"]
                 elif chunk["choices"]:
-                    yield event | {"choices": [{"logprobs": None, **chunk["choices"][0]}]}
+                    yield event | {"choices": [{"logprobs": None, **chunk["choices"][0]}]} | unsent
+                    unsent = {}
         assert chunk is not WAIT, "the last chunk has the usage"
         written += chunk["usage"]["completion_tokens"]
         if index % asked.n == 0:  # a prompt counts once
@@ -54,7 +54,7 @@ def respond(
     usage["prompt_tokens_details"] = {"cached_tokens": cached}
     if asked.stream and asked.stream_options.include_usage:
         yield event | {"choices": [], "usage": usage}
-    return Reply(None if asked.stream else head | {"choices": choices, "usage": usage}, "", read, written)
+    return Reply(None if asked.stream else head | {"choices": choices, "usage": usage}, note, read, written)
 
 
 def _is_further_call(chunk: Json) -> bool:

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 
 from idunno.base.errors import Exhausted
+from idunno.models import request_fields
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Predictor
 from idunno.models.openai import TRANSCRIPTIONS, WAIT, ApiError, Call, Reply, Steps, Wait
@@ -33,7 +34,6 @@ PARAMETERS: Final = (
     Parameter("timestamp_granularities", "list[str]", []),
     Parameter("vad", "bool", True),
 )
-_UNSUPPORTED: Final = ("include", "known_speaker_names", "known_speaker_references", "chunking_strategy")
 _Granularity = Literal["segment", "word"]
 
 
@@ -99,7 +99,7 @@ class _Speech:
         """Returns the transcript, and a warning."""
         prompt = self._engine.tokens(f" {fields.prompt[-PROMPT_CHARACTERS_MAX:].strip()}".rstrip())
         language, ending = self._code_of(fields.language) or self._language, prompt[-PROMPT_TOKENS_MAX:]
-        wanted = Wanted(language, ending, fields.temperature, fields.has_times, fields.has_words, fields.vad)
+        wanted = Wanted(language, ending, fields.temperature, fields.has_words, fields.vad)
         size = len(call.file) + WINDOW_BYTES if call.is_live else 0
         if self._open_bytes + size > OPEN_BYTES_MAX:
             raise Exhausted(f"the model's process has {OPEN_BYTES_MAX >> 20} MiB of recordings open: try again later")
@@ -141,9 +141,7 @@ def _fields(call: Call) -> Fields:
     """Raises ApiError."""
     if not call.file:
         raise ApiError("the file is empty", code="invalid_audio", param="file")
-    for name, value in call.body.items():
-        if (field := name.partition("[")[0]) in _UNSUPPORTED and value != "auto":
-            raise ApiError(f"Whisper does not support {field}: omit it", param=field)
+    request_fields.refuse(call.body, request_fields.TRANSCRIPTION, "Whisper")
     fields = call.read(Fields)
     if fields.has_words and fields.response_format != "verbose_json":
         raise ApiError("the times of words need response_format=verbose_json", param="timestamp_granularities")

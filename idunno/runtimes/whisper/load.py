@@ -20,10 +20,11 @@ from idunno.runtimes.whisper.audio import RATE, Samples
 from idunno.runtimes.whisper.find import TOKENIZER
 from idunno.runtimes.whisper.handlers import predictor
 from idunno.runtimes.whisper.transcript import Word
-from idunno.runtimes.whisper.windows import WINDOW, Decoded, Span
+from idunno.runtimes.whisper.voices import MARGIN, Span, Voice
+from idunno.runtimes.whisper.windows import WINDOW, Decoded
 
-VOICE: Final = VadOptions(threshold=0.35)
-"""Below the detector's default of 0.5, because lost speech is worse than invented text."""
+VOICE: Final = VadOptions(threshold=0.35, min_silence_duration_ms=400, speech_pad_ms=1000 * MARGIN // RATE)
+"""The threshold is below the default of 0.5, because lost speech is worse than invented text."""
 OPENING_MARKS: Final = "\"'“¿([{-"
 CLOSING_MARKS: Final = "\"'.。,，!！?？:：”)]}、"
 
@@ -45,7 +46,7 @@ class FasterWhisper:
         self._tokenizer, token_of = Tokenizer(model.hf_tokenizer, False), model.hf_tokenizer.token_to_id
         self.languages: Sequence[str] = [code for code in model.supported_languages if token_of(f"<|{code}|>")]
         self.first_timestamp: int = self._tokenizer.timestamp_begin
-        self.first_voice(np.zeros(RATE, np.float32))  # loads the detector
+        self.voices(np.zeros(RATE, np.float32))  # loads the detector
 
     def tokens(self, text: str) -> list[int]:
         """Without special tokens, which would be commands."""
@@ -54,10 +55,10 @@ class FasterWhisper:
     def text(self, tokens: Sequence[int]) -> str:
         return str(self._tokenizer.decode(tokens))
 
-    def first_voice(self, samples: Samples) -> int | None:
+    def voices(self, samples: Samples) -> list[Voice]:
         # The detector misses quiet voices that Whisper understands.
         louder = samples / max(float(np.abs(samples).max()), 0.01)
-        return next((int(speech["start"]) for speech in get_speech_timestamps(louder, VOICE)), None)
+        return [Voice(int(speech["start"]), int(speech["end"])) for speech in get_speech_timestamps(louder, VOICE)]
 
     def encode(self, samples: Samples, language: str, *, is_first: bool) -> _Window:
         # As transformers does: fine-tuned models are trained on clips with padded samples, but the

@@ -3,6 +3,9 @@
 # Rule 1: a window begins where the last complete segment has ended, so no word is cut in two.
 # Rule 2: Whisper invents text for silence and noise, so it gets no window without a voice.
 # Rule 3: no window gets the text of the one before, which would pass its errors on.
+# Rule 4: a window ends with its first long pause. If a voice in it gets no text, it is decoded
+#         again without that voice, which begins the next one. So no text comes twice.
+# Rule 5: the response's format changes no step, and so no word.
 from __future__ import annotations
 
 import zlib
@@ -12,14 +15,19 @@ from itertools import pairwise
 from typing import Final, NamedTuple, Protocol
 
 from idunno.base.errors import Cancelled
+from idunno.models.columns import listed
 from idunno.runtimes.whisper.audio import RATE, Recording, Samples
 from idunno.runtimes.whisper.transcript import Segment, Transcript, Word
+from idunno.runtimes.whisper.voices import Span, Voice, before_pause, hides_last, trimmed, without_text
 
 WINDOW: Final = 30 * RATE
 TICK: Final = RATE // 50
 """The samples between two timestamp tokens."""
 LEAD_MAX: Final = 5 * RATE
 """A longer silence at the start of a window is skipped. It would shift the first timestamp."""
+UNTIMED_MAX: Final = 7 * RATE
+"""A voice of this length fits one subtitle. Alone in its window it needs no timestamps, which
+fine-tuned models have often unlearned."""
 TOKENS_MAX: Final = 220
 """A text of this length may be cut: Whisper has 448 positions, and the prompt may take half."""
 REPETITIVE: Final = 2.4
@@ -27,14 +35,6 @@ REPETITIVE: Final = 2.4
 RETRY_TEMPERATURES: Final = (0.2, 0.4, 0.6, 0.8, 1.0)
 NO_SPEECH: Final = 0.6
 UNSURE_LOGPROB: Final = -1.0
-
-
-class Span(NamedTuple):
-    """A segment. Times are in samples from the start of its window."""
-
-    start: int
-    end: int
-    tokens: list[int]
 
 
 class Decoded(NamedTuple):
@@ -64,7 +64,7 @@ class Engine(Protocol):
 
     def text(self, tokens: Sequence[int]) -> str: ...
 
-    def first_voice(self, samples: Samples) -> int | None: ...
+    def voices(self, samples: Samples) -> list[Voice]: ...
 
     def encode(self, samples: Samples, language: str, *, is_first: bool) -> Window:
         """`language`: "" to detect it."""
@@ -76,7 +76,6 @@ class Wanted:
     language: str
     prompt: Sequence[int]
     temperature: float
-    times: bool
     words: bool
     vad: bool
 
@@ -101,42 +100,73 @@ class Transcription:
         self._engine, self._recording, self._wanted = engine, Recording(content), wanted
         self.transcript, self.notes = Transcript(wanted.language), self._recording.notes
         self.is_done = self.is_cancelled = False
+        self._voices_max: int | None = None  # of a window that is decoded again
+        self._next_voice: Voice | None = None  # the one that the last window has ended before
+        self._missed_s: list[int] = []  # the times of voices without a text
 
     def step(self) -> None:
         """Transcribe or skip one window. Raises ApiError, Cancelled."""
         recording = self._recording
-        ahead = recording.peek(WINDOW + 1)
-        samples, is_last = ahead[:WINDOW], len(ahead) <= WINDOW
-        voice = self._engine.first_voice(samples) if self._wanted.vad else 0
-        if voice is None:
-            recording.skip(len(samples))
-        elif voice > LEAD_MAX:
-            recording.skip(voice)
+        samples = recording.peek(WINDOW)
+        voices = self._voices(samples)
+        if not voices:
+            done = len(samples)
+        elif voices[0].start > LEAD_MAX:
+            done = voices[0].start
         else:
-            # Fine-tuned models often have unlearned timestamps, and one window needs none.
-            recording.skip(self._transcribe(samples, timed=self._wanted.times or not is_last))
+            done = self._transcribe(samples, voices)
+        self._next_voice = next((Voice(0, one.end - done) for one in voices if one.start == done), None)
+        recording.skip(done)
         self.transcript.duration = round(recording.position / RATE, 3)
         self.is_done = len(recording.peek(TICK)) < TICK
         if self.is_done and not self.transcript.segments:
             self.notes.append("no speech was found" + "; vad=false turns the voice detector off" * self._wanted.vad)
+        elif self.is_done and self._missed_s:
+            times = listed([f"{at} s" for at in self._missed_s], 10)
+            self.notes.append(f"words may be missing, since a voice has no text at {times}")
 
     def close(self) -> None:
         self._recording.close()
 
-    def _transcribe(self, samples: Samples, *, timed: bool) -> int:
+    def _voices(self, samples: Samples) -> list[Voice]:
+        if not self._wanted.vad:
+            return [Voice(0, len(samples))]
+        voices, known = self._engine.voices(samples), self._next_voice
+        # Without the audio before it, the detector may miss a voice that it has found.
+        return [known, *voices] if known is not None and not (voices and voices[0].start < known.end) else voices
+
+    def _transcribe(self, samples: Samples, voices: list[Voice]) -> int:
         """Returns how many samples are done with."""
-        engine, transcript, offset = self._engine, self.transcript, self._recording.position
-        window = engine.encode(samples, transcript.language, is_first=not offset)
+        engine, offset, language = self._engine, self._recording.position, self.transcript.language
+        count = self._voices_max or before_pause(voices)
+        self._voices_max = None
+        if count < len(voices):
+            # A few words are too little to tell the language of the whole recording.
+            language = language or engine.encode(samples, "", is_first=not offset).language
+            samples, voices = samples[: voices[count].start], voices[:count]
+        window = engine.encode(samples, language, is_first=not offset)
+        timed = count > 1 or voices[0].end - voices[0].start > UNTIMED_MAX
         decoded, temperature, ratio = self._decode(window, timed=timed)
         if not timed and len(decoded.tokens) >= TOKENS_MAX:  # only a timestamp shows where to go on
             decoded, temperature, ratio = self._decode(window, timed=True)
-        if _is_silence(decoded):
-            return len(samples)
-        spans, done = split(decoded.tokens, engine.first_timestamp, len(samples))
-        if ratio > REPETITIVE or len(spans[-1].tokens) >= TOKENS_MAX:
+        is_silence = _is_silence(decoded)
+        spans, done = ([], len(samples)) if is_silence else split(decoded.tokens, engine.first_timestamp, len(samples))
+        is_doubtful = bool(spans) and (ratio > REPETITIVE or len(spans[-1].tokens) >= TOKENS_MAX)
+        spans = [trimmed(span, voices) for span in spans if engine.text(span.tokens).strip()]
+        missed = without_text(voices, spans, done) if self._wanted.vad else []
+        if count > 1 and not is_silence and (missed or hides_last(voices, spans)):
+            self._voices_max = max(1, voices.index(missed[0]) if missed else count - 1)
+            return 0
+        self._missed_s += [(offset + voice.start) // RATE for voice in missed]
+        if is_doubtful:
             self.notes.append(f"the text after {offset / RATE:.0f} s is repetitive or incomplete")
-        spans = [span for span in spans if engine.text(span.tokens).strip()]
-        transcript.language = window.language if spans else transcript.language
+        if spans:
+            self._add(window, spans, decoded, temperature, ratio)
+        return done
+
+    def _add(self, window: Window, spans: list[Span], decoded: Decoded, temperature: float, ratio: float) -> None:
+        engine, transcript, offset = self._engine, self.transcript, self._recording.position
+        transcript.language = window.language
         for span in spans:
             transcript.segments.append(
                 Segment(
@@ -152,9 +182,9 @@ class Transcription:
                     no_speech_prob=decoded.no_speech_prob,
                 )
             )
-        for word in window.words(spans) if spans and self._wanted.words else ():
-            transcript.words.append(Word(word.word, *(round(offset / RATE + at, 2) for at in (word.start, word.end))))
-        return done
+        for word in window.words(spans) if self._wanted.words else ():
+            times = (min(max(at * RATE, spans[0].start), spans[-1].end) for at in (word.start, word.end))
+            transcript.words.append(Word(word.word, *(round((offset + at) / RATE, 2) for at in times)))
 
     def _decode(self, window: Window, *, timed: bool) -> tuple[Decoded, float, float]:
         """The first text that is no loop, else the least repetitive one; with its temperature and

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from idunno.base.errors import Cancelled, InvalidArgument
+from idunno.features.batches.core.lines import Result, response_line
 from idunno.ipc.control import Run
 from idunno.models import plans
 from idunno.models.openai import WAIT, ApiError, Reply
@@ -51,6 +52,15 @@ def test_a_task_reads_only_its_part_of_a_messy_file(run, tmp_path):
     ((start, end),) = index.ranges(1234, 1240)
     assert end - start < len(content) // 100
     assert all(line(n) in content[start:end] for n in range(1234, 1240))
+
+
+def test_the_note_of_a_line_reaches_the_output_file(run):
+    def handler(call):
+        yield None
+        return Reply({}, "it was cut" * call.body["n"])
+
+    results = (msgspec.json.decode(json.dumps(one), type=Result) for one in run([line(0), line(1)], handler))
+    assert [json.loads(response_line("r", one))["response"].get("note") for one in results] == [None, "it was cut"]
 
 
 def test_lines_are_open_together_and_results_keep_their_order(run):

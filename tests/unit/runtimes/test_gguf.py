@@ -3,7 +3,9 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import threading
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -13,10 +15,14 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.kinds import find_model, select
 from idunno.models.kinds.repositories import Choices, Repository
 from idunno.models.openai import CHAT, COMPLETIONS, ApiError, Call
+from idunno.models.options import Options
+from idunno.models.request_fields import CONSTRAINTS, GENERATION
 from idunno.runner.interface.calls import Calls
+from idunno.runner.requests import _predict_in_steps
 from idunno.runtimes.gguf import requests, sizes
 from idunno.runtimes.gguf.header import Header
 from idunno.runtimes.gguf.slots import WAITING_MAX, Slots, Work
+from idunno.runtimes.gguf.stops import until_stop
 from tests.support.gguf import CALL, END, TOOL_TEMPLATE, token, write_gguf
 from tests.support.python_models import Process, Served
 
@@ -77,6 +83,13 @@ def selected(names, task="", config=b"{}", **choices):
         (["Qwen2-q5_k_m.gguf", "Qwen2-q5_k_m-00001-of-00002.gguf", "Qwen2-q2_k.gguf"], "", ["Qwen2-q5_k_m.gguf"]),
         (["m-imatrix-Q6_K.gguf", "m.imatrix.gguf"], "", ["m-imatrix-Q6_K.gguf"]),
         (["Q4_0/m.gguf", "Q8_0/m.gguf"], "Q8_0", ["Q8_0/m.gguf"]),
+        (["m-MXFP4.gguf", "eagle3-m-Q8_0.gguf", "dflash-m-Q4_K_M.gguf", "m-F16.gguf"], "", ["m-MXFP4.gguf"]),
+        (["m-Q4_0.gguf", "MTP/mtp-m-Q4_0.gguf", "dspark-m-Q4_0.gguf"], "Q4_0", ["m-Q4_0.gguf"]),
+        (["m-Q4_0.gguf", "MTP/mtp-m-Q4_0.gguf"], "mtp-m-Q4_0.gguf", ["MTP/mtp-m-Q4_0.gguf"]),
+        (["m-UD-Q4_K_M.gguf", "m-Q4_K_M.gguf"], "Q4_K_M", ["m-Q4_K_M.gguf"]),
+        (["m-MTP-Q8_0.gguf"], "", ["m-MTP-Q8_0.gguf"]),
+        (["m-UD-Q4_K_XL.gguf", "m-Q4_K_XL.gguf", "m-UD-Q8_K_XL.gguf"], "ud-Q4_K_XL", ["m-UD-Q4_K_XL.gguf"]),
+        (["m-UD-Q4_K_XL.gguf", "m-UD-Q2_K_XL.gguf"], "", ["m-UD-Q4_K_XL.gguf"]),
         (["model.gguf", "README.md", "config.json"], "", ["model.gguf"]),
     ],
 )
@@ -85,7 +98,7 @@ def test_one_model_of_a_repository_is_selected(names, quantize, files):
 
 
 def test_a_default_among_several_quantisations_is_announced():
-    assert selected(QUANTISED).notes == ["chose Q4_K_M (0.0 GB) of F16, IQ4_XS, Q4_K_M, Q8_0: see --quantize"]
+    assert selected(QUANTISED).notes == ["chose m-Q4_K_M.gguf (0.0 GB) of F16, IQ4_XS, Q4_K_M, Q8_0: see --quantize"]
     assert not selected(QUANTISED, quantize="Q8_0").notes
 
 
@@ -175,6 +188,62 @@ def test_a_response_ends_for_the_reason_that_it_states(tiny):
         assert (text_of(found), found["choices"][0]["finish_reason"]) == (expected, reason)
 
 
+@pytest.mark.parametrize("endpoint", [CHAT, COMPLETIONS])
+def test_only_a_whole_stop_string_removes_text(tiny, endpoint):
+    asked = GREEDY | ({"messages": HI} if endpoint == CHAT else {"prompt": "x"})
+
+    def written(choice):
+        return choice.get("text") or (choice.get("delta") or choice.get("message") or {}).get("content") or ""
+
+    whole = tiny.call(endpoint, **asked)
+    text, read = written(whole["choices"][0]), whole["usage"]["prompt_tokens"]
+    for stops in ([text[-3:] + "#"], [text + "#"], [text[2:6] + "#", text[4:8]], [text[-2:]], [text[0]]):
+        ends = [(text.index(stop) + len(stop), text.index(stop)) for stop in stops if stop in text]
+        tokens, length = min(ends, default=(12, 12))
+        expected = text[:length], "stop" if ends else "length", read, tokens
+        found = tiny.call(endpoint, stop=stops, **asked)
+        *events, last = tiny.call(endpoint, stop=stops, stream=True, stream_options={"include_usage": True}, **asked)
+        for choices, usage in (
+            (found["choices"], found["usage"]),
+            ([one["choices"][0] for one in events], last["usage"]),
+        ):
+            counts = usage["prompt_tokens"], usage["completion_tokens"]
+            assert ("".join(map(written, choices)), choices[-1]["finish_reason"], *counts) == expected
+
+
+def test_the_end_of_the_context_releases_the_beginning_of_a_stop_string(tiny):
+    found = tiny.call(COMPLETIONS, prompt="b" * 250, max_tokens=99, logit_bias={str(token("a")): 100}, stop="a" * 9)
+    assert found["choices"][0]["text"] == "a" * 6
+
+
+def test_text_that_is_held_back_stays_in_its_field_and_in_order():
+    deltas = [{"reasoning_content": "a<"}, {"content": "/b<"}, {"tool_calls": [{"index": 0}]}]
+    chunks = ({"choices": [{"delta": one, "finish_reason": None}]} for one in deltas)
+    found = [item for one in until_stop(chunks, ["</"]) for item in one["choices"][0]["delta"].items()]
+    assert found == [
+        *(("reasoning_content", "a"), ("reasoning_content", "<"), ("content", "/b"), ("content", "<")),
+        ("tool_calls", [{"index": 0}]),
+    ]
+
+
+def test_the_seed_minus_one_is_random(tiny):
+    assert len({text_of(tiny.call(CHAT, messages=HI, seed=-1, temperature=2, max_tokens=24)) for _ in range(3)}) > 1
+
+
+def test_fields_of_other_servers_are_applied_or_refused_unless_they_change_nothing(tiny):
+    text = text_of(tiny.call(CHAT, messages=HI, **GREEDY))
+    for name, defaults in (CONSTRAINTS | GENERATION).items():
+        assert refusal(tiny, CHAT, messages=HI, **{name: ["x"]}).param == name
+        for value in (*defaults, "", [], {"choice": None}):
+            requests.chat(Call({"messages": HI, name: value}), Header({}))
+    assert text_of(tiny.call(CHAT, messages=HI, min_tokens=0, tfs_z=1.0, n_predict=-1, unheard_of=1, **GREEDY)) == text
+    assert text_of(tiny.call(CHAT, messages=HI, do_sample=False, max_new_tokens=3)) == text[:3]
+    sampled = {"messages": HI, "seed": 1, "temperature": 2, "max_tokens": 24, "repeat_penalty": 3}
+    fields = [{}, {"typical_p": 0.1}, {"top_n_sigma": 0.01}, {"mirostat": 2}, {"repeat_last_n": -1}]
+    usual, *others = (text_of(tiny.call(CHAT, **sampled | one)) for one in fields)
+    assert usual not in others[:-1]
+
+
 def test_a_full_context_ends_the_response_and_a_longer_prompt_is_refused(tiny):
     found = tiny.call(COMPLETIONS, prompt="a" * 250, max_tokens=1000)
     assert (found["choices"][0]["finish_reason"], found["usage"]["total_tokens"]) == ("length", 256)
@@ -185,7 +254,7 @@ def test_a_full_context_ends_the_response_and_a_longer_prompt_is_refused(tiny):
 
 
 def test_seeds_repeat_and_choices_differ(tiny):
-    first, again = (tiny.call(CHAT, messages=HI, seed=-1, n=2, temperature=2, max_tokens=12) for _ in range(2))
+    first, again = (tiny.call(CHAT, messages=HI, seed=7, n=2, temperature=2, max_tokens=12) for _ in range(2))
     assert first["choices"] == again["choices"]
     assert first["choices"][0]["message"] != first["choices"][1]["message"]
     assert (first["usage"]["prompt_tokens"], first["usage"]["completion_tokens"]) == (HI_TOKENS, 24)
@@ -219,6 +288,32 @@ def test_a_schema_or_json_object_constrains_the_response(tiny):
     assert json.loads(text_of(tiny.call(CHAT, messages=HI, response_format={"type": "json_object"}, **closes))) == {}
 
 
+def formatted(schema):
+    return {"type": "json_schema", "json_schema": {"name": "x", "strict": True, "schema": schema}}
+
+
+@pytest.mark.parametrize("pattern", [r"^\d{3}-\d{4}$", r"^(?<a>[A-Z]\s|\.)\w{2,5}?$", r'^.\\[^a-z]"$', r"^a\d|^b\d"])
+def test_a_finished_response_matches_its_pattern(tiny, pattern):
+    schema = {"properties": {"a": {"$ref": "#/$defs/a"}}, "required": ["a"], "$defs": {"a": {"pattern": pattern}}}
+    eager = {str(token('"')): 100, str(token("}")): 50, str(token("{")): 50}  # it ends the string as soon as it may
+    found = tiny.call(CHAT, messages=HI, response_format=formatted(schema), logit_bias=eager, temperature=0)
+    assert re.search(pattern.replace("?<", "?P<"), json.loads(text_of(found))["a"])
+    assert not tiny.note
+
+
+def test_a_keyword_that_is_not_enforced_gets_a_note_on_each_route(tiny):
+    asked = {"response_format": formatted({"type": "array", "uniqueItems": True}), "max_tokens": 2}
+    first, *_ = tiny.call(CHAT, messages=HI, stream=True, **asked)
+    assert "uniqueItems" in first["note"]
+    assert tiny.note == first["note"] == tiny(["hi"], params=asked)[0]["note"]
+    for step in (None, "open"):
+        handler = partial(_predict_in_steps, tiny.child.model(), Options(asked))
+        call = (calls := Calls()).open(0, handler, {"kind": "json", "step": step}, b'["hi"]')
+        while call.ending is None:
+            calls.advance([call])
+        assert call.ending.note == first["note"]
+
+
 @pytest.mark.parametrize(
     ("fields", "told"),
     [
@@ -244,13 +339,12 @@ def test_what_is_invalid_or_not_implemented_is_refused(tiny, fields, told):
 
 
 def test_no_unknown_field_reaches_the_engine():
-    harmful = {"lora": [{"id": 0}], "id_slot": 0, "n_keep": 1, "image_data": [], "chat_template": "x", "n_predict": 9}
+    harmful = {"id_slot": 0, "n_keep": 1, "image_data": [{"data": "x"}], "response_fields": ["prompt"]}
     message = {"role": "user", "content": [{"type": "text", "text": "hi", "image_url": {"url": "x"}}], "file": "x"}
-    _, (body,) = requests.chat(Call({"messages": [message], "top_p": 0.5, **harmful}), Header({}))
+    _, (body,), _ = requests.chat(Call({"messages": [message], "top_p": 0.5, **harmful}), Header({}))
     assert json.loads(msgspec.json.encode(body)) == {
         "messages": HI,
         "top_p": 0.5,
-        "stop": [],
         "chat_template_kwargs": {},
     }
 
@@ -361,6 +455,13 @@ def test_the_rows_of_a_job_are_prompts_or_messages(tiny):
     assert (short["text"], number["prompt_tokens"]) == (text[:3], HI_TOKENS + 1)
     assert tiny("prompt\n1.50\n", "csv", params=GREEDY)[0]["prompt_tokens"] == HI_TOKENS + 2
     assert tiny(["hi"], params=GREEDY | {"system": "s"})[0]["prompt_tokens"] == HI_TOKENS + len("^system\ns$\n")
+
+
+def test_a_field_that_rows_do_not_take_gets_a_note(tiny):
+    tiny([{"prompt": "hi", "guided_choice": ["a"], "top_k": 1, "n": 1, "id": 3, "seed": 1}], params=GREEDY)
+    assert tiny.note.startswith("ignored the field guided_choice, top_k:")
+    tiny([{"regex": "hi", "seed": 1}], params=GREEDY)
+    assert not tiny.note
 
 
 def test_a_bad_row_fails_alone(tiny):

@@ -26,6 +26,7 @@ from idunno.runner.jobs.time_slicer import TimeSlicer
 from idunno.runner.requests import _predict_in_steps
 from idunno.runtimes.whisper import audio, handlers
 from idunno.runtimes.whisper.transcript import Word
+from idunno.runtimes.whisper.voices import Voice
 from idunno.runtimes.whisper.windows import TICK, TOKENS_MAX, WINDOW, Decoded, split
 from tests.support.python_models import serve, write  # noqa: F401
 from tests.support.samples.recordings import CODECS, RATE, recording, silence, tone
@@ -40,6 +41,7 @@ class Engine:
 
     def __init__(self):
         self.windows, self.decodes, self.turns, self.instead = [], [], None, {}
+        self.distort = list
 
     def tokens(self, text):
         return list(text.encode())
@@ -47,8 +49,9 @@ class Engine:
     def text(self, tokens):
         return "".join(" <a> --> b\n\n" if token == 9 else f" w{token}" for token in tokens if token < TIME)
 
-    def first_voice(self, samples):
-        return next(iter(np.flatnonzero(samples)[:1].tolist()), None)
+    def voices(self, samples):
+        edges = np.flatnonzero(np.diff(samples != 0, prepend=False, append=False))
+        return [Voice(*one) for one in edges.reshape(-1, 2).tolist()]
 
     def encode(self, samples, language, *, is_first):
         assert self.turns is None or self.turns.acquire(timeout=10)
@@ -60,6 +63,7 @@ class Engine:
             for level, run in itertools.groupby(np.rint(10 * samples[::TICK]).astype(int).tolist()):
                 start, at = at, at + len(list(run))
                 tokens += [TIME + start] * (level > 0) + [level, TIME + at] * (level > 0 and at * TICK < WINDOW)
+            tokens = self.distort(tokens)
             return Decoded(self.instead.get((temperature, timed), [t for t in tokens if timed or t < TIME]), -0.1, 0.0)
 
         def words(spans):
@@ -207,12 +211,50 @@ def test_each_word_of_a_long_recording_comes_once_at_its_time(whisper, engine):
     assert engine.windows == [1, 2, 4]  # none of silence
 
 
+def segments(whisper, *words):
+    found = whisper.call(TRANSCRIPTIONS, spoken(*words), response_format="verbose_json")
+    assert whisper.call(TRANSCRIPTIONS, spoken(*words))["text"] == found["text"]
+    return [(one["text"].strip(), one["start"], one["end"]) for one in found["segments"]]
+
+
+@pytest.mark.parametrize("pause", [2, 8, 20, 45])
+def test_no_segment_spans_a_long_pause(whisper, engine, pause):
+    engine.distort = lambda tokens: [TIME, *(one for one in tokens if one < TIME), TIME + 1499]  # the whole window
+    found = segments(whisper, (0, 4), (1, 1), (0, pause), (2, 9), (0, 6))
+    assert found == [("w1", 4, 5), ("w2", 5 + pause, 14 + pause)]
+
+
+@pytest.mark.parametrize("kept", [slice(3), slice(-3, None)])
+def test_a_voice_that_whisper_skips_is_decoded_again(whisper, engine, kept):
+    engine.distort = lambda tokens: tokens[kept]
+    assert segments(whisper, (1, 3), (0, 1), (2, 1), (0, 1), (3, 1)) == [("w1", 0, 3), ("w2", 4, 5), ("w3", 6, 7)]
+    assert not whisper.note
+
+
+def test_a_last_word_is_decoded_again_if_the_segment_before_it_is_only_stretched(whisper, engine):
+    engine.distort = lambda tokens: [TIME, next(one for one in tokens if one < TIME), TIME + 1499]
+    assert segments(whisper, (1, 3), (0, 1), (2, 1)) == [("w1", 0, 3), ("w2", 4, 5)]
+
+
+def test_a_voice_that_never_gets_a_text_is_reported(whisper, engine):
+    engine.distort = lambda tokens: [one for one in tokens if one != 2]
+    assert segments(whisper, (1, 3), (0, 1), (2, 1), (0, 1), (3, 1)) == [("w1", 0, 3), ("w3", 6, 7)]
+    assert whisper.note.endswith("no text at 4 s")
+
+
+def test_a_voice_is_kept_if_the_detector_misses_it_at_the_start_of_a_window(whisper, engine):
+    voices = engine.voices
+    engine.voices = lambda samples: [one for one in voices(samples) if one.start]
+    assert segments(whisper, (0, 1), (1, 1), (0, 3), (2, 1)) == [("w1", 1, 2), ("w2", 5, 6)]
+
+
 def test_the_formats(whisper):
     def written(name, file=SHORT):
         return whisper.call(TRANSCRIPTIONS, file, response_format=name)
 
     assert (written("json"), written("text")) == ({"text": "w1 w2"}, "w1 w2\n")
-    assert written("srt") == "1\n00:00:00,000 --> 00:00:01,000\nw1\n\n2\n00:00:01,000 --> 00:00:01,500\nw2\n\n"
+    cues = "1\n00:00:00,000 --> 00:00:07,000\nw1\n\n2\n00:00:07,000 --> 00:00:07,500\nw2\n\n"
+    assert written("srt", spoken((1, 7), (2, 0.5))) == cues
     assert written("vtt", spoken((9, 1))) == "WEBVTT\n\n00:00:00.000 --> 00:00:01.000\n&lt;a&gt; --&gt; b\n\n"
     assert written("srt", spoken((9, 1))).endswith(",000\n<a> → b\n\n")
 
@@ -224,10 +266,10 @@ def test_a_stream_has_each_segment_and_then_the_text(whisper):
 
 
 def test_the_fields_reach_the_engine(whisper, engine):
-    whisper.call(TRANSCRIPTIONS, SHORT)
+    whisper.call(TRANSCRIPTIONS, SHORT, translate="False", beam_size="1", task="transcribe", hotwords="")
     fields = {"language": "en-US", "prompt": "x" * 300 + "end", "temperature": "0.5", "user": "ignored"}
     assert whisper.call(TRANSCRIPTIONS, SHORT, response_format="verbose_json", **fields)["language"] == "en"
-    assert engine.decodes == [(b"", 0, False), (b"x" * 220 + b"end", 0.5, True)]
+    assert engine.decodes == [(b"", 0, False), (b"x" * 220 + b"end", 0.5, False)]
     assert "only the last 223 tokens" in whisper.note
 
 
@@ -257,6 +299,8 @@ def test_a_loop_is_sampled_again_and_a_text_that_may_be_cut_gets_timestamps(whis
         (SHORT, {"temperature": "nan"}, "temperature"),
         (SHORT, {"response_format": "diarized_json"}, "response_format"),
         (SHORT, {"timestamp_granularities": "word"}, "timestamp_granularities"),
+        (SHORT, {"translate": "true"}, "translate"),
+        (SHORT, {"hotwords": "idunno"}, "hotwords"),
         (SHORT, {"include": ["logprobs"]}, "include"),
         (SHORT, {"chunking_strategy[type]": "server_vad"}, "chunking_strategy"),
         (SHORT, {"stream": "true", "response_format": "srt"}, "stream"),

@@ -32,6 +32,7 @@ class Result(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     status: Annotated[int, msgspec.Meta(ge=400, le=599)] = 500
     code: str | None = None
     param: str | None = None
+    note: str = ""
 
 
 def is_blank(line: bytes) -> bool:
@@ -65,7 +66,8 @@ def response_line(request: str, result: Result) -> bytes:
     if result.error is not None:
         error = ApiError(result.error, result.status, code=result.code, param=result.param)
         status, body = result.status, msgspec.Raw(msgspec.json.encode(error_body(error)))
-    return _line(request, result.query, {"status_code": status, "request_id": request, "body": body}, None)
+    response = {"status_code": status, "request_id": request, "body": body}
+    return _line(request, result.query, response | ({"note": result.note} if result.note else {}), None)
 
 
 def unanswered_line(request: str, custom_id: str, code: str, message: str) -> bytes:

@@ -29,6 +29,7 @@ from idunno.base.errors import (
     Unavailable,
     from_code,
 )
+from idunno.base.text import join_notes
 from idunno.features.canary.core.pairs import Outcome, Pairs
 from idunno.gateway.applications.core import stage_rows
 from idunno.gateway.applications.core.plans import Plan, StageState, VariantState
@@ -154,7 +155,7 @@ class Run:
     """One request as it passes through the stages."""
 
     __slots__ = (
-        *("_requests", "_input", "_pending", "_max_age_s", "_note", "_parent", "_rows", "_shadows", "_stage"),
+        *("_requests", "_input", "_pending", "_max_age_s", "note", "_parent", "_rows", "_shadows", "_stage"),
         *("_timer", "_variants", "applications", "plan"),
     )
 
@@ -166,7 +167,7 @@ class Run:
         self._requests: list[_StageRequest] = []
         self._shadows: list[_Shadow] = []
         self._variants: list[str] = []
-        self._note = ""
+        self.note = ""
         self._timer: Timer | None = None
 
     def begin(self) -> None:
@@ -220,7 +221,7 @@ class Run:
     def on_done(self, request: _StageRequest, response: Outputs) -> None:
         if self._parent.finished:
             return
-        self._note = self._note or response.note
+        self.note = join_notes(self.note, response.note)
         self._variants.append(f"{request.model}@{response.version}")
         self._pending -= 1
         if self._pending:
@@ -238,7 +239,7 @@ class Run:
             self._begin_stage(values)
         else:
             variants = tuple(self._variants)
-            self._end(ApplicationResponse(response.version, tuple(values), response.tensors, self._note, variants))
+            self._end(ApplicationResponse(response.version, tuple(values), response.tensors, self.note, variants))
 
     def on_failed(self, request: _StageRequest, error: IdunnoError) -> None:
         if self._parent.finished:

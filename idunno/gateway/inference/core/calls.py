@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, cast
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
+from idunno.base.text import join_notes
 from idunno.gateway.inference.core.request import (
     DEADLINE_S,
     Backend,
@@ -85,6 +86,7 @@ class OpenCall:
         self._calls, self.request, self.body, self._version = calls, request, request.content, version
         self.timeout_s = timeout_s
         self.id = self.events = self._attempts = 0
+        self.note = ""  # on a wait for the model to load
         self.paused_at: float | None = None
         self._opening: StepRequest | None = None
         self._poller: Poller | None = None
@@ -125,8 +127,9 @@ class OpenCall:
             progress = _progress_in(outputs).get(self.id)
         except IdunnoError as error:
             return self.fail(error)
+        self.note = join_notes(self.note, outputs.note)
         if progress is not None:
-            self.on_progress(progress, outputs.version, outputs.note)
+            self.on_progress(progress, outputs.version)
         if progress is None or progress.ending is None:
             key = step.model, outputs.version, Pin(step.trip.worker, step.trip.process)
             (self._calls.pollers.get(key) or Poller(self._calls, key, self)).add(self)
@@ -136,7 +139,7 @@ class OpenCall:
         self._opening = None
         self.fail(error)
 
-    def on_progress(self, progress: Progress, version: int, note: str = "") -> None:
+    def on_progress(self, progress: Progress, version: int) -> None:
         for event in progress.events:
             self.events += 1
             if not self.request.finished and not self.request.chunk(bytes(event)):
@@ -148,7 +151,7 @@ class OpenCall:
         elif (failure := ending.failure) is not None:
             self.fail(ApiError(failure.message, failure.status, code=failure.code, param=failure.param))
         else:
-            self._end(Answered(version, note="; ".join(filter(None, (ending.note, note))), ending=ending))
+            self._end(Answered(version, note=join_notes(ending.note, self.note), ending=ending))
 
     def _end(self, answered: Answered) -> None:
         self._deliver(answered)

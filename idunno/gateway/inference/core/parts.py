@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError, ModelFailed, TooLarge
+from idunno.base.text import join_notes
 from idunno.gateway.inference.core.request import RESPONSE_BYTES_MAX, InferenceRequest, Outputs, PackedRows, Tensor
 
 TOO_LARGE_HINT: Final = "send fewer rows, or run a batch job with `idunno infer`"
@@ -96,7 +97,7 @@ def _split_rows(content: PackedRows, rows: int) -> Iterator[PackedRows]:
 def _merge_outputs(results: Sequence[Outputs]) -> Outputs:
     values = tuple(value for outputs in results for value in outputs.values)
     tensors = tuple(map(_concatenate, zip(*(outputs.tensors for outputs in results), strict=True)))
-    note = next((outputs.note for outputs in results if outputs.note), "")
+    note = join_notes(*(outputs.note for outputs in results))
     return Outputs(results[0].version, values, tensors, note)
 
 

@@ -67,7 +67,7 @@ class Stream:
         self._pin: Pin | None = None
         self._pending: StepRequest | None = None
         self._timer: Timer | None = None
-        self._note = ""
+        self.note = ""
         self.chunks = 0
 
     @property
@@ -97,7 +97,7 @@ class Stream:
             self.request.failed(error)
 
     def on_step_done(self, step: StepRequest, outputs: Outputs) -> None:
-        request, self._pending, self._note = self.request, None, self._note or outputs.note
+        request, self._pending, self.note = self.request, None, self.note or outputs.note
         assert step.trip is not None
         is_open = isinstance(outputs, Chunk) and bool(outputs.values)
         self._pin, self._version = Pin(step.trip.worker, step.trip.process) if is_open else None, outputs.version
@@ -106,7 +106,7 @@ class Stream:
             self.cancel()
         elif not is_open:
             self._end()
-            request.done(Chunk(outputs.version, note=self._note) if isinstance(outputs, Chunk) else outputs)
+            request.done(Chunk(outputs.version, note=self.note) if isinstance(outputs, Chunk) else outputs)
         else:
             self.chunks += 1
             if request.chunk(outputs.values[0]):

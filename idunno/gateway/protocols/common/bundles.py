@@ -27,6 +27,7 @@ from idunno.gateway.http.request import JSON, Request, Siblings
 from idunno.gateway.inference.core.packing import STRUCT_CODES, Packer
 from idunno.gateway.inference.core.request import Outputs, PackedRows, Tensor
 from idunno.gateway.inference.service import CROWDING, ClientRequest
+from idunno.gateway.protocols.common.notes import set_note
 
 if TYPE_CHECKING:
     from idunno.gateway.protocols.common.predictions import HttpPrediction
@@ -147,6 +148,8 @@ class Bundle(ClientRequest):
         history, now, model, version = service.history, service.clock(), self.model, outputs.version
         numbers = range(history.number + 1, history.number + 1 + self.count)
         history.number, header, user = numbers[-1], history.header, requests[0].user
+        for request in requests if self._leader.note else ():
+            set_note(request, self._leader.note)
         for number, request, body in zip(numbers, requests, bodies, strict=True):
             request.id_header = header % number
             request.connection.respond(request, 200, body, JSON, b"")
@@ -216,13 +219,13 @@ class _Recorder(Request):
 def _responses(leader: HttpPrediction, outputs: Outputs, count: int) -> list[bytes] | None:
     """The body for each of the `count` rows. None: they differ in more than their values."""
     if leader.values:
-        parts = _record(leader, Outputs(outputs.version, (_VALUE,))).split(_VALUE)
+        parts = _record(leader, Outputs(outputs.version, (_VALUE,), (), leader.note)).split(_VALUE)
         return (
             [value.join(parts) for value in outputs.values] if (len(parts), len(outputs.values)) == (2, count) else None
         )
     if not all(one.type in STRUCT_CODES and one.shape[0] == count and one.data for one in outputs.tensors):
         return None
-    body = _record(leader, Outputs(outputs.version, (), _row(outputs.tensors, 0)))
+    body = _record(leader, Outputs(outputs.version, (), _row(outputs.tensors, 0), leader.note))
     if not body or (len(body) >= COMPRESSED_BYTES_MIN and b"accept-encoding" in leader.request.headers):
         return None
     by_name = {one.name: one for one in outputs.tensors}

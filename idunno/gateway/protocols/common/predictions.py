@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from idunno.base.errors import IdunnoError, NotReady
+from msgspec.structs import replace
+
+from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
+from idunno.base.text import join_notes
 from idunno.features.tracing.core.propagation import from_headers
 from idunno.gateway.http.request import Handler, Request
 from idunno.gateway.inference.core.cache import max_age
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bundles import open_bundle
+from idunno.gateway.protocols.common.notes import set_note
 from idunno.scheduler.api.calls import Streaming
 
 POLL_S: Final = 0.01
@@ -19,12 +23,15 @@ POLL_S: Final = 0.01
 _CACHE: Final = b"cache-control"
 KEY: Final = b"idempotency-key"
 PREFER: Final = b"prefer"
+EVENT_STREAM: Final = b"text/event-stream"
+UNBUFFERED: Final = b"cache-control: no-store\r\nx-accel-buffering: no\r\n"
+"""Proxies such as nginx would hold the events back."""
 
 
 class HttpPrediction(ClientRequest):
     """A protocol subclasses this, and implements `write`."""
 
-    __slots__ = ("request",)
+    __slots__ = ("note", "request")
 
     def __init__(
         self,
@@ -38,6 +45,7 @@ class HttpPrediction(ClientRequest):
         self.request, connection = request, request.connection
         caller, traceparent = request.user or connection.client, from_headers(request.headers)
         began = request.began
+        self.note = ""  # the gateway's own, on ignored parameters
         ClientRequest.__init__(
             self, service, endpoint, content, connection, caller, began, traceparent, version, values
         )
@@ -60,7 +68,24 @@ class HttpPrediction(ClientRequest):
 
     def respond(self, outputs: Outputs) -> None:
         self.request.id_header = self.service.history.header % self.number
+        if self.note:
+            outputs = replace(outputs, note=join_notes(outputs.note, self.note))
+        if outputs.note:
+            set_note(self.request, outputs.note)
         self.write(outputs)
+
+    def begin_events(self, note: str = "") -> bool:
+        """Send the headers of server-sent events, with the notes that are known by now. Returns
+        whether the client is still there."""
+        self.request.id_header = self.service.history.header % self.number
+        of_operation = "" if self.operation is None else self.operation.note
+        set_note(self.request, join_notes(note, of_operation, self.note))
+        try:
+            self.request.begin_stream(EVENT_STREAM, UNBUFFERED)
+        except InvalidArgument as error:
+            self.cancel()
+            self.request.refuse(error)
+        return not self.request.is_over
 
     def refuse(self, error: IdunnoError) -> None:
         if self.number:
@@ -68,7 +93,7 @@ class HttpPrediction(ClientRequest):
         self.request.refuse(error)
 
     def write(self, outputs: Outputs, /) -> None:
-        """Send the response in the protocol's format."""
+        """Send the response in the protocol's format. `outputs` has all notes."""
         raise NotImplementedError
 
 

@@ -10,18 +10,18 @@ import re
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
-from urllib.parse import quote
 
 from idunno.base.errors import Exhausted, IdunnoError, InternalError
+from idunno.base.text import join_notes
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.request import Outputs
+from idunno.gateway.protocols.common.notes import set_note
 
 CSV: Final = b"text/csv"
 CSV_TYPE: Final = b"text/csv; charset=utf-8"
 WAITING_BYTES_MAX: Final = 256 * 1024 * 1024
 """Of the outputs that wait for the thread."""
-NOTE_CHARACTERS_MAX: Final = 1_000
 _RANGE: Final = re.compile(rb"([\w*.+-]+/[\w*.+-]+)([^,]*)")
 _WEIGHT: Final = re.compile(rb";\s*q=([01](?:\.\d*)?)")
 
@@ -58,8 +58,7 @@ def respond_csv(request: Request, outputs: Outputs, labels: Sequence[str]) -> No
         if isinstance(outputs, ApplicationResponse) and outputs.default:
             notes.insert(0, f"this is the default: {outputs.default}")
         headers = b"vary: accept\r\nidunno-model-version: %d\r\n" % outputs.version
-        if note := "; ".join(filter(None, [outputs.note, *notes]))[:NOTE_CHARACTERS_MAX]:
-            headers += b"idunno-note: %b\r\n" % quote(note, safe=" ,:;'\"()[]=/").encode()
+        set_note(request, join_notes(outputs.note, *notes))
         request.respond(content, kind=CSV_TYPE, headers=headers)
 
     work = asyncio.get_running_loop().run_in_executor(_thread, _csv, outputs.values, labels)

@@ -86,7 +86,7 @@ class _Prediction(TensorPrediction):
         for tensor, _ in writer.tensors(self._parsed, outputs):
             message.outputs.add(name=tensor.name, datatype=datatype(tensor.type), shape=tensor.shape)
             message.raw_output_contents.append(raw_bytes(tensor))
-        if warning := writer.warning(self._parsed, self.note(outputs)):
+        if warning := writer.warning(self._parsed, outputs.note):
             message.parameters.add(key="warning", value={"string_param": warning})
         self.request.respond(message.SerializeToString())
 

@@ -8,17 +8,15 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
-from urllib.parse import quote
 
 import msgspec
 
 from idunno.base.errors import IdunnoError, ModelFailed, NotReady
-from idunno.base.text import NOTE_CHARACTERS_MAX
 from idunno.gateway.http.request import JSON, TEXT, Request, error_headers
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core import parameters
 from idunno.gateway.inference.core.request import Body, Outputs, PackedRows
-from idunno.gateway.inference.parameters import joined, of_query, signature_and_names
+from idunno.gateway.inference.parameters import of_query, signature_and_names
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bodies import content_of
 from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, check_serves, wait_for_signature
@@ -114,8 +112,7 @@ def _is_mlflow(signature: Signature) -> bool:
 
 
 class _OfRows(HttpPrediction):
-    __slots__ = ("note",)
-    note: str
+    __slots__ = ()
 
     def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
         content, self.note = content_of(self.service, self.request, endpoint)
@@ -131,8 +128,7 @@ class _OfRows(HttpPrediction):
             body = self.body(outputs)
         except (msgspec.MsgspecError, LookupError) as error:
             return self.refuse(ModelFailed(f"the outputs of {self.model} do not match its signature: {error}"))
-        note = quote(joined(outputs.note, self.note)[:NOTE_CHARACTERS_MAX], safe=" ,:;")
-        return self.request.respond(body, headers=b"idunno-note: %b\r\n" % note.encode() if note else b"")
+        return self.request.respond(body)
 
     def body(self, outputs: Outputs) -> bytes:
         signature = self.endpoint.route.signature

@@ -14,18 +14,22 @@ from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Chunk, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.labels import labels_of
-from idunno.gateway.inference.parameters import joined, takes_none
+from idunno.gateway.inference.parameters import takes_none
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
 from idunno.gateway.protocols.common.bodies import content_of, likely_mistake
-from idunno.gateway.protocols.common.predictions import KEY, PREFER, HttpPrediction, check_ready, wait_for_signature
+from idunno.gateway.protocols.common.predictions import (
+    EVENT_STREAM,
+    KEY,
+    PREFER,
+    HttpPrediction,
+    check_ready,
+    wait_for_signature,
+)
 from idunno.gateway.protocols.common.tables import CSV, prefers_csv, respond_csv
 from idunno.models.signature import batching_reason, call_timeout_s
 from idunno.wire.calls import Role
 
-EVENT_STREAM: Final = b"text/event-stream"
-UNBUFFERED: Final = b"cache-control: no-store\r\nx-accel-buffering: no\r\n"
-"""Proxies such as nginx would hold the events back."""
 _refuses: Final = re.compile(rb"text/event-stream\s*;\s*q=0(\.0*)?\s*(,|$)").search
 _QUORUM: Final = re.compile(rb"[?&]quorum(=1|=true)?(&|$)")
 _VERSION: Final = re.compile(rb"[?&]version=")
@@ -136,12 +140,9 @@ class NativeRoutes:
 
 
 class _Values(HttpPrediction):
-    __slots__ = ("note",)
-    note: str
+    __slots__ = ()
 
     def write(self, outputs: Outputs) -> None:
-        if self.note:
-            outputs = msgspec.structs.replace(outputs, note=joined(outputs.note, self.note))
         if CSV in (accept := self.request.headers.get(b"accept", b"")) and prefers_csv(accept):
             respond_csv(self.request, outputs, labels_of(self.service, self.model, outputs))
             return
@@ -180,7 +181,7 @@ class _Events(_Values):
             self.submit()
 
     def send_chunk(self, value: bytes) -> bool:
-        if not self._chunks and not self._send_headers():
+        if not self._chunks and not self.begin_events():
             return False
         self._chunks += 1
         return self.request.stream(b"data: %b\n\n" % value)
@@ -188,25 +189,15 @@ class _Events(_Values):
     def write(self, outputs: Outputs) -> None:
         if not isinstance(outputs, Chunk):
             super().write(outputs)
-        elif self._chunks or self._send_headers():
+        elif self._chunks or self.begin_events(outputs.note):
             summary = {"model": self.model, "version": outputs.version, "chunks": self._chunks}
-            note = joined(outputs.note, self.note)
-            self._end(b"done", summary | ({"note": note} if note else {}))
+            self._end(b"done", summary | ({"note": outputs.note} if outputs.note else {}))
 
     def refuse(self, error: IdunnoError) -> None:
         if self._chunks:
             self._end(b"error", {"error": str(error), "code": error.code})
         else:
             super().refuse(error)
-
-    def _send_headers(self) -> bool:
-        self.request.id_header = self.service.history.header % self.number
-        try:
-            self.request.begin_stream(EVENT_STREAM, UNBUFFERED)
-        except InvalidArgument as error:
-            self.cancel()
-            self.request.refuse(error)
-        return not self.request.is_over
 
     def _end(self, event: bytes, data: object) -> None:
         self.request.stream(b"event: %b\ndata: %b\n\n" % (event, msgspec.json.encode(data)))

@@ -26,10 +26,9 @@ from idunno.gateway.inference.core.request import (
     ModelRoute,
     Outputs,
     PackedRows,
-    Relayed,
     parts_of,
 )
-from idunno.gateway.inference.parameters import joined, of_query, signature_and_names
+from idunno.gateway.inference.parameters import of_query, signature_and_names
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, check_serves, wait_for_signature
 from idunno.gateway.protocols.oip.core import requests as oip
@@ -195,7 +194,7 @@ class _IndexRequest(msgspec.Struct):
 
 
 class TensorPrediction(HttpPrediction):
-    __slots__ = ("_note", "_parsed", "json_size", "stated_version")
+    __slots__ = ("_parsed", "json_size", "stated_version")
     json_size: int | None
     stated_version: str
 
@@ -211,7 +210,7 @@ class TensorPrediction(HttpPrediction):
             if not reader.is_quick(body, json_size):
                 return None if self.content is _UNREAD else super().repack(endpoint)
         self._parsed, content = reader.read(body, json_size)
-        self._note = ""
+        self.note = ""
         if self._parsed.parameters is None and b"?" not in self.request.target:
             return content
         return self._apply_parameters(endpoint, content)
@@ -236,17 +235,11 @@ class TensorPrediction(HttpPrediction):
         if b"?" in target:
             check_once(offered, query := of_query(target))
             offered |= query
-        self._note = ""
+        self.note = ""
         if offered:
             _, declared = signature_and_names(self.service, endpoint)
-            content, self._note = attach(content, offered, declared)
+            content, self.note = attach(content, offered, declared)
         return content
-
-    def note(self, outputs: Outputs) -> str:
-        """On ignored parameters. The model's process may have found more of them."""
-        if outputs.note and not isinstance(self.content, Relayed) and self.content.options:
-            return joined(self._note, outputs.note)
-        return self._note
 
     def write(self, outputs: Outputs) -> None:
         try:
@@ -260,7 +253,7 @@ class TensorPrediction(HttpPrediction):
 
     def send(self, writer: Writer, outputs: Outputs) -> None:
         """Raises IdunnoError."""
-        body, json_size = writer.write(self._parsed, outputs, self.note(outputs), self.stated_version)
+        body, json_size = writer.write(self._parsed, outputs, self.stated_version)
         if json_size is None:
             if len(body) < encodings.COMPRESSED_BYTES_MIN:
                 return self.request.respond(body)

@@ -10,12 +10,10 @@ import re
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
-from urllib.parse import quote
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, NotFound, NotReady
-from idunno.base.text import NOTE_CHARACTERS_MAX
+from idunno.base.errors import Conflict, IdunnoError, NotFound, NotReady
 from idunno.gateway.http import forms
 from idunno.gateway.http.request import JSON, TEXT, Request
 from idunno.gateway.http.router import HttpRoute
@@ -23,7 +21,6 @@ from idunno.gateway.inference.core.calls import Answered
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import HttpPrediction, wait_for_signature
-from idunno.gateway.protocols.native.routes import EVENT_STREAM, UNBUFFERED
 from idunno.ipc.calls import Opening, encode
 from idunno.models import options
 from idunno.models.openai import ENDPOINTS, RERANK, TRANSCRIPTIONS, ApiError, error_body, model_not_found
@@ -35,6 +32,10 @@ _HALF_PAIR: Final = re.compile(rb"\\u[dD][89abAB]\w\w(?!\\u[dD][c-fC-F])")
 
 class _Named(msgspec.Struct):
     model: str
+
+
+class _Noted(msgspec.Struct):
+    note: str = ""
 
 
 _read_name: Final = msgspec.json.Decoder(_Named).decode
@@ -147,20 +148,21 @@ def _form(request: Request) -> Opening:
     return Opening(msgspec.json.encode({name.removesuffix("[]"): value for name, value in body.items()}), files[0])
 
 
+def _note_in(event: bytes) -> str:
+    try:
+        return msgspec.json.decode(event, type=_Noted).note
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # [DONE], or a server's own field
+        return ""
+
+
 class _Call(HttpPrediction):
     __slots__ = ("is_streaming",)
     is_streaming: bool
 
     def send_chunk(self, value: bytes) -> bool:
-        if not self.is_streaming:
-            self.request.id_header = self.service.history.header % self.number
-            try:
-                self.request.begin_stream(EVENT_STREAM, UNBUFFERED)
-            except InvalidArgument as error:
-                self.cancel()
-                self.request.refuse(error)
-                return False
-            self.is_streaming = True
+        if not self.is_streaming and not self.begin_events(_note_in(value)):
+            return False
+        self.is_streaming = True
         return self.request.stream(b"data: %b\n\n" % value)
 
     def write(self, outputs: Outputs) -> None:
@@ -169,8 +171,6 @@ class _Call(HttpPrediction):
         if self.is_streaming or not (ending.json or ending.text is not None):
             return self._end(b"[DONE]")
         headers = b"idunno-version: %d\r\n" % outputs.version
-        if outputs.note:
-            headers += b"idunno-note: %b\r\n" % quote(outputs.note[:NOTE_CHARACTERS_MAX], safe=" ,:;").encode()
         body, kind = (bytes(ending.json), JSON) if ending.text is None else (ending.text.encode(), TEXT)
         return self.request.respond(body, 200, kind, headers)
 

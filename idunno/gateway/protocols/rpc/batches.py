@@ -13,10 +13,11 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, NotReady
+from idunno.base.text import join_notes
 from idunno.features.streams.api import Input, Outcome
 from idunno.gateway.control.messages import RpcRequest
 from idunno.gateway.inference.core.request import Body, Outputs, PackedRows
-from idunno.gateway.inference.parameters import attach, joined, signature_and_names
+from idunno.gateway.inference.parameters import attach, signature_and_names
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bodies import plain_body
 from idunno.gateway.protocols.native.routes import json_response
@@ -116,7 +117,7 @@ class _Request(ClientRequest):
 
     def respond(self, outputs: Outputs) -> None:
         if self._note:
-            outputs = msgspec.structs.replace(outputs, note=joined(outputs.note, self._note))
+            outputs = msgspec.structs.replace(outputs, note=join_notes(outputs.note, self._note))
         self._batch.end(self, Outcome(json_response(self.endpoint, outputs)))
 
     def refuse(self, error: IdunnoError) -> None:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from idunno.base.errors import IdunnoError
+from idunno.base.text import join_notes
 from idunno.features.tracing.core.propagation import checked
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.labels import labels_of
-from idunno.gateway.inference.parameters import attach, joined
+from idunno.gateway.inference.parameters import attach
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
 from idunno.gateway.protocols.rpc.batches import RequestBatch
 from idunno.ipc.calls import Opening, encode
@@ -102,7 +103,7 @@ class _RpcPrediction(ClientRequest):
         )
         request_id = self.service.history.request_id(self.number) if self.number else ""
         rows, labels = len(outputs.values), labels_of(self.service, self.model, outputs)
-        note = joined(outputs.note, self.note)
+        note = join_notes(outputs.note, self.note)
         summary = Prediction(
             self.model, outputs.version, rows, note, list(variants), default, request_id, labels=labels
         )

@@ -83,7 +83,10 @@ def _predict(request: Request, service: InferenceService, model: str, version: s
         if not number:
             raise NoVersion(f"model {model} serves version {_names(endpoint.route)[0]}, not {version[:40]}")
         endpoint = service.endpoint(model, number)
-    return _Prediction(service, request, endpoint, content_of(service, request, endpoint)[0], number).submit()
+    content, note = content_of(service, request, endpoint)
+    prediction = _Prediction(service, request, endpoint, content, number)
+    prediction.note = note
+    return prediction.submit()
 
 
 def _names(route: ModelRoute) -> tuple[str, ...]:
@@ -97,7 +100,8 @@ class _Prediction(HttpPrediction):
     __slots__ = ()
 
     def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
-        return content_of(self.service, self.request, endpoint)[0]
+        content, self.note = content_of(self.service, self.request, endpoint)
+        return content
 
     def write(self, outputs: Outputs) -> None:
         output = outputs.values[0] if len(outputs.values) == 1 else b"[%b]" % b",".join(outputs.values)

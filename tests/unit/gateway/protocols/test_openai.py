@@ -108,6 +108,16 @@ async def test_a_short_request_takes_one_step(api):
     assert not api.process
 
 
+@pytest.mark.parametrize("steps", [[Reply({"a": 1}, note="of=model")], [{"note": "of=model"}, Reply()]])
+async def test_the_note_of_the_first_step_is_kept_for_a_response_and_for_a_stream(api, steps):
+    client = api.post()
+    (step,) = api.pending()
+    finish(step, msgspec.structs.replace(api.serve_step(step), note="it waited"))
+    api.feed(*steps)
+    api.serve()
+    assert b"\r\nidunno-note: of=model; it waited\r\n" in client.transport.written
+
+
 async def test_one_poll_carries_all_streams_of_a_process(api):
     first, second = api.post(user="a"), api.post(user="b")
     api.serve()

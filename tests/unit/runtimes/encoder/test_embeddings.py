@@ -112,6 +112,14 @@ def test_a_dense_module(serve, tmp_path):
     close(serve(encoders.write_json(folder, dense))(["a cat"]), [unit(np.tanh(weight @ hidden("a cat").mean(0) + 1))])
 
 
+def test_fields_that_change_nothing_are_accepted(serve, tmp_path):
+    model = serve(encoders.embedding_model(tmp_path / "given"))
+    neutral = {"task": "", "prompt_name": "", "truncate": "END", "truncation": True, "normalized": True, "user": "x"}
+    close(vectors(model, input=LONG, truncate_prompt_tokens=-1, **neutral), vectors(model, input=LONG))
+    close(vectors(model, input="cat", truncate=False), vectors(model, input="cat", input_type="query"))
+    assert model.note.startswith("input_type has no effect")
+
+
 def test_prompts(serve, tmp_path):
     prompts = {"prompts": {"query": "a query ", "passage": "passage "}, "default_prompt_name": "passage"}
     pooling = {"pooling_mode": "mean", "include_prompt": False}
@@ -123,6 +131,9 @@ def test_prompts(serve, tmp_path):
     close(vectors(model, input="cat", prompt_name="query"), query)
     close(vectors(model, input="cat", input_type="search_query"), query)
     close(vectors(model, input="cat", input_type="document"), passage)
+    assert not model.note
+    close(vectors(model, input="cat", prompt="a query ", input_type="document"), query)
+    assert "input_type" in model.note
     model(["cat " * 29], params={"prompt_name": "query"})
     assert model.note.startswith("the input was truncated")
     with pytest.raises(ValueError, match="no prompt 'other'"):
@@ -147,6 +158,10 @@ def test_bad_requests_are_refused(serve, folder):
         ({"input": "a", "dimensions": 0}, "dimensions"),
         ({"input": "a", "encoding_format": "int8"}, "encoding_format"),
         ({"input": "a", "prompt_name": "query"}, "it has none"),
+        *(({"input": "a", name: "query: "}, name) for name in ("instruction", "prefix", "task", "output_dtype")),
+        *(({"input": LONG, "truncate": value}, "truncate does not allow") for value in (False, "NONE", "START")),
+        ({"input": "a", "truncate_prompt_tokens": 5}, "at least the model's limit"),
+        ({"input": "a", "normalize": False}, "normalize"),
         ({"input": "a", "input_type": "image"}, "input_type is one of"),
     ]:
         with pytest.raises(ApiError, match=message) as refused:

@@ -35,6 +35,11 @@ def test_the_fields_of_rerank(serve, tmp_path):
     (best,) = model.call("rerank", **asked, top_n=1, return_documents=False, rank_fields=["text"])["results"]
     assert best.keys() == {"index", "relevance_score"}
     assert model.call("rerank", query="a", documents=[])["results"] == []
+    results = model.call("rerank", **asked)["results"]
+    assert model.call("rerank", **asked, max_tokens_per_doc=4096, top_k=2)["results"] == results[:2]
+    for name, value in {"truncation": False, "instruction": "Rank them"}.items():
+        with pytest.raises(ApiError, match=name):
+            model.call("rerank", **asked | {name: value})
     for name, value in {"top_n": 0, "documents": [{"image": "x"}], "max_tokens_per_doc": 9, "query": None}.items():
         with pytest.raises(ApiError, match=name):
             model.call("rerank", **asked | {name: value})

@@ -17,11 +17,11 @@ STACK = [
 EMBEDDER = {"modules.json": STACK, "1/config.json": {"pooling_mode_cls_token": True}}
 
 
-def selected(files=(), task="", quantize="", options=(), **config):
+def selected(files=(), task="", quantize="", options=(), tag="", **config):
     """A file whose content is None is left out. Weights cannot be read."""
     given = {"config.json": BERT | config, "tokenizer.json": ..., "model.safetensors": ..., **dict(files)}
     sizes = {name: 1 for name, content in given.items() if content is not None}
-    repository = Repository("hf:a/b", sizes, lambda name: json.dumps(given[name]).encode())
+    repository = Repository("hf:a/b", sizes, lambda name: json.dumps(given[name]).encode(), tag)
     return select(repository, Choices(task, quantize, dict(options)))
 
 
@@ -62,6 +62,10 @@ def test_the_files_decide_the_task_unless_the_user_does(given, task, activation)
     "given",
     [
         {"architectures": ["LlamaForCausalLM"], "model_type": "llama"},
+        {"architectures": None, "model_type": "style_text_to_speech_2"},
+        {"architectures": None, "model_type": "style_text_to_speech_2", "options": {"pooling": "mean"}},
+        {"architectures": ["MarianMTModel"], "model_type": "marian", "d_model": 512},
+        {"model_type": "vits", "hidden_size": 192, "tag": "text-to-speech", "options": {"pooling": "mean"}},
         {"files": {"preprocessor_config.json": {}}},
         {"files": {"tokenizer.json": None}},
         {"files": {"model.safetensors": None, "model.gguf": ...}},
@@ -76,6 +80,8 @@ def test_models_of_other_kinds_are_left_to_them(given):
     ("given", "message"),
     [
         ({}, "--option pooling=mean"),
+        ({"model_type": "unheard", "hidden_size": 8, "tag": "sentence-similarity"}, "--option pooling=mean"),
+        ({"model_type": "unheard", "hidden_size": 8, "options": {"pooling": "mean"}}, "unsupported architecture"),
         ({"options": {"pooling": "median"}}, "pooling is one of cls, max"),
         ({"files": EMBEDDER, "options": {"pooling": "mean"}}, "omit the option pooling"),
         ({"files": EMBEDDER, "options": {"pairs": "true"}}, "no option"),

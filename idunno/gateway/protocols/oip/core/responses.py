@@ -59,11 +59,9 @@ class Writer:
         )
         self._heads: dict[tuple[str, str, tuple[int, ...]], tuple[bytes, Callable[[bytes], object]]] = {}
 
-    def write(
-        self, request: ParsedRequest, outputs: Outputs, note: str = "", version: str = ""
-    ) -> tuple[bytes, int | None]:
-        """The body, and how much of it is JSON if tensors follow. `note`: on ignored parameters.
-        `version`: as the request has named it, if not by its number. Raises InvalidArgument."""
+    def write(self, request: ParsedRequest, outputs: Outputs, version: str = "") -> tuple[bytes, int | None]:
+        """The body, and how much of it is JSON if tensors follow. `version`: as the request has
+        named it, if not by its number. Raises InvalidArgument."""
         if self._whole_of:
             return _response(self._whole_of, outputs, version or str(outputs.version)), None
         listed, parts = [], []
@@ -77,7 +75,7 @@ class Writer:
                     head += b'"parameters":{"content_type":"%b"},' % (b"np" if tensor.type in ITEM_CODES else b"str")
                 listed.append(b'%b"data":%b}' % (head, _encode(items(tensor.data))))
         id_ = b"" if request.id is None else b'"id":%b,' % _encode(request.id)
-        if (request.parameters or note) and (warning := self.warning(request, note)):
+        if (request.parameters or outputs.note) and (warning := self.warning(request, outputs.note)):
             id_ += b'"parameters":%b,' % _encode({"warning": warning})
         named = _encode(version) if version else b'"%d"' % outputs.version
         json = b'%b%b,%b"outputs":[%b]}' % (self._start, named, id_, b",".join(listed))
