@@ -205,13 +205,18 @@ async def test_requests_go_before_the_chunks_of_a_task(tmp_path: Path) -> None:
 
 async def test_requests_are_answered_while_a_large_input_is_counted(tmp_path: Path) -> None:
     async with opened(tmp_path, add_one(tmp_path / "m")) as (runner, asker):
-        (tmp_path / "in.csv").write_bytes(b"1,2\n" * 3_000_000)
-        counting = asyncio.create_task(runner.count(str(tmp_path / "in.csv"), "csv", timeout_s=LIMIT_S, rules="2"))
-        for _ in range(10):
-            _, content = await asker.rows([np.ones((1, 2), np.float32)], [1])
-            assert values(content) == [[2, 2]]
-        assert not counting.done()
-        assert (await counting).queries == 3_000_000
+        (path := tmp_path / "in.csv").write_bytes(b"1,2\n" * 3_000_000)
+        # The count goes on while this process stalls, and may then end first. If it blocked
+        # requests, it would end first each time.
+        async with asyncio.timeout(60):
+            is_counted_first = True
+            while is_counted_first:
+                counting = asyncio.create_task(runner.count(str(path), "csv", timeout_s=LIMIT_S, rules="2"))
+                for _ in range(10):
+                    _, content = await asker.rows([np.ones((1, 2), np.float32)], [1])
+                    assert values(content) == [[2, 2]]
+                is_counted_first = counting.done()
+                assert (await counting).queries == 3_000_000
 
 
 async def test_only_tasks_settle_whether_rows_run_together(tmp_path: Path) -> None:

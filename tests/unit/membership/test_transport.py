@@ -1,5 +1,5 @@
-# The detector on real sockets of the loopback, with short
-# times.
+# The detector on real sockets of the loopback, with short times. At these times a stall looks like
+# a dead member, so the tests use the virtual clock, unless they wait for a name lookup in a thread.
 from __future__ import annotations
 
 import asyncio
@@ -103,6 +103,7 @@ async def ring(size: int, host: str = "127.0.0.1", listen: str = "127.0.0.1") ->
             await node.stop()
 
 
+@pytest.mark.virtual_time
 async def test_a_silent_member_is_failed_and_a_stopped_one_is_stopped() -> None:
     async with ring(4) as nodes:
         seen: list[Changed] = []
@@ -117,6 +118,7 @@ async def test_a_silent_member_is_failed_and_a_stopped_one_is_stopped() -> None:
         assert abs(seen[0].member.since_ms - 1_700_000_000_000) < 10_000  # the wall clock's, not the loop's
 
 
+@pytest.mark.virtual_time
 async def test_a_restarted_member_is_known_by_its_boot() -> None:
     async with ring(3) as nodes:
         old = nodes[2]
@@ -158,6 +160,7 @@ async def test_who_listens_at_all_addresses_talks_over_both_families(host: str) 
         await until(lambda: nodes[0].counters["received"] > 3)
 
 
+@pytest.mark.virtual_time
 async def test_what_does_not_open_decode_or_fit_is_counted_and_dropped() -> None:
     async with ring(2) as nodes:
         target = nodes[0]
@@ -176,6 +179,7 @@ async def test_what_does_not_open_decode_or_fit_is_counted_and_dropped() -> None
         assert states(target) == before
 
 
+@pytest.mark.virtual_time
 async def test_a_bad_subscriber_stops_neither_the_detector_nor_the_others() -> None:
     async with ring(2) as nodes:
         seen: list[Changed] = []
@@ -197,6 +201,7 @@ async def test_a_port_in_use_is_said_with_a_next_step() -> None:
             await make(2, port).start("127.0.0.1", port)
 
 
+@pytest.mark.virtual_time
 async def test_a_removed_member_disappears() -> None:
     async with ring(3) as nodes:
         await nodes[2].stop()
@@ -225,6 +230,7 @@ def test_addresses_with_brackets() -> None:
     assert split_address(join_address("10.0.0.1", 1)) == ("10.0.0.1", 1)
 
 
+@pytest.mark.virtual_time
 async def test_a_ring_under_the_real_seal() -> None:
     ports = {number: free_port() for number in (1, 2)}
     nodes = []
@@ -241,6 +247,7 @@ async def test_a_ring_under_the_real_seal() -> None:
         await node.stop()
 
 
+@pytest.mark.virtual_time
 async def test_who_answers_only_over_tcp_lives_and_hears_all_by_exchanges() -> None:
     """Node 3 sends and receives datagrams to and from nobody after the start."""
 
@@ -279,6 +286,7 @@ async def test_who_answers_only_over_tcp_lives_and_hears_all_by_exchanges() -> N
         await node.stop()
 
 
+@pytest.mark.virtual_time
 async def test_a_probe_and_an_exchange_that_fail_or_hang_stop_nothing() -> None:
     async def probe(_: NodeId) -> bool:
         await asyncio.Event().wait()
@@ -333,6 +341,7 @@ async def test_a_host_name_that_is_not_found_is_not_looked_up_with_every_datagra
         assert not node._lookups
 
 
+@pytest.mark.virtual_time
 async def test_a_doubt_finds_a_dead_member_before_its_turn_and_events_tell_the_story() -> None:
     async with ring(4) as nodes:
         await nodes[3].stop()
