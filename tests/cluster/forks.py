@@ -42,15 +42,23 @@ class Forked:
     """`python -m ARGS`, with the part of subprocess.Popen's interface that the tests use."""
 
     def __init__(
-        self, args: Sequence[str], preloaded: tuple[str, ...], env: Mapping[str, str], cwd: str, out: int, err: int
+        self,
+        args: Sequence[str],
+        preloaded: tuple[str, ...],
+        env: Mapping[str, str],
+        cwd: str,
+        out: int,
+        err: int,
+        generation: int = 0,
     ) -> None:
+        """Forks of one `generation` share the random values that modules draw at import."""
         self.args = args
         self.returncode: int | None = None
         self._reports, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         try:
             with theirs:
                 request = json.dumps([args, dict(env), cwd]).encode()
-                socket.send_fds(_server(preloaded), [request], [theirs.fileno(), out, err])
+                socket.send_fds(_server(preloaded, generation), [request], [theirs.fileno(), out, err])
             self.pid = int(self._reports.recv(100))
         except (ConnectionError, ValueError) as error:
             _server.cache_clear()  # the next test starts another one
@@ -105,7 +113,7 @@ def run(words: Sequence[str], env: Mapping[str, str], timeout_s: float) -> subpr
 
 
 @functools.cache
-def _server(preloaded: tuple[str, ...]) -> socket.socket:
+def _server(preloaded: tuple[str, ...], _generation: int) -> socket.socket:
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     with theirs:
         process = subprocess.Popen(

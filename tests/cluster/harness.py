@@ -19,14 +19,16 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from unittest.mock import patch
 
 from idunno.cli.common.running import run
 from idunno.cli.root import cli
+from idunno.node.admin import up_and_down
 from idunno.node.admin.background import spawn
+from idunno.node.directory.config import change_setting
 from idunno.node.directory.holder import find_holder
 from idunno.node.directory.identity import BOOT_FILE, running_pid
 from tests.cluster import forks
@@ -39,7 +41,7 @@ COMMAND_TIMEOUT_S = 60.0
 LOOKS: Final = {"assignments", "jobs", "ls", "members", "models", "rates", "repair", "status", "versions", "where"}
 IN_PROCESS: Final = LOOKS | {"delete", "down", "get", "put", "retain", "scrub", "token", "trash", "up", "upgrade"}
 """What `Cluster.json` runs without a process. `Cluster.command` always has one."""
-WARM_NODES_MAX: Final = 2
+WARM_NODES_MAX: Final = 1
 """Larger clusters of tests keep no processes ready for models, because most never get a model."""
 
 _NODE_AHEAD = """
@@ -84,22 +86,22 @@ def until(condition: Callable[[], T | None], what: str, *, timeout_s: float = 30
         if found:
             return found
         assert time.monotonic() < end, f"after {timeout_s} s still waiting for {what}"
-        time.sleep(0.05 if time.monotonic() - began < 2 else 0.2)  # each look takes time of the nodes
+        time.sleep(min(0.25, 0.05 + (time.monotonic() - began) / 5))  # each look takes time of the nodes
 
 
-def can_fork(node: Path) -> bool:
-    """Whether this is a node's first start in a test. A restart gets a new interpreter, because the
-    forks of one server share the random values that modules draw at import."""
-    return forks.is_enabled() and not (node / BOOT_FILE).exists()
+def fork_node(node: Path, args: list[str], env: Mapping[str, str], cwd: str, out: int, err: int) -> forks.Forked:
+    """Each boot of a node comes from another server, so that it draws new random values."""
+    boots = int((node / BOOT_FILE).read_text()) if (node / BOOT_FILE).exists() else 0
+    return forks.Forked(args, forks.NODE, env, cwd, out, err, generation=boots)
 
 
 def _spawn(node: Path) -> subprocess.Popen[bytes] | forks.Forked:
-    if not can_fork(node):
+    if not forks.is_enabled():
         return spawn(node)
     (node / "logs").mkdir(exist_ok=True)
     with open(node / "logs" / "stderr.log", "ab") as output:
         args = ["idunno.node", "--quiet", "--dir", str(node)]
-        return forks.Forked(args, forks.NODE, os.environ, "/", output.fileno(), output.fileno())
+        return fork_node(node, args, os.environ, "/", output.fileno(), output.fileno())
 
 
 class CommandFailed(Exception):
@@ -189,8 +191,16 @@ class Cluster:
             text=True,
         )
 
+    def configure(self, *names: str, **settings: Any) -> None:
+        """Change node.toml of these nodes, or of all. It also works before the first start."""
+        if not (self.directory / "n1").exists():
+            with patch.object(up_and_down, "WARM_NODES_MAX", WARM_NODES_MAX):
+                up_and_down._make(self.directory, self.nodes, self.port, None, ())
+        for name, setting in itertools.product(names or self.names(), settings):
+            change_setting(self.directory / name, setting, settings[setting])
+
     def up(self) -> Any:
-        with patch.multiple("idunno.node.admin.up_and_down", WARM_NODES_MAX=WARM_NODES_MAX, spawn=_spawn):
+        with patch.multiple(up_and_down, WARM_NODES_MAX=WARM_NODES_MAX, spawn=_spawn):
             return self.json("up", "--nodes", str(self.nodes), "--dir", str(self.directory), "--port", str(self.port))
 
     def down(self) -> Any:
@@ -201,6 +211,10 @@ class Cluster:
         wall clock may be ahead."""
         program = ["-c", _NODE_AHEAD, str(ahead_s)] if ahead_s else ["-m", "idunno.node"]
         with open(self.directory / name / "logs" / "stderr.log", "ab") as output:
+            if forks.is_enabled() and release == TOP and not ahead_s:
+                node, to = self.directory / name, output.fileno()
+                fork_node(node, ["idunno.node", "--dir", str(node)], self.environment(), str(TOP), to, to)
+                return
             subprocess.Popen(
                 [sys.executable, *program, "--dir", str(self.directory / name)],
                 env={**self.environment(), "PYTHONPATH": str(release)},

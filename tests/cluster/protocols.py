@@ -1,8 +1,6 @@
 # A cluster of one node that also answers as other systems.
 from __future__ import annotations
 
-import json
-import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,14 +11,10 @@ from tests.cluster.harness import Cluster
 @contextmanager
 def speaking(*protocols: str) -> Iterator[tuple[Cluster, list[str]]]:
     """The cluster, and an address for each of at most four protocols."""
-    with Cluster(1) as cluster:
-        addresses = [f"127.0.0.1:{cluster.port + 1 + at}" for at in range(len(protocols))]
-        listed = [f"{protocol}@{address}" for protocol, address in zip(protocols, addresses, strict=True)]
-        settings = cluster.directory / "n1" / "node.toml"
-        others = re.sub(r"(?m)^http *=.*\n", "", settings.read_text())
-        settings.write_text(f"http = {json.dumps(listed)}\n{others}")
-        cluster.down()
-        cluster.up()
+    cluster = Cluster(1)
+    addresses = [f"127.0.0.1:{cluster.port + 1 + at}" for at in range(len(protocols))]
+    cluster.configure(http=[f"{protocol}@{address}" for protocol, address in zip(protocols, addresses, strict=True)])
+    with cluster:
         yield cluster, addresses
 
 

@@ -1,7 +1,8 @@
 # Every command on a pseudo-terminal, narrow and wide, on an empty and on a busy cluster. Tables,
 # progress bars, questions and the shell have code that never runs on a pipe.
 #
-# EMPTY and BUSY run once for each width, so they undo what they change, or use names with {unique}.
+# BUSY runs once for each width, and EMPTY too with IDUNNO_LONG. So they undo what they change, or
+# use names with {unique}.
 from __future__ import annotations
 
 import re
@@ -15,6 +16,7 @@ from idunno.cli import shell
 from idunno.cli.root import cli
 from tests.cluster.harness import Cluster
 from tests.cluster.terminal import Terminals, screen_of
+from tests.support.seeds import cases
 
 WIDTHS = (80, 200)
 PROMPT = r"idunno>\Z"
@@ -307,8 +309,9 @@ def test_every_command_on_a_terminal(tmp_path):
         (tmp_path / name).write_text(text)
     cluster = Cluster(2)
     values = {"port": cluster.port, "spare_port": cluster.port + 2, "node": cluster.directory / "n1"}
+    phases = ("empty", EMPTY, cases(WIDTHS[:1], WIDTHS[1:])), ("fill", FILL, [80]), ("busy", BUSY, WIDTHS)
     with Terminals(tmp_path, cluster.environment()) as terminals, cluster:
-        for phase, steps, widths in (("empty", EMPTY, WIDTHS), ("fill", FILL, [80]), ("busy", BUSY, WIDTHS)):
+        for phase, steps, widths in phases:
             for width in widths:
                 values["unique"] = f"{phase}{width}"
                 for step in steps:

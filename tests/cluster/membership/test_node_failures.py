@@ -13,9 +13,11 @@ import pytest
 import idunno
 from tests.cluster.answers import check_digits
 from tests.cluster.harness import DIGITS, Cluster, CommandFailed, until
-from tests.support.seeds import cases
+from tests.support.seeds import SHARE, cases
 
 pytestmark = pytest.mark.cluster
+
+BATCH = "4" if SHARE == 1 else "8"  # hundreds of tasks, so that nodes die while the job runs
 
 
 class Writer(threading.Thread):
@@ -69,7 +71,7 @@ def test_one_node_of_five_is_killed_while_a_job_runs_and_files_are_put(victim: s
         cluster.json("deploy", "digits", str(DIGITS / "digits.onnx"))
         writer = Writer(cluster)
         writer.start()
-        job = cluster.json("infer", "digits", str(DIGITS / "digits.zip"), "--batch-size", "4", "--no-wait")["job"]
+        job = cluster.json("infer", "digits", str(DIGITS / "digits.zip"), "--batch-size", BATCH, "--no-wait")["job"]
         until(lambda: progress(cluster, job) >= 0.1, "a tenth of the job")
         scheduler = cluster.scheduler()
         dead = scheduler if victim == "scheduler" else next(name for name in cluster.names() if name != scheduler)
@@ -87,7 +89,7 @@ def test_three_nodes_of_ten_are_killed_at_once(tmp_path: Path) -> None:
         cluster.json("deploy", "digits", str(DIGITS / "digits.onnx"), "--workers", "4")
         writer = Writer(cluster)
         writer.start()
-        job = cluster.json("infer", "digits", str(DIGITS / "digits.zip"), "--batch-size", "4", "--no-wait")["job"]
+        job = cluster.json("infer", "digits", str(DIGITS / "digits.zip"), "--batch-size", BATCH, "--no-wait")["job"]
         until(lambda: progress(cluster, job) >= 0.1, "a tenth of the job", timeout_s=60.0)
         scheduler = cluster.scheduler()
         workers = [worker["node"] for worker in cluster.json("assignments") if worker["models"]]
@@ -101,7 +103,7 @@ def test_three_nodes_of_ten_are_killed_at_once(tmp_path: Path) -> None:
         writer.check(cluster, tmp_path)
 
 
-@pytest.mark.parametrize(("how", "nodes"), cases([("killed", 5), ("stopped", 3)], [("stopped", 5)]))
+@pytest.mark.parametrize(("how", "nodes"), cases([("killed", 3), ("stopped", 3)], [("killed", 5), ("stopped", 5)]))
 def test_the_whole_cluster_comes_back(how: str, nodes: int, tmp_path: Path) -> None:
     with Cluster(nodes) as cluster:
         cluster.json("deploy", "digits", str(DIGITS / "digits.onnx"))
@@ -110,7 +112,7 @@ def test_the_whole_cluster_comes_back(how: str, nodes: int, tmp_path: Path) -> N
         (tmp_path / "file").write_bytes(content)
         cluster.json("put", str(tmp_path / "file"), "kept/file")
         cluster.json("put", str(DIGITS / "labels.csv"), "kept/file")
-        job = cluster.json("infer", "digits", str(DIGITS / "digits.zip"), "--batch-size", "4", "--no-wait")["job"]
+        job = cluster.json("infer", "digits", str(DIGITS / "digits.zip"), "--batch-size", BATCH, "--no-wait")["job"]
         until(lambda: progress(cluster, job) >= 0.1, "a tenth of the job")
         if how == "killed":
             for name in cluster.names():

@@ -15,7 +15,7 @@ import pytest
 
 from idunno.node.directory.identity import running_pid
 from tests.cluster import forks
-from tests.cluster.harness import Cluster, CommandFailed, can_fork, until
+from tests.cluster.harness import Cluster, CommandFailed, fork_node, until
 
 pytestmark = pytest.mark.cluster
 
@@ -58,8 +58,8 @@ class Grown:
         args = ["idunno", "node", "run", "--dir", str(self.directory / name)]
         env = {**os.environ, "IDUNNO_HOME": str(self.cluster.home)}
         with open(os.devnull, "r+b") as null:
-            if can_fork(self.directory / name):
-                self.processes[name] = forks.Forked(args, forks.NODE, env, os.getcwd(), null.fileno(), 2)
+            if forks.is_enabled():
+                self.processes[name] = fork_node(self.directory / name, args, env, os.getcwd(), null.fileno(), 2)
             else:
                 self.processes[name] = subprocess.Popen([sys.executable, "-m", *args], env=env, stdin=null, stdout=null)
         return self.processes[name]

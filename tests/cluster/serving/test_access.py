@@ -5,7 +5,6 @@ import asyncio
 import http.client
 import json
 import os
-import re
 import signal
 import socket
 import ssl
@@ -54,14 +53,9 @@ def cluster(tmp_path_factory):
             port = cluster.ports[kind + suffix] = next(ports)
             listed.append(f"{kind}@{host}:{port}".removeprefix("own@"))
     listed += [f"127.0.0.1:{port}" for port in ports]
+    cluster.configure(http="off", log_level="debug", snapshot_entries=5)
+    cluster.configure("n2", http=listed)
     with cluster:
-        for name in cluster.names():
-            settings = cluster.directory / name / "node.toml"
-            others = re.sub(r"(?m)^(http|log_level|snapshot_entries) *=.*\n", "", settings.read_text())
-            http = listed if name == "n2" else "off"
-            settings.write_text(f'http = {json.dumps(http)}\nlog_level = "debug"\nsnapshot_entries = 5\n{others}')
-        cluster.down()
-        cluster.up()
         cluster.model = tmp_path_factory.mktemp("models") / "echo.py"
         cluster.model.write_text(ECHO)
         cluster.look("deploy", "echo", str(cluster.model), "--workers", "1")

@@ -23,11 +23,9 @@ SLOW = """
 
 def test_a_model_whose_requests_wait_gets_more_processes_and_its_queries_are_counted(tmp_path):
     write(tmp_path, {"slow.py": SLOW})
-    with Cluster(1) as cluster:
-        cluster.down()
-        settings = cluster.directory / "n1" / "node.toml"
-        settings.write_text(settings.read_text().replace("\ncores = ", "\ncores = 2 # "))
-        cluster.up()
+    cluster = Cluster(1)
+    cluster.configure(cores=2)
+    with cluster:
         (address,) = (member["http"] for member in cluster.json("members"))
         cluster.command("deploy", "slow", str(tmp_path / "slow.py"))
         answered_by, enough = [], threading.Event()

@@ -39,17 +39,13 @@ def predict(batch: list[str]):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with Cluster(NODES) as cluster:
-        ports = iter(range(first := free_ports(4 * NODES), first + 4 * NODES))
-        cluster.at = {}
-        for name in cluster.names():
-            at = cluster.at[name] = {kind: f"127.0.0.1:{next(ports)}" for kind in ("own", *PROTOCOLS)}
-            listed = [at["own"], *(f"{protocol}@{at[protocol]}" for protocol in PROTOCOLS)]
-            settings = cluster.directory / name / "node.toml"
-            others = re.sub(r"(?m)^http *=.*\n", "", settings.read_text())
-            settings.write_text(f"http = {json.dumps(listed)}\n{others}")
-        cluster.down()
-        cluster.up()
+    cluster = Cluster(NODES)
+    ports = iter(range(first := free_ports(4 * NODES), first + 4 * NODES))
+    cluster.at = {}
+    for name in cluster.names():
+        at = cluster.at[name] = {kind: f"127.0.0.1:{next(ports)}" for kind in ("own", *PROTOCOLS)}
+        cluster.configure(name, http=[at["own"], *(f"{protocol}@{at[protocol]}" for protocol in PROTOCOLS)])
+    with cluster:
         dice = tmp_path_factory.mktemp("models") / "dice.py"
         dice.write_text(DICE)
         for name, path in ("echo", "example:echo"), ("dice", str(dice)):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import http.client
 import json
-import re
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -67,15 +66,11 @@ class Served(Cluster):
 
 @pytest.fixture(scope="module")
 def cluster():
-    with Served(2) as cluster, ExitStack() as clients:
-        cluster.down()
-        addresses = {}
-        for at, name in enumerate(cluster.names()):
-            own, grpc = addresses[name] = [f"127.0.0.1:{cluster.port + 2 + 2 * at + one}" for one in (0, 1)]
-            settings = cluster.directory / name / "node.toml"
-            others = re.sub(r"(?m)^(http|slots) *=.*\n", "", settings.read_text())
-            settings.write_text(f"http = {json.dumps([own, f'grpc@{grpc}'])}\nslots = 1\n{others}")
-        cluster.up()
+    cluster, addresses = Served(2), {}
+    for at, name in enumerate(cluster.names()):
+        own, grpc = addresses[name] = [f"127.0.0.1:{cluster.port + 2 + 2 * at + one}" for one in (0, 1)]
+        cluster.configure(name, http=[own, f"grpc@{grpc}"], slots=1, drain_s=1)  # one test's stream never ends
+    with cluster, ExitStack() as clients:
         cluster.by_name = {
             name: Node(*addresses[name], clients.enter_context(idunno.connect(str(cluster.directory / name))))
             for name in cluster.names()

@@ -38,14 +38,10 @@ TRAINS = """
 @pytest.fixture(scope="module")
 def cluster():
     """n3 has no sandbox, and the others allow a process little."""
-    with Cluster(3) as cluster:
-        cluster.down()
-        for name in cluster.names():
-            path = cluster.directory / name / "node.toml"
-            text = path.read_text().replace('"4 GB"', '"20 MB"')
-            text = text.replace("warm_runner = true", "warm_runner = false")
-            path.write_text(text.replace("sandbox = true", "sandbox = false") if name == "n3" else text)
-        cluster.up()
+    cluster = Cluster(3)
+    cluster.configure(sandbox_disk="20 MB")
+    cluster.configure("n3", sandbox=False)
+    with cluster:
         yield cluster
 
 

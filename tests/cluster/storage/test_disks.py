@@ -2,11 +2,10 @@
 # image.
 from __future__ import annotations
 
-import re
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -59,13 +58,9 @@ def test_with_all_disks_full_deleting_frees_them_and_with_space_again_everything
         """Sizes of all nodes' block files."""
         return sorted(path.stat().st_size for path in cluster.directory.glob("n*/blocks/*/*"))
 
-    with mounted(cluster.directory), cluster:
-        cluster.down()
-        for name in cluster.names():  # by default no block is taken with less than 2 GB free
-            settings = cluster.directory / name / "node.toml"
-            text = re.sub(r"disk_reserve_bytes = \d+", "disk_reserve_bytes = 1048576", settings.read_text())
-            settings.write_text(text)
-        cluster.up()
+    with mounted(cluster.directory), ExitStack() as running:
+        cluster.configure(disk_reserve_bytes=1 << 20)  # by default no block is taken with less than 2 GB free
+        running.enter_context(cluster)
         with idunno.connect(str(cluster.directory), timeout_s=20.0) as client:
             client.put(tmp_path / "huge", "one")
             client.put(tmp_path / "large", "two")

@@ -7,6 +7,7 @@ import random
 import shutil
 import subprocess
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -58,8 +59,9 @@ def held(cluster: Cluster) -> str:
 def cluster() -> Iterator[Cluster]:
     if os.geteuid() != 0 or shutil.which("mount") is None:
         pytest.skip("only root can mount a small file system")
-    with Cluster(5) as made:
-        made.down()
+    with ExitStack() as cleanup:
+        made = cleanup.push(Cluster(5))
+        made.configure()  # makes the directories
         mounted: list[Path] = []
         try:
             for name, room_mb in ROOM_MB.items():
