@@ -63,6 +63,7 @@ _mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
 def pytest_collection_finish() -> None:
     """Modules and tests stay to the end, so no collection of garbage needs to look at them."""
     gc.freeze()
+    gc.set_threshold(20_000)  # simulated worlds allocate all the time
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -63,13 +63,16 @@ class Served:
         """The response to a request of the OpenAI API: its body, or the list of its events."""
         calls = Calls()
         call = calls.open(1, self.child.model().handlers[endpoint], {"model": "m", **body}, file)
+        events = []
         while call.ending is None:
             calls.advance([call])
+            events += call.events
+            call.events.clear()  # or `advance` would not wait, and this loop would starve the model's thread
         ending, self.note = call.ending, call.ending.note
         if (failure := ending.failure) is not None:
             raise ApiError(failure.message, failure.status, code=failure.code, param=failure.param)
-        if call.events:
-            return [json.loads(bytes(event)) for event in call.events]
+        if events:
+            return [json.loads(bytes(event)) for event in events]
         return json.loads(bytes(ending.json)) if ending.text is None else ending.text
 
     def __call__(self, content, kind="json", task_rows=0, **chosen):

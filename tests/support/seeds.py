@@ -1,23 +1,23 @@
-# How many worlds the tests search: a fifth, always the same ones, and all with
-# IDUNNO_LONG=1.
+# How many worlds the tests search: a tenth, always the same ones, and all with IDUNNO_LONG=1.
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Sequence
 from typing import Final, TypeVar
 
 T = TypeVar("T")
 
-SHARE: Final = 1.0 if os.environ.get("IDUNNO_LONG") else 0.2
+SHARE: Final = 1.0 if os.environ.get("IDUNNO_LONG") else 0.1
 
 
 def seeds(count: int) -> range:
-    return range(round(count * SHARE))
+    return range(math.ceil(count * SHARE))
 
 
 def share(amount: int) -> int:
-    """Of a time for which nothing may go wrong."""
-    return round(amount * SHARE)
+    """Of a time for which nothing may go wrong: a fifth."""
+    return amount if SHARE == 1 else round(amount / 5)
 
 
 def examples(count: int) -> int:

@@ -14,6 +14,7 @@ from idunno.worker.environments.pip_process import is_absent
 from idunno.worker.hosting.model_code import Unresolvable
 from tests.integration.worker.support import Store, installed, worker
 from tests.support.samples.wheels import wheel
+from tests.support.seeds import cases
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -85,10 +86,11 @@ FAULTS = {
     "no index page": ("/top/", lambda handler: handler.respond(200, b"back soon", kind="text/plain")),
     "truncated page": ("/top/", lambda h: h.respond(200, b'<a href="top-1.0-py3-none-any.whl"></a>', missing=39)),
 }
+SIMILAR = ("503", "403")  # to 504 and 401
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", cases([one for one in FAULTS if one not in SIMILAR], SIMILAR))
 async def test_nothing_is_stored_if_an_index_page_fails(indexes, fault):
     path, respond = FAULTS[fault]
     indexes.private.faults[path] = [respond] * 2  # after a 401, pip sends the password again

@@ -32,7 +32,7 @@ from tests.simulation.checks.linearizable import (
     told,
     versions_too_far,
 )
-from tests.support.seeds import examples
+from tests.support.seeds import cases, examples
 
 
 def op(begin: float, end: float | None, asked: Any, answer: Any = OPEN) -> Operation:
@@ -232,7 +232,7 @@ def lived(seed: int, operations: int, *, unknown: float) -> list[Operation]:
     return history
 
 
-@pytest.mark.parametrize("unknown", [0.0, 0.05, 0.15])
+@pytest.mark.parametrize("unknown", cases([0.15], [0.0, 0.05]))
 def test_a_thousand_operations_on_eight_files_are_judged_in_time(unknown: float) -> None:
     for seed in range(8):
         history = plain(lived(seed, 125, unknown=unknown))

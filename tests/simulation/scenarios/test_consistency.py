@@ -10,9 +10,10 @@ from idunno.consensus.core.quorum import majority, reached
 from idunno.consensus.core.raft import Raft
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from tests.simulation.consistency import consistent
+from tests.support.seeds import cases
 
 
-@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("nodes", cases([5], [3]))
 def test_what_users_hear_is_linearizable_whatever_happens(nodes: int) -> None:
     proof = consistent(1, nodes, operations=300, storm_s=8.0)
     assert proof.counts["undecided"] == 0

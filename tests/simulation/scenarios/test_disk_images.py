@@ -397,7 +397,7 @@ class Storm:
             self.frozen = None
 
 
-@pytest.mark.parametrize(("seed", "nodes"), cases([(1, 3), (2, 5)], [(0, 3), (3, 5)]))
+@pytest.mark.parametrize(("seed", "nodes"), cases([(1, 3)], [(2, 5), (0, 3), (3, 5)]))
 def test_disks_that_are_set_back_again_and_again_lose_nothing_and_all_come_back(seed: int, nodes: int) -> None:
     async def story(world: World) -> None:
         await cluster.begin(jobs=False)

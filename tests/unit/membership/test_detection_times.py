@@ -12,7 +12,7 @@ import pytest
 from idunno.membership.core.clocks import recent_clocks
 from idunno.membership.core.config import SwimConfig
 from idunno.membership.core.messages import State
-from tests.support.seeds import SHARE, seeds, share
+from tests.support.seeds import SHARE, cases, seeds, share
 from tests.unit.membership.net import SimNet, node_id
 
 
@@ -35,7 +35,7 @@ def detection(dead: tuple[int, ...], worlds: int, first: int = 0, *, connections
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("dead", [(4,), (4, 5, 6), (10, 1, 2), (2, 5, 8)])
+@pytest.mark.parametrize("dead", cases([(4,), (10, 1, 2)], [(4, 5, 6), (2, 5, 8)]))
 def test_deaths_of_ten_members_are_known_within_two_seconds_and_three_at_the_most(dead: tuple[int, ...]) -> None:
     took = detection(dead, max(10, share(20)))
     assert statistics.median(took) <= 2_000
@@ -75,7 +75,7 @@ def test_a_doubt_without_reason_accuses_nobody() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("loss", [0.03, 0.10, 0.20])
+@pytest.mark.parametrize("loss", cases([0.20], [0.03, 0.10]))
 def test_minutes_of_loss_of_every_packet_fail_nobody(loss: float) -> None:
     net = SimNet(10, seed=5)
     net.loss = loss
@@ -201,7 +201,9 @@ def test_a_difference_that_lasts_is_exchanged_as_a_whole_list(tcp: bool) -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("size", "left", "tcp"), [(10, 5, True), (20, 3, False), (24, 12, True), (30, 1, True)])
+@pytest.mark.parametrize(
+    ("size", "left", "tcp"), cases([(10, 5, True), (20, 3, False)], [(24, 12, True), (30, 1, True)])
+)
 def test_a_partition_heals_by_itself_and_fails_nobody_on_the_own_side(size: int, left: int, tcp: bool) -> None:
     net = SimNet(size, seed=8, tcp=tcp)
     side = {number: number <= left for number in range(1, size + 1)}

@@ -18,6 +18,7 @@ from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned
 from idunno.scheduler.leader.leader import JOBS_PER_TURN, SchedulerLeader
 from idunno.scheduler.leader.model_holders import MODELS_PER_TURN, ModelHolders
+from tests.support.seeds import seeds
 from tests.unit.scheduler.cluster import ANN, ROOT, World, node_id, until
 from tests.unit.scheduler.users import deployed, info, planned, put
 
@@ -80,7 +81,7 @@ def test_whose_turn_it_is_costs_the_same_with_a_thousand_clients_as_with_ten() -
     assert turns(1_000) == turns(10)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(20))
 def test_the_order_is_that_of_looking_at_every_client(seed: int) -> None:
     rng = random.Random(seed)
     clock: FairClock[str] = FairClock()

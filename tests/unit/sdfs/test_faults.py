@@ -27,7 +27,7 @@ from idunno.sdfs.core.api import ABORT, BEGIN, COMMIT, WRITE_BLOCK, Abort, Begin
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.wire.calls import Actor, Peer, Role
-from tests.support.seeds import seeds
+from tests.support.seeds import cases, seeds
 from tests.unit.sdfs.scaled import UNIT
 from tests.unit.sdfs.steps import Steps, strike_each
 from tests.unit.sdfs.uploads import CONTENT, SMALL, uploaded
@@ -53,7 +53,7 @@ def check_durable(world: World, content: bytes, copies: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stage", ["create", "write", "sync", "rename", "sync_directory", "block.write ends"])
-@pytest.mark.parametrize("place", range(4))
+@pytest.mark.parametrize("place", cases([0, 3], [1, 2]))
 async def test_a_replica_that_dies_in_the_middle_is_replaced_unnoticed(place: int, stage: str) -> None:
     async with World(7) as world:
         chain: list[Node] = []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.seeds import cases
 from tests.unit.consensus.core.support import CommitsOldTerms
 from tests.unit.consensus.registers import SIZES
 from tests.unit.consensus.reigns import short_reigns
@@ -30,7 +31,7 @@ def sees(seed: int, nodes: int) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("nodes", cases([3], [5]))
 def test_an_old_terms_entry_committed_by_counting_is_seen_by_chance(nodes: int) -> None:
     seed = next(seed for seed in range(WORLDS_MAX) if sees(seed, nodes))
     short_reigns(seed, nodes)  # the same without the mistake

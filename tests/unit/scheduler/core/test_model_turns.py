@@ -1,5 +1,5 @@
 """Workers with more models than memory, on virtual time: each model gets its share, no worker
-idles, and little time goes into loading. `IDUNNO_LONG=1` searches five times as many worlds."""
+idles, and little time goes into loading. `IDUNNO_LONG=1` searches ten times as many worlds."""
 
 from __future__ import annotations
 

@@ -20,6 +20,7 @@ from idunno.sdfs.core.api import BEGIN, Begin
 from idunno.sdfs.core.block_id import block_id
 from idunno.sdfs.core.messages import DROP, Drop
 from idunno.wire.calls import Actor, Peer, Role
+from tests.support.seeds import cases
 from tests.support.state_machine import ADMIN, SYSTEM
 from tests.unit.sdfs.world import CONFIG, MB, USER, Node, World, content_of, inline, run
 
@@ -206,7 +207,7 @@ class Uplink:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("bytes_per_s", [350_000, 100_000])
+@pytest.mark.parametrize("bytes_per_s", cases([100_000], [350_000]))
 async def test_a_link_that_takes_no_three_blocks_in_time_takes_them_one_by_one(bytes_per_s: int) -> None:
     async with World(4) as world:
         uplink = Uplink(world.caller(world.node(1).id, Peer(USER)), bytes_per_s)

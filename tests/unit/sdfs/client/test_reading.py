@@ -32,6 +32,7 @@ from idunno.sdfs.core.api import READ_BLOCK, WRITE_BLOCK, BlockCopies, ReadBlock
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Actor, Item, Peer, Role
 from tests.support.loops import VirtualLoop
+from tests.support.seeds import cases
 from tests.unit.sdfs.scaled import UNIT
 from tests.unit.sdfs.uploads import CONTENT, SMALL, uploaded
 from tests.unit.sdfs.world import CONFIG, USER, Node, World, content_of, run
@@ -88,7 +89,7 @@ def breaks(world: World, how: Callable[[Node], None], reads: int) -> None:
     world.before = before
 
 
-@pytest.mark.parametrize("reads", range(9))
+@pytest.mark.parametrize("reads", cases([0, 4, 8], [1, 2, 3, 5, 6, 7]))
 @pytest.mark.parametrize("how", ["dies", "freezes", "fails"])
 async def test_a_replica_lost_while_it_is_read_is_replaced_by_the_next(reads: int, how: str) -> None:
     async with World(6) as world:
