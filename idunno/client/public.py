@@ -68,7 +68,7 @@ from idunno.features.streams.api import StreamInfo
 from idunno.features.tracing.api import Span, Trace
 from idunno.features.training.api import TrainingInfo
 from idunno.grep.messages import CopyUsed, Line
-from idunno.models.signature import Column, ImagePreprocessing, Parameter, TensorSpec
+from idunno.models.signature import Column, ImagePreprocessing, Parameter, TensorSpec, Training
 from idunno.scheduler.api.applications import (
     Application,
     ApplicationStats,
@@ -248,6 +248,7 @@ __all__ = [
     "TooLarge",
     "Trace",
     "Tracking",
+    "Training",
     "TrainingInfo",
     "TrashRow",
     "Unauthenticated",

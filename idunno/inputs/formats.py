@@ -10,14 +10,17 @@ from contextlib import contextmanager
 from gzip import GzipFile
 from typing import IO, Final, NamedTuple, cast
 
+from msgspec.structs import replace
+
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.arrays import numpy_files
 from idunno.inputs.common import decompression
 from idunno.inputs.common.archive_names import wanted as wanted_member
 from idunno.inputs.common.column_matching import ColumnSpec, column_spec
 from idunno.inputs.common.detection import HEAD_BYTES, framing_fault, is_text, kind_of_bytes
+from idunno.inputs.common.origins import WithOrigin
 from idunno.inputs.common.record_file import RecordFile
-from idunno.inputs.common.rows import Reader
+from idunno.inputs.common.rows import Origin, Reader
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
 from idunno.inputs.images.members import RECORDINGS
 from idunno.inputs.legacy import readers
@@ -25,15 +28,15 @@ from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, looks_like_json
 from idunno.inputs.tables.kept import NO_NAMES
-from idunno.inputs.tables.records import head_of_text, infer_columns
+from idunno.inputs.tables.records import category_columns, head_of_text, infer_columns
 from idunno.inputs.tables.schemas import Reading
 from idunno.inputs.tables.sheets import Sheet
 from idunno.inputs.tables.typed import Typed
 from idunno.inputs.tensors.columns import Tensors
 from idunno.models.columns import MISSING_MARKERS
-from idunno.models.options import NO_OPTIONS, Options
+from idunno.models.options import NO_OPTIONS, Options, split_kind
 from idunno.models.plans import Plan
-from idunno.models.signature import IMAGE, JSON, SPEECH, Signature, takes_files, takes_frame
+from idunno.models.signature import IMAGE, JSON, SPEECH, TEXT, Column, Signature, takes_files, takes_frame
 
 _LEGACY_READERS: Final[dict[str, Callable[[str], Reader]]] = {
     "image": OneImage,
@@ -77,6 +80,7 @@ def open_source(
     plan: Plan | None = None,
 ) -> Reader:
     """`rules`: from the job's plan. "" selects the first release's, which need no signature.
+    `kind` may end with the types of a JSON input's columns (models/options.py).
 
     Raises InvalidArgument for a file that cannot be read, and for one that the model cannot use.
     """
@@ -93,9 +97,14 @@ def open_source(
 
 def _open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec, plan: Plan) -> Reader:
     file: IO[bytes] = open(path, "rb")  # noqa: SIM115 - closed by the source
+    kind, types = split_kind(kind)
     try:
         source = _Input(path, file, kind, signature, want, plan)
-        return _for_model(_open_reader(source), source)
+        reader = _open_reader(source)
+        converted = _for_model(reader, source)
+        has_use = signature.nulls or signature.training is not None
+        origin = (Origin(types=types) if types else _origin_of(reader)) if has_use else None
+        return converted if origin is None else WithOrigin(converted, origin)
     except decompression.DAMAGE_ERRORS as error:
         file.close()
         raise InvalidArgument(f"the input is truncated or damaged: {error}") from error
@@ -120,13 +129,19 @@ def _for_model(reader: Reader, source: _Input) -> Reader:
     return Tensors(reader, source.signature) if isinstance(reader, RecordFile | Columnar) else reader
 
 
+def _origin_of(reader: Reader) -> Origin | None:
+    if isinstance(reader, Columnar | numpy_files.Arrays):
+        return Origin(types=reader.types)
+    return Origin(is_text=True) if isinstance(reader, Delimited | Sheet | Typed) else None
+
+
 def _typed(source: _Input, table: Reader, want: ColumnSpec) -> Reader:
     """A text file or a sheet, whose strings may be numbers, for a model that takes any columns."""
-    is_pandas = source.signature.typed and takes_frame(source.signature)
-    reading = Reading(
-        parses=not source.signature.stepwise, markers=MISSING_MARKERS if is_pandas else (), dates=is_pandas
-    )
-    return Typed(table, source.signature, reading, source.plan.schema, want.names)
+    signature, verbatim = source.signature, category_columns(source.signature, want.names)
+    is_pandas = signature.typed and takes_frame(signature)
+    reading = Reading(not signature.stepwise, MISSING_MARKERS if is_pandas else (), is_pandas, verbatim)
+    signature = replace(signature, schema=(*(Column(name, TEXT) for name in verbatim), *signature.schema))
+    return Typed(table, signature, reading, source.plan.schema, want.names)
 
 
 def _open_reader(source: _Input) -> Reader:

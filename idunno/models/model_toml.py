@@ -64,6 +64,9 @@ EXPECTED: Final = {
         'dates = { signup = "%d/%m/%Y" }'
     ),
     "integers": 'the columns of a Spark ML pipeline that held integers in Spark: a list, as in integers = ["age"]',
+    "categories": (
+        'the columns of a LightGBM model that were pandas categoricals, ordered or not: a list, as in categories = ["size"]'
+    ),
     "timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long one call may take (default {CALL_S:g})",
     "load_timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long loading may take (default {LOAD_S:g})",
     "labels": 'a list of strings, or the name of a text file in the model\'s folder, such as "labels.txt"',
@@ -117,6 +120,7 @@ SYNONYMS: Final = {
     "startup_timeout": "load_timeout",
     "params": "parameters",
     "parse_dates": "dates",
+    "categorical_feature": "categories",
 }
 """What other tools call these keys."""
 
@@ -131,6 +135,7 @@ _TOP_KEYS: Final = (
     "parameters",
     "dates",
     "integers",
+    "categories",
     "timeout",
     "load_timeout",
     "labels",
@@ -191,6 +196,7 @@ def read(content: bytes) -> Parts:
         parameters=_read_value(table, "parameters", tuple[str, ...], "") or (),
         dates=_read_dates(table),
         integers=_read_value(table, "integers", tuple[str, ...], "") or (),
+        categories=_read_value(table, "categories", tuple[str, ...], "") or (),
         accelerate=_read_value(table, "accelerate", bool, "") is not False,
     )
 
@@ -232,6 +238,8 @@ def write(signature: Signature) -> str:
         lines += [f"dates.{toml_value(one.name)} = {toml_value(one.format)}" for one in dates]
     if signature.sources.get("integers") == NAME:
         lines.append(_format_list("integers", [str(one.name) for one in signature.schema if one.type == "int64"]))
+    if signature.categories:
+        lines.append(_format_list("categories", signature.categories))
     for key, seconds, default_s, what in (
         ("timeout", signature.timeout_s, CALL_S, "one call"),
         ("load_timeout", signature.load_timeout_s, LOAD_S, "loading"),

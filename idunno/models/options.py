@@ -4,6 +4,7 @@
 #         key, or of the key by which requests share a batch, without being decoded.
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final
 
 import msgspec
@@ -42,6 +43,19 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
 
 
 NO_OPTIONS: Final = Options()
+
+
+def typed_kind(kind: str, types: Sequence[str]) -> str:
+    """The kind of a JSON body that was made of tensors, with the type of each of the model's
+    columns. It is no option, because the previous release refuses unknown options, and takes an
+    unknown kind for a hint to ignore."""
+    return f"{kind}:{','.join(types)}"
+
+
+def split_kind(kind: str) -> tuple[str, tuple[str, ...]]:
+    """The arguments of `typed_kind`."""
+    plain, is_typed, types = kind.partition(":")
+    return plain, tuple(types.split(",")) if is_typed else ()
 
 
 def encode(options: Options) -> bytes:

@@ -38,3 +38,4 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     dates: dict[str, str] = {}  # each date column's format; "": it is inferred
     integers: tuple[str, ...] = ()  # the inputs of a Spark ML pipeline that were integer columns
     accelerate: bool = True
+    categories: tuple[str, ...] = ()  # the columns of a LightGBM model that were pandas categoricals

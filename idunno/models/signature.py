@@ -137,6 +137,14 @@ class Column(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     categories: tuple[str | int | float, ...] = ()  # those of the whole input, if its parts have different ones
 
 
+class Training(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
+    """What the input readers need to know about a model that restores its columns as they were in
+    training."""
+
+    categories: tuple[str | int, ...] = ()  # the columns whose cells it needs unconverted, by name or position
+    precision: str = ""  # the type that numbers in CSV and JSON get; "": their type does not change its outputs
+
+
 class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     kind: str  # of the model: onnx, python ...
     inputs: tuple[TensorSpec, ...]
@@ -173,6 +181,9 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     concurrency: int = 1  # how many such rows run at once
     samples: dict[str, Any] = {}  # by column: a value that the model accepts, such as a known category
     example: str = ""  # the start of the example in model.toml, as JSON or CSV
+    nulls: bool = False  # a missing string is NaN, and differs from the empty string
+    training: Training | None = None
+    categories: tuple[str, ...] = ()  # the pandas categoricals of a LightGBM model, from model.toml
 
     @property
     def image(self) -> ImagePreprocessing | None:

@@ -16,6 +16,7 @@ from idunno.features.canary.cli import NO_RULE, check_rule
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
+    from idunno.models.signature import Signature
     from idunno.scheduler.api.applications import ModelSettings
     from idunno.scheduler.api.calls import Explanation, ModelInfo, WorkerRow
 
@@ -150,7 +151,6 @@ def deploy(
                 told(failure)
 
     async def body(cluster: Cluster) -> ModelInfo:
-        from idunno.models.signature import UNTRIED
 
         with suppress(NotFound, Incompatible):  # the model is new, or the nodes are of an older release
             given = workers or 0, batch_size or 0, weight, min_workers, max_workers or 0
@@ -193,8 +193,8 @@ def deploy(
         if info.replay is not None and info.replay.rows:  # real rows say more than synthetic ones
             return info
         with suppress(IdunnoError):  # the model is deployed all the same
-            if (warm_up := (await cluster.signature(name)).why).startswith(UNTRIED):
-                note(_untried(info, warm_up.removeprefix(f"{UNTRIED}: ")))
+            if warning := _untried(info, await cluster.signature(name)):
+                note(warning)
         return info
 
     info = work(body)
@@ -220,9 +220,17 @@ def deploy(
     show_deployed(info, began, replay=info.replay)
 
 
-def _untried(info: ModelInfo, why: str) -> str:
-    """The note on a version whose warm-up with synthetic inputs failed."""
-    if reason := why.partition("the model rejected a batch of ")[2].partition(": ")[2]:
+def _untried(info: ModelInfo, signature: Signature) -> str:
+    """The note on a version whose warm-up with synthetic inputs failed; "" for others."""
+    from idunno.models.signature import UNTRIED
+
+    if not signature.why.startswith(UNTRIED):
+        return ""
+    why = signature.why.removeprefix(f"{UNTRIED}: ")
+    reason = why.partition("the model rejected a batch of ")[2].partition(": ")[2]
+    if reason and not signature.samples and all(spec.type.startswith("float") for spec in signature.inputs):
+        what = f"it takes only numbers, but rejects synthetic ones, so it may fail on every row ({reason})"
+    elif reason:
         what = f"it rejects synthetic inputs, as is usual for a model of categories or ids ({reason})"
     else:
         what = f"synthetic inputs gave no output ({why})"

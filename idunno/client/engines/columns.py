@@ -20,7 +20,7 @@ from idunno.models.results import column_labels
 from idunno.models.signature import BY_CLASS, JSON, Signature, fits_labels
 
 OUTPUT: Final = "output"
-_ESTIMATORS: Final = ("sklearn", "xgboost", "lightgbm")
+_ESTIMATORS: Final = ("sklearn", "xgboost", "lightgbm", "catboost")
 _HOLDS: Final = {"long": ("int", "long"), "unsigned": ("int", "long", "unsigned"), "float64": ("int", "float64")}
 _SETTLED: Final = {"int": "long", "float32": "float64"}
 _IN_WORDS: Final = {"int": "int64", "long": "int64", "unsigned": "uint64", "text": "string", "mixed": "several types"}

@@ -203,7 +203,8 @@ def _pack_table(table: MemoryTable, signature: Signature | None, chosen: Options
         return pack_array(numbers), "npy"
     if signature is not None and signature.typed and table.names is not None:
         is_small = len(table.columns) * len(table.columns[0]) <= JSON_CELLS_MAX
-        if (needs_names or for_text or not is_small) and (arrow := table.to_arrow()) is not None:
+        needs_types = signature.training is not None and table.loses_precision(signature.training.precision)
+        if (needs_names or needs_types or for_text or not is_small) and (arrow := table.to_arrow()) is not None:
             return packed(lambda file: write_arrow(file, arrow)), "arrow"
     return packed(lambda file: table.write(file, for_text=for_text)), "jsonl"
 

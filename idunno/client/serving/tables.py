@@ -19,6 +19,8 @@ ROWS_AT_ONCE: Final = 10_000
 """The rows that are held as Python objects at once, so that memory does not grow with the table."""
 EXACT_MAX: Final = 2**53
 """A float represents integers exactly up to here."""
+_NARROW: Final = frozenset(("float32", "float16", "float", "halffloat"))
+"""The names that numpy, pandas, Polars and Arrow have for floats of less than 64 bits."""
 _SIMPLE: Final = {int, float, str, bool, type(None)}
 
 
@@ -42,6 +44,11 @@ class MemoryTable:
             return pa.table(self.columns, names=self.names)
         except (pa.ArrowException, TypeError, ValueError, OverflowError):
             return None
+
+    def loses_precision(self, precision: str) -> bool:
+        """Whether a model that reads JSON in this `Training.precision` needs the columns' types."""
+        types = (str(column.dtype if hasattr(column, "dtype") else column.type).lower() for column in self.columns)
+        return precision == "float32" or (bool(precision) and not _NARROW.isdisjoint(types))
 
     def numbers(self) -> Any | None:
         """All columns as one array of rows; None if some are not numbers."""

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import base64
+import dataclasses
 import io
 import json
 import math
@@ -24,10 +25,10 @@ from idunno.base.errors import InvalidArgument, TooLarge
 from idunno.base.memory_files import memory_file
 from idunno.features.drift.runner import output_cells
 from idunno.features.replay.core import EXCEPTIONS, OTHER, PARAMETER, SANDBOX, UNREADABLE
-from idunno.inputs.common.rows import Bad, Budget
+from idunno.inputs.common.rows import Bad, Budget, Origin
 from idunno.inputs.formats import open_source
 from idunno.inputs.tables.frames import Frame
-from idunno.inputs.tensors.feeds import Group, feeds
+from idunno.inputs.tensors.feeds import Group, feeds, origin_of
 from idunno.ipc.control import Replayed
 from idunno.ipc.inference import ROWS_MAX
 from idunno.ipc.replay_page import RECORD_BYTES_MAX, Record, ReplayPage
@@ -65,6 +66,7 @@ class _Call(msgspec.Struct, frozen=True, array_like=True):
     digests: list[Digest]
     whole: bool  # the rows belong together
     names: list[str] = []  # of the outputs
+    origin: Origin | None = None  # of the input that the rows came from, which `file` does not show
 
 
 def _digest(outputs: Mapping[str, Any], signature: Signature) -> Digest:
@@ -114,7 +116,7 @@ class Recorder:
             file, is_exact = _file(signature, group, list(answered))
             digests = [_digest(found, signature) if is_exact else None for found in answered.values()]
             names = list(output_cells(next(iter(answered.values())), signature.labels))
-            call = msgspec.msgpack.encode(_Call(file, self._params(), digests, whole, names))
+            call = msgspec.msgpack.encode(_Call(file, self._params(), digests, whole, names, origin_of(group.shared)))
             _check_size(len(call))
             rows, content = len(digests), call
             self._page.put(Record(began_s, rows, content))
@@ -144,7 +146,7 @@ def _file(signature: Signature, group: Group, places: list[int]) -> tuple[bytes,
         return _table([{"b64": base64.b64encode(file).decode()} for file, _ in files]), all(one for _, one in files)
     _check_size(sum(array[:1].nbytes for array in group.rows.values()) * len(places))
     arrays = {name: array[places] for name, array in group.rows.items()}
-    if group.shared or any(spec.columns or spec.type == TEXT for spec in specs):
+    if any(spec.batch_axis is None or spec.columns or spec.type == TEXT for spec in specs):
         arrays |= {name: np.stack([array] * len(places)) for name, array in group.shared.items()}
         return _table([_row(specs, arrays, at) for at in range(len(places))]), True
     out = io.BytesIO()
@@ -162,7 +164,7 @@ def _row(specs: Sequence[TensorSpec], arrays: Mapping[str, Any], at: int) -> obj
         part = arrays[spec.name][at : at + 1]
         cells = part.reshape(-1).tolist() if spec.columns or part.size == 1 else part.tolist()
         for name, cell in zip(spec.columns or (spec.name,), cells, strict=True):
-            row[name] = None if spec.missing is not None and cell == spec.missing else cell
+            row[name] = None if spec.type == TEXT and (cell == spec.missing or cell != cell) else cell
     return row if len(specs) > 1 or specs[0].columns else row[specs[0].name]
 
 
@@ -226,7 +228,7 @@ def replay(model: Model, content: bytes) -> Replayed:
     except InvalidArgument:
         return Replayed({PARAMETER: count})
     try:
-        groups = _read(call.file, count, model.signature)
+        groups = _read(call.file, call.origin, count, model.signature)
     except InvalidArgument:
         return Replayed({UNREADABLE: count})
     digests: dict[int, Digest] = {}
@@ -247,7 +249,7 @@ def replay(model: Model, content: bytes) -> Replayed:
     return Replayed(dict(Counter(errors.values())), labels, len(differing) - labels)
 
 
-def _read(content: bytes, count: int, signature: Signature) -> list[Group]:
+def _read(content: bytes, origin: Origin | None, count: int, signature: Signature) -> list[Group]:
     """The valid rows. Raises InvalidArgument."""
     file = memory_file("replay")
     try:
@@ -258,7 +260,7 @@ def _read(content: bytes, count: int, signature: Signature) -> list[Group]:
                 raise InvalidArgument("this version divides the input into other rows")
             groups, first = list[Group](), 0
             while first < count:
-                chunk = source.read(first, count, Budget())
+                chunk = dataclasses.replace(source.read(first, count, Budget()), origin=origin)
                 found, _ = feeds(chunk, signature)
                 groups += [Group([first + i for i in group.indices], group.rows, group.shared) for group in found]
                 first += len(chunk.ids)

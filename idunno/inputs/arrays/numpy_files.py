@@ -69,6 +69,12 @@ class Arrays:
         if names is not None:
             self._objects = Objects(_records(next(iter(arrays.values()))[:1]), signature)
             self.note = self._objects.note
+            fields = next(iter(arrays.values())).dtype
+            kinds = [fields[name].base for name in self._objects.keys if name in names]
+        else:
+            kinds = [array.dtype for array in arrays.values()]
+        self.types = tuple(kind.name if kind.kind in "biuf" else "" for kind in kinds)
+        """Numpy's type of each column or array that the model gets."""
 
     def count(self) -> int:
         return self._count

@@ -3,15 +3,14 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 MISSING: Final = frozenset(("", "na", "n/a", "nan", "null", "none", "#n/a", "#nv", "<na>", "nat", "\\n"))
 """Missing-value markers of pandas, R, databases, and English and German spreadsheets."""
 BOOLEANS: Final = {"true": 1, "false": 0, "wahr": 1, "falsch": 0}
-
-
+_KEYS: Final = frozenset((str, int, float, bool, type(None)))
 _SIGNS: Final = str.maketrans("−－＋．０１２３４５６７８９", "--+.0123456789")
 """The typographic minus, and the full-width characters of East Asian keyboards."""
 _GROUPED: Final = re.compile(r"[+-]?\d{1,3}([\u00a0\u2009\u202f'\u2019]\d{3})+([.,]\d*)?")
@@ -63,6 +62,14 @@ def is_number(cell: object) -> bool:
             return _COMMAS.fullmatch(normalized(cell)) is not None
         return found == found  # NaN is a missing value
     return isinstance(cell, int | float) and cell == cell
+
+
+def map_distinct(function: Callable[[Any], Any], cells: list[Any]) -> list[Any]:
+    """`function` of each cell. It is called once for equal cells, of which a column has many."""
+    types = set(map(type, cells))
+    if not types <= _KEYS or len(types & {bool, int, float}) > 1:  # True and 1 are equal keys
+        return list(map(function, cells))
+    return list(map({cell: function(cell) for cell in set(cells)}.__getitem__, cells))
 
 
 # -- decimal commas and thousands ------------------------------------------------------------------

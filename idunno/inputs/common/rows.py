@@ -71,6 +71,14 @@ class Converted:
 
 
 @dataclass(frozen=True, slots=True)
+class Origin:
+    """What an input's format says about its cells. The default is JSON."""
+
+    is_text: bool = False  # delimited text or a sheet, where an empty cell is also a missing value
+    types: tuple[str, ...] = ()  # numpy's type of each column that the model gets, or one for all; "": not a number
+
+
+@dataclass(frozen=True, slots=True)
 class Chunk:
     """Some rows in order.
 
@@ -81,6 +89,7 @@ class Chunk:
     ids: Sequence[RowId]
     rows: Array | Table | ArrowRows | Converted | Iterable[object]
     kept: Any = None  # an Arrow table with the input columns that the results repeat
+    origin: Origin | None = None  # only for a model to which it matters
 
     @staticmethod
     def joined(chunks: Sequence[Chunk]) -> Chunk:
@@ -114,7 +123,8 @@ class Budget:
 class Reader(Protocol):
     """An open input. `note` is a warning for the user about how it is read."""
 
-    note: str
+    @property
+    def note(self) -> str: ...
 
     def count(self) -> int:
         """The number of rows. Raises InvalidArgument if the content does not match its format."""

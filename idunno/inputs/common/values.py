@@ -7,10 +7,11 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from datetime import date, time, timedelta
 from decimal import Decimal
 from itertools import chain
+from types import NoneType
 from typing import Any, Final
 
 import numpy as np
@@ -18,10 +19,13 @@ import numpy as np
 from idunno.inputs.common.cells import number
 from idunno.inputs.common.rows import Array
 from idunno.inputs.common.shapes import fitted
-from idunno.models.signature import BYTES, IMAGE, JSON, TEXT, TensorSpec
+from idunno.models.signature import BYTES, IMAGE, JSON, TEXT, Signature, TensorSpec
 
 _EXACT_MAX: Final = 2**53
 """Above it a float cannot distinguish consecutive integers."""
+_STRINGS: Final = frozenset((str,))
+_STRINGS_OR_NULLS: Final = _STRINGS | {NoneType}
+_ANY_CELLS: Final = _STRINGS_OR_NULLS | {bool, int, float}
 
 
 class RowError(Exception):
@@ -31,6 +35,13 @@ class RowError(Exception):
 def type_of(spec: TensorSpec) -> np.dtype[Any]:
     """The type of the arrays for an input."""
     return np.dtype(object if spec.type in (TEXT, JSON, BYTES) else spec.type)
+
+
+def text_cells(spec: TensorSpec, signature: Signature) -> Set[type]:
+    """The cells that the array of a text input holds as they are. Others are converted to text."""
+    if signature.training is not None and spec.name in signature.training.categories:
+        return _ANY_CELLS
+    return _STRINGS_OR_NULLS if signature.nulls else _STRINGS
 
 
 def fit(shape: tuple[int, ...], spec: TensorSpec) -> tuple[int, ...]:
@@ -43,13 +54,13 @@ def fit(shape: tuple[int, ...], spec: TensorSpec) -> tuple[int, ...]:
     return found
 
 
-def row(value: object, spec: TensorSpec) -> Array:
-    """One row of an input. Raises RowError."""
-    array = read(value, spec)
+def row(value: object, spec: TensorSpec, as_is: Set[type] = _STRINGS) -> Array:
+    """One row of an input. `as_is`: see `text_cells`. Raises RowError."""
+    array = read(value, spec, as_is)
     return array.reshape(fit(array.shape, spec))
 
 
-def read(value: object, spec: TensorSpec) -> Array:
+def read(value: object, spec: TensorSpec, as_is: Set[type] = _STRINGS) -> Array:
     """`value` (an array, lists, numbers, text) in the input's type. Raises RowError."""
     try:
         array: Array = np.asarray(value)
@@ -64,7 +75,7 @@ def read(value: object, spec: TensorSpec) -> Array:
     if spec.type != TEXT:
         return _to_numbers(items, spec).reshape(array.shape)
     texts = np.empty(len(items), object)
-    texts[:] = [_to_text(item, spec) for item in items]
+    texts[:] = [item if type(item) in as_is else _to_text(item, spec) for item in items]
     return texts.reshape(array.shape)
 
 
@@ -88,14 +99,16 @@ def cast(array: Array, target: np.dtype[Any]) -> Array | None:
     return array.astype(target) if low <= array.min().item() and array.max().item() <= high else None
 
 
-def table(rows: Sequence[Sequence[object]], spec: TensorSpec, *, all_text: bool) -> Array | None:
+def table(
+    rows: Sequence[Sequence[object]], spec: TensorSpec, as_is: Set[type] = _STRINGS, *, all_text: bool
+) -> Array | None:
     """Rows of one length as an array of two axes; None if each value must be inspected.
 
     `all_text`: all cells are text.
     """
     target, width = type_of(spec), len(rows[0])
     if target.kind == "O":
-        if not all_text and not all(type(cell) is str for cell in chain.from_iterable(rows)):
+        if not all_text and not as_is >= set(map(type, chain.from_iterable(rows))):
             return None
         array = np.empty((len(rows), width), object)
         array[:] = rows

@@ -85,7 +85,7 @@ class NativeEvidence:
         has_nan = pa.types.is_floating(cells.type) and pc.any(pc.is_nan(cells)).as_py()
         if cells.null_count or has_nan:
             self._column = replace(self._column, nullable=True)
-        if pa.types.is_int64(cells.type):
+        if pa.types.is_int64(cells.type) or pa.types.is_uint64(cells.type):
             self._largest = max(self._largest, _largest(cells))
         kind = getattr(cells.type, "value_type", None) if pa.types.is_dictionary(cells.type) else None
         is_plain = kind is not None and not (pa.types.is_nested(kind) or isinstance(kind, pa.BaseExtensionType))
@@ -112,7 +112,8 @@ def native_columns(table: Any, columns: list[Column], *, as_values: bool) -> dic
         series = frame.iloc[:, position]
         kind = series.dtype.kind if isinstance(series.dtype, np.dtype) else ""
         if column.format == EXACT:
-            series = pandas.Series(pandas.array(table.column(position).to_pylist(), EXACT))
+            cells = table.column(position)
+            series = pandas.Series(pandas.array(cells.to_pylist(), "UInt64" if cells.type == pa.uint64() else EXACT))
         elif column.nullable and kind in ("i", "u", "b"):
             series = series.astype(object if kind == "b" else float)
         elif column.categories and not as_values:

@@ -69,6 +69,8 @@ class Columnar:
         self._used, self._kept, self.note = list(self._objects.keys), list(self._objects.kept), self._objects.note
         if takes_frame(signature) and want.names:
             self._used = [self._used[index] for index in match_columns(self._used, want).indices]
+        self.types = tuple(_number_type(schema.field(name).type) for name in self._used if name in nested)
+        """Numpy's type of each column that the model gets."""
         self._is_flat = takes_frame(signature) or not (takes_raw(signature) or any(map(nested.get, self._used)))
         self._has_text = any(spec.type == TEXT for spec in signature.inputs)
         self._columns = list(dict.fromkeys([*self._used, *self._kept]))
@@ -179,6 +181,17 @@ def overflowing_column(file: Any, parquet: Any, groups: Sequence[int], columns: 
             except pyarrow.ArrowInvalid:
                 return name
     return None
+
+
+def _number_type(kind: Any) -> str:
+    """Numpy's name for an Arrow type of numbers, or of lists of them; "" for others."""
+    import pyarrow as pa
+
+    while pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_fixed_size_list(kind):
+        kind = kind.value_type
+    if pa.types.is_floating(kind):
+        return f"float{kind.bit_width}"
+    return str(kind) if pa.types.is_integer(kind) or pa.types.is_boolean(kind) else ""
 
 
 def _with_integers(row: dict[str, object]) -> dict[str, object]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
 from copy import deepcopy
+from types import NoneType
 from typing import Any
 
 import numpy as np
@@ -46,7 +47,7 @@ class Frame:
 
         # pandas would infer a type for objects, from these rows alone.
         columns = {
-            name: pandas.Series(deepcopy(column), dtype=object) if _has_objects(column) else column
+            name: pandas.Series(_copy_of(column), dtype=object) if _has_objects(column) else column
             for name, column in self.columns.items()
         }
         return pandas.DataFrame(columns, index=None if columns else range(len(self)), copy=True)
@@ -85,6 +86,10 @@ def concatenate(parts: Sequence[Any]) -> Any:
         columns = {name: concatenate([part.columns[name] for part in parts]) for name in first.columns}
         return Frame(columns, sum(map(len, parts)))
     return np.concatenate(parts) if isinstance(first, np.ndarray) else first._concat_same_type(parts)
+
+
+def _copy_of(column: Array) -> Array:
+    return column if {str, float, int, bool, NoneType} >= set(map(type, column)) else deepcopy(column)
 
 
 def _has_objects(column: Any) -> bool:

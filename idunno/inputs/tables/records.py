@@ -52,12 +52,20 @@ def infer_columns(records: Sequence[Record], want: ColumnSpec, signature: Signat
         top = listed(names_of(next(record for record in filled if len(record) == width)))
         raise InvalidArgument(f"the input has {width} columns ({top}), the model expects {listed(names, 9)}")
     texts = {column.name for column in signature.schema if column.type in (TEXT, DATETIME, BYTES)}
+    texts |= category_columns(signature, names)
     mask = tuple(
         name in texts or any(is_text(record[index]) for record in body)
         for name, index in zip(names or indices, indices, strict=True)
     )
     mask = mask if len(set(mask)) > 1 else mask[:1]
     return replace(want, width=len(indices), text_mask=mask, names=names, is_untyped=True)
+
+
+def category_columns(signature: Signature, names: Sequence[str]) -> frozenset[str | int]:
+    """The columns that stay text, since 1.10 and NA may be categories. `names`: of the columns that
+    the model gets, which it may know only by position."""
+    columns = () if signature.training is None else signature.training.categories
+    return frozenset(names[one] if isinstance(one, int) and one < len(names) else one for one in columns)
 
 
 def _used(header: Sequence[str], body: Sequence[Record], want: ColumnSpec, signature: Signature) -> tuple[int, ...]:

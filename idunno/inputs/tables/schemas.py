@@ -39,6 +39,7 @@ class Reading(NamedTuple):
     parses: bool = False  # a string may be a number, as in CSV files and sheets
     markers: Collection[str] = ()  # the strings that are missing values in a text column
     dates: bool = False  # a sheet's dates without a time become datetimes
+    verbatim: Collection[str | int] = ()  # the text columns in which only an empty cell is a missing value
 
 
 class _Code(str):
@@ -136,7 +137,8 @@ def value_of(cell: object, column: Column, reading: Reading) -> object:
         if cell is None or cell != cell:
             return None
     elif type_ in (TEXT, JSON, BYTES) and not column.format:
-        if reading.parses and (cell in reading.markers or not cell.strip()):
+        is_marker = cell in reading.markers and column.name not in reading.verbatim
+        if reading.parses and (is_marker or not cell.strip()):
             return None
     elif cell.strip().lower() in MISSING:
         return None

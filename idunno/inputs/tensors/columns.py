@@ -21,7 +21,7 @@ class Tensors:
     """A Reader for a model of numbers and strings."""
 
     def __init__(self, source: Reader, signature: Signature) -> None:
-        self._source, self._specs = source, signature.inputs
+        self._source, self._signature = source, signature
         self.note, self.count, self.close = source.note, source.count, source.close
 
     def plan(self) -> Plan:
@@ -31,17 +31,18 @@ class Tensors:
         chunk = read_fast(self._source, first, last, budget)
         if not isinstance(chunk.rows, ArrowRows):
             return chunk
-        arrays = _arrays(chunk.rows.table.columns, self._specs)
+        arrays = _arrays(chunk.rows.table.columns, self._signature)
         if arrays is None:
             return self._source.read(first, first + len(chunk.ids), budget)
         return Chunk(chunk.ids, Converted(arrays, {}, chunk.rows.all_text), chunk.kept)
 
 
-def _arrays(columns: Sequence[Any], specs: Sequence[TensorSpec]) -> dict[str, Array] | None:
+def _arrays(columns: Sequence[Any], signature: Signature) -> dict[str, Array] | None:
     found: dict[str, Array] = {}
+    specs, null = signature.inputs, None if signature.nulls else ""
     try:
         for spec, part in zip(specs, cell_slices(len(columns), specs), strict=True):
-            cells = [(_strings if spec.type == TEXT else _numbers)(column, spec) for column in columns[part]]
+            cells = [_strings(one, null) if spec.type == TEXT else _numbers(one, spec) for one in columns[part]]
             if spec.batch_axis is None or not cells or any(one is None for one in cells):
                 return None
             shape = values.fit(flat_shape(len(cells)), spec)
@@ -64,8 +65,8 @@ def _numbers(column: Any, spec: TensorSpec) -> Array | None:
     return values.cast(array, values.type_of(spec))
 
 
-def _strings(column: Any, spec: TensorSpec) -> Array | None:
-    """Each distinct string is one object."""
+def _strings(column: Any, null: str | None) -> Array | None:
+    """Each distinct string is one object. `null` stands for a missing one."""
     import pyarrow as pa
 
     column = column.combine_chunks()
@@ -73,5 +74,5 @@ def _strings(column: Any, spec: TensorSpec) -> Array | None:
         column = column.dictionary_encode()
     if not pa.types.is_dictionary(column.type) or column.type.value_type not in (pa.string(), pa.large_string()):
         return None
-    words = np.array([*(word or "" for word in column.dictionary.to_pylist()), ""], object)
+    words = np.array([*(null if word is None else word for word in column.dictionary.to_pylist()), null], object)
     return words[column.indices.cast(pa.int64()).fill_null(-1).to_numpy()]  # type: ignore[no-any-return]

@@ -3,23 +3,25 @@
 # Rule 1: the rows of one array or table are converted together, and one by one only if that fails.
 #         Both paths give the same arrays.
 # Rule 2: an invalid row becomes a Bad.
-# Rule 3: a missing string becomes the model's marker for it. In delimited text, pandas' NA markers
-#         count as missing; other formats distinguish a missing value from a string.
+# Rule 3: a missing string becomes the model's marker for it, and in delimited text so do pandas' NA
+#         markers. Without a marker it is NaN for a model with `nulls`, and else the empty string.
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 from unicodedata import normalize
 
 import numpy as np
 
 from idunno.inputs.common import values
-from idunno.inputs.common.cells import BOOLEANS
+from idunno.inputs.common.cells import BOOLEANS, map_distinct
 from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes
-from idunno.inputs.common.rows import Array, ArrowRows, Bad, Chunk, Converted, EncodedImage, Table
+from idunno.inputs.common.rows import Array, ArrowRows, Bad, Chunk, Converted, EncodedImage, Origin, Table
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.preprocessing import preprocess
 from idunno.inputs.tables.typed import frame_of
@@ -27,7 +29,10 @@ from idunno.inputs.tensors import raw_inputs
 from idunno.models.columns import MISSING_MARKERS
 from idunno.models.signature import IMAGE, TEXT, Signature, TensorSpec, row_size, takes_frame, takes_raw
 
+ORIGIN: Final = "(origin)"
+"""The key in `Group.shared` of the input's Origin, for a model with `training`. JSON has none."""
 _INTEGER: Final = re.compile(r"(-?\d+)(\.0+)?")
+_JSON: Final = Origin()
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,34 +60,43 @@ def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Ba
     else:
         groups, bad = _convert(rows, signature)
     markers = MISSING_MARKERS if isinstance(rows, Table | Converted) and rows.all_text else frozenset(("",))
+    is_empty_null = signature.nulls and chunk.origin is not None and chunk.origin.is_text
     for spec in signature.inputs:
-        if spec.missing is not None or spec.numbers or spec.truths or spec.bare:
+        if (
+            spec.missing is not None
+            or spec.numbers
+            or spec.truths
+            or spec.bare
+            or (spec.type == TEXT and signature.nulls)
+        ):
+            respell = partial(_respell, markers=markers, spec=spec, is_empty_null=is_empty_null)
             for group in groups:
                 arrays = group.shared if spec.batch_axis is None else group.rows
-                arrays[spec.name] = _in_model_spelling(arrays[spec.name], markers, spec)
+                cells = map_distinct(respell, arrays[spec.name].reshape(-1).tolist())
+                arrays[spec.name] = np.fromiter(cells, object, len(cells)).reshape(arrays[spec.name].shape)
+    if signature.training is not None and chunk.origin is not None:
+        for group in groups:
+            group.shared[ORIGIN] = np.array(chunk.origin)
     return groups, bad
 
 
-def _in_model_spelling(texts: Array, markers: Collection[str], spec: TensorSpec) -> Array:
-    """The strings in the model's spelling."""
-    cells: list[str] = texts.reshape(-1).tolist()
-    words = {cell: _respell(cell, markers, spec) for cell in set(cells)}  # usually a few
-    if all(cell == word for cell, word in words.items()):
-        return texts
-    result: Array = np.empty(texts.size, object)
-    result[:] = [words[cell] for cell in cells]
-    return result.reshape(texts.shape)
+def origin_of(shared: Mapping[str, Array]) -> Origin:
+    return shared[ORIGIN].item() if ORIGIN in shared else _JSON
 
 
-def _respell(cell: str, markers: Collection[str], spec: TensorSpec) -> str:
+def _respell(cell: object, markers: Collection[str], spec: TensorSpec, *, is_empty_null: bool) -> object:
     """A cell without table formatting, and with the model's spelling of missing values, integers (1
     or 1.0) and booleans."""
+    if not isinstance(cell, str):
+        return cell if cell is not None else math.nan if spec.missing is None else spec.missing
     if spec.bare:
         cell = normalize("NFC", cell.strip())
         if cell.startswith('="') and cell.endswith('"'):  # so that Excel keeps the zeros of 01067
             cell = cell[2:-1]
     if spec.missing is not None and cell in markers:
         return spec.missing
+    if is_empty_null and not cell:
+        return math.nan
     if spec.truths and cell.lower() in BOOLEANS:
         return spec.truths[BOOLEANS[cell.lower()]]
     if spec.numbers and (found := _INTEGER.fullmatch(cell)):
@@ -106,7 +120,7 @@ def _convert_table(table: Table, signature: Signature) -> tuple[list[Group], dic
     indices = [index for index, row in enumerate(table.rows) if not isinstance(row, Bad)]
     good = [row for row in table.rows if not isinstance(row, Bad)]
     if good and len(set(map(len, good))) == 1:
-        arrays = _convert_columns(good, specs, all_text=table.all_text)
+        arrays = _convert_columns(good, signature, all_text=table.all_text)
         if arrays is not None:
             bad = {index: row for index, row in enumerate(table.rows) if isinstance(row, Bad)}
             return [Group(indices, arrays, {})], bad
@@ -114,14 +128,16 @@ def _convert_table(table: Table, signature: Signature) -> tuple[list[Group], dic
 
 
 def _convert_columns(
-    rows: Sequence[Sequence[object]], specs: Sequence[TensorSpec], *, all_text: bool
+    rows: Sequence[Sequence[object]], signature: Signature, *, all_text: bool
 ) -> dict[str, Array] | None:
     """Rows of one length for all inputs; None if each must be inspected."""
     found: dict[str, Array] = {}
+    specs = signature.inputs
     try:
         for spec, part in zip(specs, cell_slices(len(rows[0]), specs), strict=True):
             cells = rows if len(specs) == 1 else [row[part] for row in rows]
-            array = None if spec.batch_axis is None else values.table(cells, spec, all_text=all_text)
+            as_is = values.text_cells(spec, signature)
+            array = None if spec.batch_axis is None else values.table(cells, spec, as_is, all_text=all_text)
             if array is None:
                 return None
             found[spec.name] = array.reshape(len(rows), *values.fit(flat_shape(array.shape[1]), spec))
@@ -236,7 +252,7 @@ def _convert_row(value: object, spec: TensorSpec, signature: Signature) -> Array
             if kind_of_bytes((content := raw_inputs.from_base64(value))[:HEAD_BYTES]) == "image":
                 value = EncodedImage(content)
     if not isinstance(value, EncodedImage):
-        return values.row(value, spec)
+        return values.row(value, spec, values.text_cells(spec, signature))
     if signature.image is None:
         refused = signature.sources.get(IMAGE, "") if spec.meaning == IMAGE else ""
         raise RowError(f"is an image, and {refused}" if refused else f"is an image, the model's input is {spec}")

@@ -40,6 +40,7 @@ BUILT_IN: Final = {
     "pytorch": "idunno.runtimes.pytorch.find:KIND",
     "xgboost": "idunno.runtimes.boosters.find:XGBOOST",
     "lightgbm": "idunno.runtimes.boosters.find:LIGHTGBM",
+    "catboost": "idunno.runtimes.boosters.find:CATBOOST",
     "sklearn": "idunno.runtimes.sklearn.find:KIND",
     "gguf": "idunno.runtimes.gguf.find:KIND",
     "whisper": "idunno.runtimes.whisper.find:KIND",

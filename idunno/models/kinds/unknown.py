@@ -22,7 +22,7 @@ WORKAROUNDS: Final = {
     ".bin": _HUGGING_FACE,
     ".ckpt": _WEIGHTS,
     ".tflite": "export it with `python -m tf2onnx.convert --tflite FILE --output model.onnx`",
-    ".cbm": "export it with model.save_model('model.onnx', format='onnx')",
+    ".cbm": "it does not begin as a model of CatBoost does: save it again with model.save_model",
     ".ipynb": "save the model in the notebook, and deploy that file",
     **dict.fromkeys((".zip", ".tar", ".gz", ".tgz"), "extract it, and deploy the folder"),
 }

@@ -32,7 +32,8 @@ class BatchRejected(ModelFailed):
         """`columns`: its outputs, if only their number is wrong. `rows`: the reasons by position,
         if the model names the rows."""
         super().__init__(f"the model rejected a batch of {count}: {reason}")
-        self.reason, self.columns, self.rows = reason, columns, rows or {}
+        self.count, self.reason = count, reason
+        self.columns, self.rows = columns, rows or {}
         self.outputs = 0 if columns is None else len(next(iter(columns.values())))
 
 

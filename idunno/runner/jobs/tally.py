@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from idunno.inputs.common.rows import Bad
+from idunno.models.signature import Signature, declares_tensors
+from idunno.runner.batching.rejections import is_oom
 from idunno.runner.interface.model import BatchRejected, OutputRejected, Rejected
 
 HOPELESS_ROWS: Final = 16
@@ -40,3 +42,14 @@ class Tally:
             hint = f": the model does not get the kept column {name}; keep all columns to send it too" if name else ""
             failure = OutputRejected if self._first.for_output else BatchRejected
             raise failure(self._rejected, self._first.reason + hint)
+
+
+def with_advice(error: BatchRejected, signature: Signature) -> BatchRejected:
+    """For a task of which no row has succeeded."""
+    if error.count < HOPELESS_ROWS or isinstance(error, OutputRejected) or is_oom(error.reason):
+        return error
+    text = f"every row fails, so the model or its input types are at fault: {error.reason}"
+    if "requirements.txt" not in text and "model.toml" not in text:  # else it has its own remedy
+        by_code = "" if declares_tensors(signature.kind) else ", or convert the columns in a model.py"
+        text += f"; compare the input with `idunno models NAME`, and correct it or model.toml{by_code}"
+    return BatchRejected(error.count, text)

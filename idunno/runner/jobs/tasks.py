@@ -27,7 +27,7 @@ from idunno.runner.batching.rejections import ALONE_MAX, is_oom
 from idunno.runner.interface.calls import SLICE_S, handler_of
 from idunno.runner.interface.model import BatchRejected, Model, Rejected, Resized, Results
 from idunno.runner.jobs import api_lines, encoding, verdicts
-from idunno.runner.jobs.tally import Tally
+from idunno.runner.jobs.tally import Tally, with_advice
 from idunno.runner.jobs.task_output import TaskOutput
 from idunno.runner.jobs.time_slicer import TimeSlicer
 from idunno.runner.predictor import stepwise
@@ -130,7 +130,10 @@ class Tasks:
     # -- tasks -------------------------------------------------------------------------------------
 
     def run(self, task: Run) -> Ran:
-        ran, more = self._run(task), list[Ran]()
+        try:
+            ran, more = self._run(task), list[Ran]()
+        except BatchRejected as error:
+            raise with_advice(error, self._model.signature) from error.__cause__
         for first, last in task.more if ran.content else ():
             try:  # without a path, an output that is not inline is an OSError
                 more.append(self._run(replace(task, first=first, last=last, out_path="", more=[])))

@@ -68,7 +68,7 @@ def batch_of(form: Form, specs: Sequence[TensorSpec], arrays: Mapping[str, Array
 
 
 def by_column(specs: Sequence[TensorSpec], arrays: Mapping[str, Any]) -> Mapping[Any, Any]:
-    """The columns of a frame, not copied. A missing string may be empty."""
+    """The columns of a frame, not copied."""
     if isinstance(frame := arrays[specs[0].name], Frame):
         return frame.columns
     columns = dict(arrays)
@@ -124,8 +124,6 @@ def _frame(specs: Sequence[TensorSpec], arrays: Mapping[str, Any]) -> object:
     columns: dict[str, Any] = {}
     for spec in specs:
         array = arrays[spec.name].copy()
-        if spec.type == TEXT and spec.missing is None:
-            array[array == ""] = np.nan
         if spec.columns:
             columns |= dict(zip(spec.columns, array.reshape(len(array), -1).T, strict=True))
         else:

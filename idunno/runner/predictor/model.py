@@ -12,6 +12,7 @@ from __future__ import annotations
 import dataclasses
 import io
 import os
+import re
 import time
 import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
@@ -29,7 +30,7 @@ from msgspec.structs import replace
 from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
 from idunno.inputs.common.rows import Array, Bad, Chunk
 from idunno.inputs.tables.frames import Frame
-from idunno.inputs.tensors.feeds import Group, feeds
+from idunno.inputs.tensors.feeds import Group, feeds, origin_of
 from idunno.models import model_toml
 from idunno.models.invocations import encode_error
 from idunno.models.kinds import entry_of, import_object, kind, settings_of
@@ -61,7 +62,8 @@ from idunno.runner.predictor.batches import (
     spec_of,
 )
 from idunno.runner.predictor.endpoints import with_endpoints
-from idunno.runner.predictor.signature import ANY_OUTPUT, signature_for
+from idunno.runner.predictor.restoring import RestoringPredictor
+from idunno.runner.predictor.signature import ANY_OUTPUT, signature_for, with_reading
 from idunno.sandbox.child.confine import hint_for
 
 FILES_MAX: Final = 16
@@ -76,6 +78,8 @@ HINTS: Final[dict[type, str]] = {
     ModuleNotFoundError: "name its package in requirements.txt in the model's folder, and deploy the folder",
     FileNotFoundError: "a model sees only its own files; put it into the model's folder, and deploy the folder",
 }
+_NATIVE_DETAILS: Final = re.compile(r"^\[\d\d:\d\d:\d\d\] \S+:\d+: |\nStack trace:\n.*", re.DOTALL)
+"""XGBoost's time and C++ locations. With them, each attempt would fail in other words."""
 COLLECTED_MAX: Final = 1_000_000
 """The limit of chunks collected into one response. An endless stream must not take all memory."""
 
@@ -125,7 +129,8 @@ def reason(error: BaseException, folder: Path) -> str:
         return "out of memory"
     if isinstance(error, InvalidOutput):
         return str(error)
-    text = f"{type(error).__name__}: {error}".removesuffix(": ").replace(f"{folder}/", "")
+    message = _NATIVE_DETAILS.sub("", str(error))
+    text = f"{type(error).__name__}: {message}".removesuffix(": ").replace(f"{folder}/", "")
     frames = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
     locations = [f" ({path.relative_to(folder)} line {line})" for path, line in frames if path.is_relative_to(folder)]
     excluded = excluded_by_python(folder) if isinstance(error, ModuleNotFoundError) else ""
@@ -141,6 +146,7 @@ class PredictorModel(BatchedModel):
 
     def __init__(self, kind: str, predictor: Predictor, setup: Setup) -> None:
         self._predictor, self._folder, self._watchdog = predictor, setup.folder, setup.watchdog
+        self._restore = predictor.restore if isinstance(predictor, RestoringPredictor) else None
         self.handlers, self.truncation = predictor.handlers, predictor.truncation
         signature = setup.signature
         if signature is None:
@@ -169,6 +175,7 @@ class PredictorModel(BatchedModel):
         """An earlier release may have stored the signature, without what the model declares."""
         predictor = self._predictor
         signature = replace(signature, stated_version=predictor.stated_version, mlflow_version=predictor.mlflow_version)
+        signature = with_reading(signature, predictor)
         super().settle(replace(signature, parameters=tuple(predictor.parameters), has_all_parameters=True))
 
     def invoke(self, content: bytes, content_type: str) -> tuple[str, Sequence[str]]:
@@ -219,6 +226,9 @@ class PredictorModel(BatchedModel):
         if self.truncation is not None:
             chunk = read()
             return self.truncation.note(self.count_truncated(chunk), len(chunk.ids))
+        if (restore := self._restore) is not None:
+            groups = feeds(read(), self.signature)[0] if restore.has_categories else []
+            return next(filter(None, (restore.note(inputs, one.rows, origin_of(one.shared)) for one in groups)), "")
         if note is None:
             return ""
         batch = by_column if self._predictor.note_takes_columns else partial(batch_of, form)
@@ -248,7 +258,8 @@ class PredictorModel(BatchedModel):
         """Raises BatchRejected."""
         given = self._prepare_inputs(rows, shared, count)
         try:
-            result = self._predict(given)
+            restore = self._restore
+            result = self._predict(restore(self.signature.inputs, given, origin_of(shared)) if restore else given)
             if all(spec.batch_axis is None for spec in self.signature.inputs):
                 result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
             try:

@@ -31,6 +31,7 @@ from idunno.models.signature import (
 )
 from idunno.runner.interface.axes import Length
 from idunno.runner.interface.signature import MODEL, TYPES, signature_of
+from idunno.runner.predictor.restoring import RestoringPredictor
 
 ANY_OUTPUT: Final = TensorSpec("output", JSON, (None,), 0)
 DEFAULT_INPUTS: Final = {
@@ -80,9 +81,19 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
     made = replace(made, schema=_schema(predictor, made, settings))
     if unknown := [name for name in settings.parameters if all(one.name != name for one in predictor.parameters)]:
         raise InvalidArgument(f"{model_toml.NAME}: parameters names {listed(unknown)}, which the model does not take")
+    if settings.categories and not isinstance(predictor, RestoringPredictor):
+        raise InvalidArgument(f"{model_toml.NAME}: categories is only for a LightGBM model")
+    made = replace(with_reading(made, predictor), categories=settings.categories)
     if predictor.one_at_a_time:
         return replace(made, batched=False, why=predictor.one_at_a_time)
     return made
+
+
+def with_reading(signature: Signature, predictor: Predictor) -> Signature:
+    """With what the input readers must preserve for this predictor. That is no part of `inputs`, so
+    versions that an earlier release deployed get it too, and its nodes still share their jobs."""
+    training = predictor.restore.training if isinstance(predictor, RestoringPredictor) else None
+    return replace(signature, nulls=predictor.form == "frame", training=training)
 
 
 def _schema(predictor: Predictor, signature: Signature, settings: Parts) -> tuple[Column, ...]:

@@ -1,6 +1,6 @@
-# Recognises what `save_model` of XGBoost and of LightGBM writes.
+# Recognises what `save_model` of XGBoost, LightGBM and CatBoost writes.
 #
-# Rule 1: the first bytes decide, because both libraries take any suffix.
+# Rule 1: the first bytes decide, because the libraries take any suffix.
 from __future__ import annotations
 
 import re
@@ -10,11 +10,15 @@ from typing import Final
 from idunno.models.kinds.contents import head, tail
 from idunno.models.kinds.files import found_file, only_file
 from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.requirements import without_gpu
+from idunno.models.kinds.requirements import pinned, without_gpu
 
 _LEARNER: Final = re.compile(rb'\{\s*"learner"\s*:|\{L\0{7}\x07learner')
 """How a model of XGBoost begins, as JSON and as UBJSON."""
 _VERSION: Final = re.compile(rb'"version":\s*\[\s*(\d+),\s*(\d+),\s*(\d+)|version\[#L\0{7}\x03i(.)i(.)i(.)', re.DOTALL)
+_XGBOOST_RECENT: Final = [2, 1, 4]
+"""Earlier releases have no build without GPU code, and do not work with today's scikit-learn."""
+OLD_SCIKIT_LEARN: Final = "scikit-learn<1.6"
+_OLD_NUMPY: Final = 'numpy<2 ; python_version < "3.13"'
 
 
 def find_xgboost(path: Path, api: str) -> Found | None:
@@ -28,14 +32,45 @@ def _is_old(model: Path) -> bool:
 
 
 def xgboost_requirements(model: Path) -> list[str]:
-    found = _VERSION.search(tail(model))
+    version = xgboost_version(tail(model))
+    if release(version) >= _XGBOOST_RECENT:
+        return [*without_gpu(f"xgboost=={version}"), "pandas", "scikit-learn"]
     needed = without_gpu("xgboost<3.1" if _is_old(model) else "xgboost")  # 3.1 dropped that format
-    if found is not None:
-        version = [int(part) for part in found.groups()[:3] if part] or [ord(part) for part in found.groups()[3:]]
-        exact = f"xgboost=={'.'.join(map(str, version))}"
-        # Earlier releases have no such build, and do not work with today's scikit-learn.
-        needed = without_gpu(exact) if version >= [2, 1, 4] else needed
     return [*needed, "pandas", "scikit-learn"]
+
+
+def xgboost_version(content: bytes) -> str:
+    """The release that saved a model, in JSON or UBJSON; "" if these bytes do not have it."""
+    found = _VERSION.search(content)
+    if found is None:
+        return ""
+    return ".".join(str(int(part)) for part in found.groups()[:3] if part) or ".".join(
+        str(ord(part)) for part in found.groups()[3:]
+    )
+
+
+def release(version: str) -> list[int]:
+    return list(map(int, re.findall(r"\d+", version)))
+
+
+def pickle_requirements(package: str, version: str) -> list[str]:
+    """Unlike a library's own file, a pickle works only in the release that saved it. An old one
+    also needs libraries of its time, and does not declare that."""
+    if package == "lightgbm" and version:
+        old = [OLD_SCIKIT_LEARN, _OLD_NUMPY] if int(version) < 4 else []
+        return [f"lightgbm=={version}.*", *old]
+    if package != "xgboost":
+        return [package]
+    if not version or release(version) >= _XGBOOST_RECENT:
+        return without_gpu(pinned(package, version))
+    old = [_OLD_NUMPY, "setuptools<82"] if release(version) < [2] else []
+    old += ['pandas<2 ; python_version < "3.12"'] if release(version) < [1, 6] else []
+    return [pinned(package, version), OLD_SCIKIT_LEARN, "pandas<3", *old]
+
+
+def find_catboost(path: Path, api: str) -> Found | None:
+    model = only_file(path, lambda one: head(one, 4) == b"CBM1")
+    return None if model is None else found_file(path, model, ["catboost", "pandas"], api)
 
 
 def find_lightgbm(path: Path, api: str) -> Found | None:
@@ -50,4 +85,7 @@ XGBOOST: Final = Kind(
 )
 LIGHTGBM: Final = Kind(
     "lightgbm", find_lightgbm, "idunno.runtimes.boosters.load:load_lightgbm", libraries=("pandas", "lightgbm")
+)
+CATBOOST: Final = Kind(
+    "catboost", find_catboost, "idunno.runtimes.boosters.load:load_catboost", libraries=("pandas", "catboost")
 )

@@ -11,10 +11,13 @@ from typing import Any, Final
 
 import numpy as np
 
+from idunno.runtimes.common.tables import library_of
+
 REASON: Final = "its library works row by row"
 _CLASSES: Final = {
     "xgboost": "Booster XGBClassifier XGBRanker XGBRegressor XGBRFClassifier XGBRFRegressor",
     "lightgbm": "Booster LGBMClassifier LGBMRanker LGBMRegressor",
+    "catboost": "CatBoost CatBoostClassifier CatBoostRanker CatBoostRegressor",
     "sklearn": """
         ColumnTransformer FeatureUnion FrozenEstimator Pipeline TransformedTargetRegressor
         GridSearchCV HalvingGridSearchCV HalvingRandomSearchCV RandomizedSearchCV
@@ -59,12 +62,8 @@ def why_independent(model: Any) -> str:
     return REASON if _is_listed(model) and all(map(_is_listed, _steps(model, set()))) else ""
 
 
-def _library(value: Any) -> str:
-    return type(value).__module__.partition(".")[0]
-
-
 def _is_listed(step: Any) -> bool:
-    library, name = _library(step), type(step).__name__
+    library, name = library_of(step), type(step).__name__
     if (library, name) == ("sklearn", "FunctionTransformer"):
         return step.func is None and step.inverse_func is None  # a ColumnTransformer's "passthrough"
     return (library, name) in _LISTED and not any(callable(vars(step).get(key)) for key in _CALLABLE_PARAMS)
@@ -75,7 +74,7 @@ def _steps(value: Any, seen: set[int]) -> Iterator[Any]:
     if isinstance(value, str | int | float | type) or id(value) in seen:
         return
     seen.add(id(value))
-    if (_library(value), type(value).__name__) == ("sklearn", "Tree"):  # a tree's nodes: it has `predict` too
+    if (library_of(value), type(value).__name__) == ("sklearn", "Tree"):  # a tree's nodes: it has `predict` too
         return
     parts: Any = ()
     if isinstance(value, dict):
@@ -89,7 +88,7 @@ def _steps(value: Any, seen: set[int]) -> Iterator[Any]:
             yield value
         if _BOOSTING in type(value).__name__:
             parts = [getattr(value, "init", None)]
-        elif _library(value) == "sklearn":
+        elif library_of(value) == "sklearn":
             parts = getattr(value, "__dict__", {}).values()
     for part in parts:
         yield from _steps(part, seen)

@@ -3,14 +3,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
-from idunno.models.kinds.interface import Predictor
-from idunno.models.signature import TensorSpec
-from idunno.runtimes.common.categories import Categories
 
 CLASSIFIER: Final = {"label": "predict", "probabilities": "predict_proba"}
 """A classifier's default outputs, with their methods."""
@@ -20,29 +16,13 @@ _MOST_PROBABLE: Final = frozenset(
 """Their `predict` takes the argmax of `predict_proba`. That of SVC, for one, does not."""
 
 
-@dataclass(frozen=True, slots=True)
-class TablePredictor(Predictor):
-    """With what `predict` adds to the library's call, which a compiled form must do too."""
-
-    note_takes_columns: bool = True
-    categories: Categories | None = None
-    rounds: int = 0
-    """The boosting rounds that an XGBoost Booster uses; 0: all."""
-
-
-def numbers(predict: Callable[[Any], Any], width: int | None, names: Sequence[str] = ()) -> TablePredictor:
-    """A model of numeric rows. It gets a DataFrame if it has column `names`."""
-    spec = TensorSpec("input", "float64", (None, width), 0, columns=tuple(names), loose=width is None)
-    return TablePredictor(predict, "frame" if names else "array", [spec])
-
-
-def number_column(name: str) -> TensorSpec:
-    return TensorSpec(name, "float64", (None,), 0)
+def library_of(model: Any) -> str:
+    return type(model).__module__.partition(".")[0]
 
 
 def class_of(model: Any) -> str:
     """Such as "sklearn.Pipeline". A subclass is not its base class."""
-    return f"{type(model).__module__.partition('.')[0]}.{type(model).__name__}"
+    return f"{library_of(model)}.{type(model).__name__}"
 
 
 def methods_of(model: Any, api: str) -> Mapping[str, str]:
@@ -112,4 +92,8 @@ def _predicts_most_probable(model: Any) -> bool:
         return bool(
             targets == "1" and model.objective == ("multi:softprob" if model.n_classes_ > 2 else "binary:logistic")
         )
+    if class_of(model) == "catboost.CatBoostClassifier":  # its own labels are a column for more than two classes
+        loss = str(model.get_all_params().get("loss_function"))
+        is_binary = loss.startswith(("Logloss", "CrossEntropy")) and model.get_probability_threshold() == 0.5
+        return is_binary or loss.startswith("MultiClass")
     return class_of(model) in _MOST_PROBABLE

@@ -4,24 +4,30 @@
 #         `execution` says why.
 from __future__ import annotations
 
+import sys
 import traceback
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 
 from idunno.models import model_toml
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import COMPILED
+from idunno.models.signature import COMPILED, TensorSpec
 from idunno.runner.batching.batched_model import metadata_files
 from idunno.runner.predictor.batches import batch_of
 from idunno.runner.predictor.signature import signature_for
-from idunno.runtimes.common.tables import TablePredictor
 from idunno.runtimes.compiled.guard import Arrays, Guard, difference
-from idunno.runtimes.compiled.model import CompiledModel, take
+from idunno.runtimes.compiled.inputs import Inputs, Layout, Types
+from idunno.runtimes.compiled.model import CompiledModel, steps_to_compile, take
 from idunno.runtimes.compiled.parts import Unsupported
+from idunno.runtimes.tabular.predictor import TablePredictor
+
+FORMS_MAX: Final = 3
+"""Each holds a copy of the trees."""
 
 
 def accelerate(predictor: Predictor, model: Any, methods: Mapping[str, str], setup: Setup) -> Predictor:
@@ -34,43 +40,82 @@ def accelerate(predictor: Predictor, model: Any, methods: Mapping[str, str], set
         return _by_library(predictor, "its process died while synthetic rows were run")
     if setup.signature is not None and signature.execution and not signature.execution.startswith(COMPILED):
         return predictor  # as the first worker has decided
-    table = predictor if isinstance(predictor, TablePredictor) else TablePredictor(predictor.predict)
-
-    def library(arrays: Arrays) -> Arrays:
-        result = predictor.predict(batch_of(predictor.form, signature.inputs, arrays))
-        return {name: np.asarray(one) for name, one in (result if isinstance(result, dict) else {"": result}).items()}
-
     try:
-        with warnings.catch_warnings(action="ignore"):  # about the unknown categories of the check
-            compiled = CompiledModel(model, methods, signature.inputs, table.categories, table.rounds)
-            guard, rows = _checked(compiled, library, setup)
+        with _compiling():
+            forms = _Forms(predictor, steps_to_compile(model), methods, signature.inputs, setup.on_mismatch)
+        rows = forms.add(forms.layout.usual_types)
     except Unsupported as error:
         return _by_library(predictor, str(error))
-    except Exception as error:  # noqa: BLE001 - rule 1: another release of a library has other attributes
-        traceback.print_exception(error)
-        return _by_library(predictor, f"compiling it failed with {type(error).__name__}")
+    return replace(predictor, fast=forms, execution=f"{COMPILED}: it equals its library on {rows} rows made to test it")
 
-    def fast(arrays: Arrays) -> Any:
-        outputs = guard(arrays)
+
+class _Forms:
+    """A compiled form for each combination of column types that callers send: float32 rounds
+    differently. Raises Unsupported."""
+
+    def __init__(
+        self,
+        predictor: Predictor,
+        steps: Sequence[Any],
+        methods: Mapping[str, str],
+        specs: Sequence[TensorSpec],
+        on_mismatch: Callable[[], None],
+    ) -> None:
+        self._predictor, self._steps, self._methods, self._specs = predictor, steps, methods, specs
+        self._on_mismatch = on_mismatch
+        table = predictor if isinstance(predictor, TablePredictor) else None
+        self._booster = None if table is None else table.boosters.get(id(steps[-1]))
+        self._rounds = 0 if table is None else table.rounds
+        self.layout = Layout(specs, None if table is None else table.restore)
+        self._guards: dict[Types | None, Guard | None] = {None: None}
+
+    def __call__(self, arrays: Arrays) -> Any:
+        types = self.layout.types_of(arrays[self.layout.input])
+        if types is not None and types not in self._guards and len(self._guards) <= FORMS_MAX:
+            try:
+                self.add(types)
+            except Unsupported as error:
+                print(f"the library gets rows of {', '.join(sorted(set(map(str, types))))}: {error}", file=sys.stderr)  # noqa: T201
+                self._guards[types] = None
+        guard = self._guards.get(types)
+        outputs = None if guard is None else guard(arrays)
         return outputs if outputs is None else outputs.get("", outputs)
 
-    return replace(predictor, fast=fast, execution=f"{COMPILED}: it equals its library on {rows} rows made to test it")
+    def add(self, types: Types) -> int:
+        """Compile and check. Returns the number of rows in the check. Raises Unsupported."""
+        with _compiling():
+            compiled = CompiledModel(
+                self._steps, self._methods, Inputs(self.layout, types), self._booster, self._rounds
+            )
+            probes = compiled.prepare()
+            try:
+                expected = self._library(probes)
+            except Exception as error:
+                traceback.print_exception(error)
+                raise Unsupported(f"the library rejects the rows of the check with {type(error).__name__}") from error
+            compiled.shapes = {name: (-1, *one.shape[1:]) for name, one in expected.items()}
+            for rows in (slice(None), *(slice(at, at + 1) for at in range(4))):
+                if why := difference(compiled(take(probes, rows)) or {}, take(expected, rows)):
+                    raise Unsupported(f"its compiled form failed the check: {why}")
+        self._guards[types] = Guard(compiled, self._library, self._on_mismatch)
+        return len(probes[self.layout.input])
+
+    def _library(self, arrays: Arrays) -> Arrays:
+        result = self._predictor.predict(batch_of(self._predictor.form, self._specs, arrays))
+        return {name: np.asarray(one) for name, one in (result if isinstance(result, dict) else {"": result}).items()}
 
 
-def _checked(compiled: CompiledModel, library: Callable[[Arrays], Arrays], setup: Setup) -> tuple[Guard, int]:
-    """Also returns the number of rows in the check. Raises Unsupported."""
-    probes = compiled.prepare()
+@contextmanager
+def _compiling() -> Iterator[None]:
+    """Raises only Unsupported: another release of a library has other attributes."""
     try:
-        expected = library(probes)
+        with warnings.catch_warnings(action="ignore"):  # about the unknown categories of the check
+            yield
+    except Unsupported:
+        raise
     except Exception as error:
         traceback.print_exception(error)
-        raise Unsupported(f"the library rejects the rows of the check with {type(error).__name__}") from error
-    compiled.shapes = {name: (-1, *one.shape[1:]) for name, one in expected.items()}
-    count = len(next(iter(probes.values())))
-    for rows in (slice(None), *(slice(at, at + 1) for at in range(4))):
-        if why := difference(compiled(take(probes, rows)) or {}, take(expected, rows)):
-            raise Unsupported(f"its compiled form failed the check: {why}")
-    return Guard(compiled, library, setup.on_mismatch), count
+        raise Unsupported(f"compiling it failed with {type(error).__name__}") from error
 
 
 def _by_library(predictor: Predictor, why: str) -> Predictor:

@@ -9,10 +9,12 @@ import numpy as np
 
 from idunno.inputs.common.rows import Array
 from idunno.runtimes.compiled.parts import (
+    FLOAT32,
     Estimator,
     Step,
     Transform,
     Unsupported,
+    precision_of,
     require_numbers,
     softmax,
     two_classes,
@@ -34,6 +36,8 @@ _SPREAD: Final = np.linspace(-2, 2, 41)
 def _linear(model: Any, given: Transform) -> Estimator:
     require_numbers(given.features, model.n_features_in_)
     weights = model.coef_.toarray() if hasattr(model.coef_, "toarray") else model.coef_
+    if weights.dtype == precision_of(given.features) == FLOAT32:
+        raise Unsupported("the library's sums in float32 cannot be reproduced")
     weights = np.ascontiguousarray(np.atleast_2d(weights), float)
     for feature in given.features:
         if not feature.probes:

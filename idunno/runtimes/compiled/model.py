@@ -7,14 +7,13 @@ from typing import Any, Final
 import numpy as np
 
 from idunno.inputs.common.rows import Array
-from idunno.models.signature import JSON, TensorSpec
-from idunno.runtimes.common.categories import Categories
 from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled import boosters, estimators
-from idunno.runtimes.compiled.inputs import FrameInputs, Inputs
+from idunno.runtimes.compiled.inputs import Inputs
 from idunno.runtimes.compiled.parts import Declined, Unsupported, decline_extreme
-from idunno.runtimes.compiled.steps import booster_categories, compile_steps, steps_of, used_columns
+from idunno.runtimes.compiled.steps import booster_categories, compile_steps, steps_of
 from idunno.runtimes.compiled.trees import Scorer
+from idunno.runtimes.tabular.boosters import Booster
 
 BLOCK_CELLS: Final = 1 << 18
 """Rows are computed in blocks of this many cells, which stay in the CPU's cache."""
@@ -26,29 +25,26 @@ WIDTH_MAX: Final = 20_000
 PROBES: Final = 512
 
 
+def steps_to_compile(model: Any) -> list[Any]:
+    """Raises Unsupported if the last one has no compiled form."""
+    steps = steps_of(model) or [model]
+    if class_of(steps[-1]) not in estimators.COMPILERS.keys() | boosters.XGBOOST | boosters.LIGHTGBM:
+        raise Unsupported(f"{type(steps[-1]).__name__} has no compiled form")
+    return steps
+
+
 class CompiledModel:
-    """`methods`: by output name. The others are as in TablePredictor. Raises Unsupported."""
+    """`methods`: by output name. `booster`: the last step, if it is one. `rounds`: as in
+    TablePredictor. Raises Unsupported."""
 
     def __init__(
-        self,
-        model: Any,
-        methods: Mapping[str, str],
-        specs: Sequence[TensorSpec],
-        categories: Categories | None,
-        rounds: int,
+        self, all_steps: Sequence[Any], methods: Mapping[str, str], inputs: Inputs, booster: Booster | None, rounds: int
     ) -> None:
-        *steps, last = steps_of(model) or [model]
-        kind = class_of(last)
-        if kind not in estimators.COMPILERS and kind not in boosters.XGBOOST | boosters.LIGHTGBM:
-            raise Unsupported(f"{type(last).__name__} has no compiled form")
-        if steps and any(spec.type == "float32" for spec in specs):
-            raise Unsupported("its steps compute in 32 bits")
-        self._inputs = _inputs(specs, [*steps, last][0], categories)
-        self._has_steps = bool(steps) or categories is not None
-        if categories is not None and not steps and kind not in estimators.COMPILERS:
-            given = booster_categories(categories.known, self._inputs.features, strict=kind in boosters.XGBOOST)
-        else:
-            given = compile_steps(steps, self._inputs.features)
+        *steps, last = all_steps
+        kind, self._inputs = class_of(last), inputs
+        given = compile_steps(steps, inputs.features)
+        given = given if booster is None else booster_categories(booster, given)
+        self._has_steps = bool(steps) or bool(booster and booster.categories)
         width = max(len(given.features), len(self._inputs.features))
         if width > WIDTH_MAX:
             raise Unsupported(f"it has more than {WIDTH_MAX:,} features")
@@ -105,14 +101,6 @@ class CompiledModel:
         if estimator.zero_is_missing:
             matrix = np.where(matrix == 0, np.nan, matrix)
         return np.ascontiguousarray(matrix, estimator.precision)
-
-
-def _inputs(specs: Sequence[TensorSpec], first: Any, categories: Categories | None) -> Inputs:
-    """Raises Unsupported."""
-    if specs[0].type == JSON and categories is not None and specs[0].columns:
-        names = specs[0].columns
-        return FrameInputs(specs[0].name, [names[at] for at in used_columns(first, len(names))], categories)
-    return Inputs(specs, categories or Categories({}))
 
 
 def take(arrays: Mapping[str, Array], rows: slice | Array) -> dict[str, Array]:

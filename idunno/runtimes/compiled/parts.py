@@ -1,6 +1,7 @@
 # What the compilers of steps and of estimators share.
 #
 # Rule 1: all steps work on one float64 matrix. A string is a code in it, and a missing value NaN.
+#         Where the library computes in float32, a step rounds as it does.
 # Rule 2: a step never modifies its argument, and a row's result never depends on the other rows.
 from __future__ import annotations
 
@@ -12,8 +13,11 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from idunno.inputs.common.rows import Array
+from idunno.runtimes.tabular.columns import EXACT_MAX
 
 Step: TypeAlias = Callable[[Array], Array]
+FLOAT32: Final = np.dtype(np.float32)
+FLOAT64: Final = np.dtype(np.float64)
 LARGEST: Final = 1e38
 """Beyond it, a value may be infinite as a float32. Each library has its own rules for that."""
 
@@ -34,13 +38,13 @@ class Feature:
     """A column of the matrix, while the model is being compiled."""
 
     name: str = ""
-    codes: dict[str | None, float] | None = None
-    """The code of each string that a step knows. None: it holds numbers."""
+    codes: dict[str | int | None, float] | None = None
+    """The code of each string or large integer that a step knows. None: it holds numbers."""
     probes: list[Any] = field(default_factory=list)
     """Values of its input at which the model's behaviour changes. Features that are a linear
     function of one input share the list."""
-    types: set[np.dtype[Any]] = field(default_factory=lambda: set(map(np.dtype, ("float64", "int64", "int32", "bool"))))
-    """The types of a numeric input that the library treats as it does float64. Shared, too."""
+    dtype: np.dtype[Any] = FLOAT64
+    """Its type in the library."""
     scale: float = 1.0
     offset: float = 0.0
     """The feature is `input * scale + offset`."""
@@ -49,15 +53,17 @@ class Feature:
         """How a value of the library looks in the matrix. Raises Unsupported."""
         if value != value:
             return math.nan
-        if isinstance(value, str | None) != (self.codes is not None):
+        if isinstance(value, float) if self.codes is not None else isinstance(value, str | None):
             raise Unsupported(f"the column {self.name} mixes numbers and strings")
+        if self.codes is None and isinstance(value, int) and abs(value) >= EXACT_MAX:
+            raise Unsupported(f"the column {self.name} has categories that are too large for float64")
         return float(value) if self.codes is None else self.codes.setdefault(value, float(len(self.codes)))
 
     def probe_at(self, values: Array) -> None:
         self.probes.extend(((values - self.offset) / self.scale).tolist())
 
-    def then(self, scale: float, offset: float) -> Feature:
-        return replace(self, scale=self.scale * scale, offset=self.offset * scale + offset)
+    def then(self, dtype: np.dtype[Any], scale: float = 1.0, offset: float = 0.0) -> Feature:
+        return replace(self, dtype=dtype, scale=self.scale * scale, offset=self.offset * scale + offset)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +91,14 @@ def require_numbers(features: Sequence[Feature], count: int) -> None:
     """Raises Unsupported."""
     if len(features) != count or any(one.codes is not None for one in features):
         raise Unsupported("its inputs are not the columns that it was trained with")
+
+
+def precision_of(features: Sequence[Feature]) -> np.dtype[Any]:
+    """The type in which scikit-learn computes with these. Raises Unsupported."""
+    common = np.result_type(*{one.dtype for one in features})
+    if common == np.float16:
+        raise Unsupported("its steps compute in 16 bits")
+    return FLOAT32 if common == FLOAT32 else FLOAT64
 
 
 def decline_if(cells: Array) -> None:

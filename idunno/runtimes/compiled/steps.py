@@ -15,42 +15,39 @@ import numpy as np
 from idunno.inputs.common.rows import Array
 from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled.parts import (
+    FLOAT32,
+    FLOAT64,
     Feature,
     Step,
     Transform,
     Unsupported,
     decline_if,
+    precision_of,
     require_numbers,
     unchanged,
 )
+from idunno.runtimes.tabular import walk
+from idunno.runtimes.tabular.boosters import Booster
 
 _REJECTED: Final = -math.inf
 """In a lookup table: the library raises an error for this value."""
 
 
 def steps_of(model: Any) -> list[Any]:
-    """The steps that rows pass, in their order."""
-    if class_of(model).startswith("sklearn.") and class_of(model).endswith("SearchCV"):
-        return steps_of(model.best_estimator_)
-    if class_of(model) == "sklearn.Pipeline":
-        return [inner for _, step in model.steps for inner in steps_of(step)]
-    if "sklearn.HistGradientBoosting" in class_of(model) and getattr(model, "_preprocessor", None) is not None:
-        encoding = copy(model._preprocessor)  # its other part only validates the numbers
+    """The steps to compile, in their order."""
+    return [inner for step in walk.steps_of(model, exact=True) for inner in _parts_of(step)]
+
+
+def _parts_of(step: Any) -> list[Any]:
+    if "sklearn.HistGradientBoosting" in class_of(step) and getattr(step, "_preprocessor", None) is not None:
+        encoding = copy(step._preprocessor)  # its other part only validates the numbers
         encoding.transformers_ = [
             (label, part if label == "encoder" else "passthrough", taken)
             for label, part, taken in encoding.transformers_
         ]
-        return [encoding, model]
-    is_identity = class_of(model) == "sklearn.FunctionTransformer" and model.func is None and not model.validate
-    return [] if is_identity or model in (None, "passthrough") else [model]
-
-
-def used_columns(first: Any, count: int) -> Sequence[int]:
-    """The positions of the columns that a model's first step does not drop."""
-    if class_of(first) != "sklearn.ColumnTransformer":
-        return range(count)
-    kept = (label for label, part, _ in first.transformers_ if part != "drop")
-    return sorted({at for label in kept for at in first._transformer_to_input_indices[label]})
+        return [encoding, step]
+    is_identity = class_of(step) == "sklearn.FunctionTransformer" and step.func is None and not step.validate
+    return [] if is_identity or step in (None, "passthrough") else [step]
 
 
 def compile_steps(steps: Sequence[Any], features: Sequence[Feature]) -> Transform:
@@ -61,8 +58,6 @@ def compile_steps(steps: Sequence[Any], features: Sequence[Feature]) -> Transfor
             raise Unsupported(f"{type(step).__name__} has no compiled form")
         if done.is_sparse:
             raise Unsupported(f"{type(step).__name__} has no compiled form for a sparse matrix")
-        if np.dtype(getattr(step, "dtype", float)).name in ("float16", "float32") and step is not steps[-1]:
-            raise Unsupported(f"the steps after {type(step).__name__} compute in less than 64 bits")
         done = _COMPILERS[class_of(step)](step, done.features)
         runs.append(done.run)
     return Transform(runs[0] if len(runs) == 1 else partial(_in_turn, runs), done.features, done.is_sparse)
@@ -96,35 +91,56 @@ def _column_transformer(step: Any, features: Sequence[Feature]) -> Transform:
 
 
 def _standard_scaler(step: Any, features: Sequence[Feature]) -> Transform:
-    return _scaler(step, features, step.mean_ if step.with_mean else None)
+    import sklearn
+
+    rounds = [int(part) for part in sklearn.__version__.split(".")[:2]] >= [1, 8]  # its mean and scale too
+    return _scaler(step, features, step.mean_ if step.with_mean else None, rounds=rounds)
 
 
-def _scaler(step: Any, features: Sequence[Feature], centre: Array | None = None) -> Transform:
+def _scaler(step: Any, features: Sequence[Feature], centre: Array | None = None, *, rounds: bool = False) -> Transform:
     require_numbers(features, step.n_features_in_)
-    minus = np.zeros(len(features)) if centre is None else centre
-    by = np.ones(len(features)) if step.scale_ is None else step.scale_
-    made = [one.then(1 / scale, -mean / scale) for one, mean, scale in zip(features, minus, by, strict=True)]
-    return Transform(_clipped(step, lambda matrix: (matrix - minus) / by, -1, 1), made)
+    dtype = precision_of(features)
+    minus = np.zeros(len(features)) if centre is None else centre.astype(dtype if rounds else centre.dtype)
+    by = np.ones(len(features)) if step.scale_ is None else step.scale_.astype(dtype if rounds else step.scale_.dtype)
+    pairs = zip(features, minus.tolist(), by.tolist(), strict=True)
+
+    def run(matrix: Array) -> Array:
+        matrix = matrix.astype(dtype)
+        matrix -= minus
+        matrix /= by
+        return matrix
+
+    return Transform(
+        _clipped(step, run, -1, 1), [one.then(dtype, 1 / scale, -mean / scale) for one, mean, scale in pairs]
+    )
 
 
 def _min_max_scaler(step: Any, features: Sequence[Feature]) -> Transform:
     require_numbers(features, step.n_features_in_)
-    made = [one.then(scale, offset) for one, scale, offset in zip(features, step.scale_, step.min_, strict=True)]
-    return Transform(_clipped(step, lambda matrix: matrix * step.scale_ + step.min_, *step.feature_range), made)
+    dtype, pairs = precision_of(features), zip(features, step.scale_.tolist(), step.min_.tolist(), strict=True)
+
+    def run(matrix: Array) -> Array:
+        matrix = matrix.astype(dtype)
+        matrix *= step.scale_
+        matrix += step.min_
+        return matrix
+
+    return Transform(_clipped(step, run, *step.feature_range), [one.then(dtype, *linear) for one, *linear in pairs])
 
 
 def _clipped(step: Any, run: Step, low: float, high: float) -> Step:
-    return (lambda matrix: run(matrix).clip(low, high)) if getattr(step, "clip", False) else run
+    if getattr(step, "clip", False):
+        return lambda matrix: run(matrix).clip(low, high).astype(float, copy=False)
+    return lambda matrix: run(matrix).astype(float, copy=False)
 
 
 def _imputer(step: Any, features: Sequence[Feature]) -> Transform:
-    if step.statistics_.dtype == np.float32:
-        raise Unsupported("SimpleImputer was fitted in 32 bits")
     marker = math.nan if type(step.missing_values).__name__ == "NAType" else step.missing_values
-    for feature in features:
-        feature.types.discard(np.dtype(bool))  # it rejects them
     markers = np.array([one.code(marker) for one in features])
     fills = np.array([one.code(fill) for one, fill in zip(features, step.statistics_, strict=True)])
+    dtype = precision_of(features)
+    if dtype == FLOAT32 or getattr(step, "_fill_dtype", FLOAT64) == FLOAT32:
+        fills = fills.astype(FLOAT32).astype(float)
     kept = np.flatnonzero(~np.isnan(fills))  # the library drops a column that it never saw filled
     flagged = step.indicator_.features_ if step.add_indicator else ()
 
@@ -137,7 +153,9 @@ def _imputer(step: Any, features: Sequence[Feature]) -> Transform:
         filled = filled if len(kept) == len(fills) else filled[:, kept]
         return np.concatenate((filled, missing[:, flagged]), axis=1) if len(flagged) else filled
 
-    return Transform(run, [*(features[at] for at in kept.tolist()), *(Feature() for _ in flagged)])
+    return Transform(
+        run, [*(features[at].then(dtype) for at in kept.tolist()), *(Feature(dtype=dtype) for _ in flagged)]
+    )
 
 
 # -- encoders --------------------------------------------------------------------------------------
@@ -181,27 +199,31 @@ def _ordinal_encoder(step: Any, features: Sequence[Feature]) -> Transform:
         present = [one for one in categories.tolist() if one == one]
         missing = {math.nan: step.encoded_missing_value} if len(present) < len(categories) else {}
         lookups[at] = _lookup(feature, _positions(step, at, present)[0] | missing, unknown)
-    return _recoded(lookups, features)
+    return _recoded(lookups, features, np.dtype(step.dtype))
 
 
-def booster_categories(known: Mapping[str, Sequence[Any]], features: Sequence[Feature], *, strict: bool) -> Transform:
-    """The codes of pandas categoricals. `strict`: an unknown one is rejected, not missing."""
+def booster_categories(booster: Booster, given: Transform) -> Transform:
+    """`given`, and then the codes of the booster's pandas categoricals. Raises Unsupported."""
+    if booster.doubt or len(given.features) != booster.width:
+        raise Unsupported("the categories of its columns are not known")
     lookups = {}
-    for at, feature in enumerate(features):
-        if feature.name in known:
-            codes = {category: float(code) for code, category in enumerate(known[feature.name])}
-            lookups[at] = _lookup(feature, codes | {math.nan: math.nan}, _REJECTED if strict else math.nan)
-    return _recoded(lookups, features)
+    for at, known in booster.categories.items():
+        is_guess = booster.is_guess(at)  # then only a known number shows that the column is the right one
+        codes = {category: float(code) for code, category in enumerate(known)}
+        codes |= {} if is_guess and given.features[at].codes is None else {math.nan: math.nan}
+        lookups[at] = _lookup(given.features[at], codes, _REJECTED if booster.is_strict or is_guess else math.nan)
+    recoded = _recoded(lookups, given.features, FLOAT64)
+    return Transform(partial(_in_turn, [given.run, recoded.run]), recoded.features) if lookups else given
 
 
-def _recoded(lookups: Mapping[int, Step], features: Sequence[Feature]) -> Transform:
+def _recoded(lookups: Mapping[int, Step], features: Sequence[Feature], dtype: np.dtype[Any]) -> Transform:
     def run(matrix: Array) -> Array:
         matrix = matrix.copy()
         for at, look_up in lookups.items():
             matrix[:, at] = look_up(matrix[:, at])
         return matrix
 
-    return Transform(run, [Feature() if at in lookups else one for at, one in enumerate(features)])
+    return Transform(run, [Feature(dtype=dtype) if at in lookups else one for at, one in enumerate(features)])
 
 
 def _one_hot_encoder(step: Any, features: Sequence[Feature]) -> Transform:
@@ -223,7 +245,7 @@ def _one_hot_encoder(step: Any, features: Sequence[Feature]) -> Transform:
             encoded[rows, look_up(matrix[:, at]).astype(np.intp)] = 1
         return encoded[:, :width]
 
-    return Transform(run, [Feature() for _ in range(width)], step.sparse_output)
+    return Transform(run, [Feature(dtype=np.dtype(step.dtype)) for _ in range(width)], step.sparse_output)
 
 
 _COMPILERS: Final[dict[str, Callable[[Any, Sequence[Feature]], Transform]]] = {

@@ -12,17 +12,20 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, Final
 
 from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.parameters import shown_default
 from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column, Parameter, Signature, TensorSpec
+from idunno.runtimes.boosters.load import xgboost_call
 from idunno.runtimes.common.row_wise import why_independent
-from idunno.runtimes.common.tables import lists_targets
+from idunno.runtimes.common.tables import class_of, lists_targets
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.mlflow.scoring import Scoring
-from idunno.runtimes.sklearn.load import of_estimator, samples_for
+from idunno.runtimes.tabular.predictor import as_trained, of_model, walk_through, with_columns
+from idunno.runtimes.tabular.walk import Walk
 
 TYPES: Final = {
     "boolean": "bool",
@@ -40,7 +43,12 @@ PARAMETER_TYPES: Final = {
     **dict.fromkeys(("string", "datetime"), "str"),
 }
 """All others are objects."""
-MODEL_ATTRS: Final = {"mlflow.sklearn": "sklearn_model", "mlflow.xgboost": "xgb_model", "mlflow.lightgbm": "lgb_model"}
+MODEL_ATTRS: Final = {
+    "mlflow.sklearn": "sklearn_model",
+    "mlflow.xgboost": "xgb_model",
+    "mlflow.lightgbm": "lgb_model",
+    "mlflow.catboost": "cb_model",
+}
 """By flavour: the attribute of MLflow's wrapper that holds the library's model."""
 
 
@@ -53,30 +61,55 @@ def of_folder(folder: Path, setup: Setup) -> Predictor:
     import mlflow.pyfunc
 
     model = mlflow.pyfunc.load_model(str(folder))
+    inner, method = _library_model(model), model.metadata.flavors["python_function"].get("predict_fn", "predict")
+    walk = None if inner is None else _walk(model, inner, method, setup)
+    predict = partial(_with_params, model) if walk is None else as_trained(walk, partial(_with_params, model))
     has_example = getattr(model, "input_example", None) is not None  # older releases do not load it
     if setup.signature is None and model.metadata.signature is not None and has_example:
         # An MlflowException means only that the example has lost its types in its file.
         with suppress(mlflow.MlflowException):
-            model.predict(model.input_example)
-    inner, method = _library_model(model), model.metadata.flavors["python_function"].get("predict_fn", "predict")
-    predict = partial(_with_params, model)
+            predict(model.input_example)
+    predictor = replace(_predictor(model, predict, setup.signature), samples=_samples(model))
+    if walk is not None:
+        predictor = _with_training(predictor, model, inner, walk)
     predictor = replace(
-        _predictor(model, predict, folder, setup.signature),
+        predictor,
         independent="" if lists_targets(inner, method) else why_independent(inner),
         parameters=_parameters(model),
         invoke=Scoring(model, predict).invoke,
         mlflow_version=mlflow.__version__,
-        samples=_samples(model, inner),
     )
     return predictor if inner is None else accelerate(predictor, inner, {"": method}, setup)
 
 
-def _samples(model: Any, inner: Any) -> dict[str, Any]:
-    """Known categories, or else the first row of the example that was logged with the model."""
+def _walk(model: Any, inner: Any, method: str, setup: Setup) -> Walk:
+    walk = walk_through(inner, setup)
+    if class_of(inner) == "xgboost.Booster" and "c" in (inner.feature_types or ()):
+        # MLflow's own DMatrix rejects categoricals.
+        model._model_impl.xgb_model = SimpleNamespace(predict=xgboost_call(inner, walk.boosters[id(inner)]))
+    elif id(inner) in walk.boosters and "sklearn" in model.metadata.flavors and method != "predict":
+        model._predict_fn = getattr(inner, method)  # MLflow has bound the one that the walk has replaced
+    return walk
+
+
+def _with_training(predictor: Predictor, model: Any, inner: Any, walk: Walk) -> Predictor:
+    """With what the library's model shows of its columns. A signature decides their types."""
+    if (schema := model.metadata.get_input_schema()) is not None:
+        texts = {column.name for column in schema.inputs if _type(column) == "string"}
+        return with_columns(predictor, walk, texts) if predictor.form == "frame" else predictor
+    if "sklearn" in model.metadata.flavors and not _parameters(model):
+        found = of_model(inner, walk, model.predict)
+        return replace(found, labels=(), samples={**predictor.samples, **found.samples})
+    table = TensorSpec("table", JSON, (None,), 0, "columns", tuple(walk.names))
+    return with_columns(replace(predictor, inputs=[table] if walk.names else ()), walk)
+
+
+def _samples(model: Any) -> dict[str, Any]:
+    """The first row of the example that was logged with the model."""
     example: Any = getattr(model, "input_example", None)
     columns = example.head(1).to_dict("list") if hasattr(example, "columns") else {}
     named = {name: cells for name, cells in columns.items() if isinstance(name, str)}
-    return samples_of(named) | (samples_for(inner) if inner is not None else {})
+    return samples_of(named)
 
 
 def _library_model(model: Any) -> Any:
@@ -101,13 +134,9 @@ def _parameters(model: Any) -> list[Parameter]:
     return found
 
 
-def _predictor(model: Any, predict: Callable[..., Any], folder: Path, stored: Signature | None) -> Predictor:
-    import mlflow
-
+def _predictor(model: Any, predict: Callable[..., Any], stored: Signature | None) -> Predictor:
     schema = model.metadata.get_input_schema()
     if schema is None:
-        if "sklearn" in model.metadata.flavors and not _parameters(model):
-            return replace(of_estimator(mlflow.sklearn.load_model(str(folder)), model.predict), labels=())
         return Predictor(predict, "frame")
     if not schema.is_tensor_spec():
         return _of_columns(predict, schema.inputs, has_schema=stored is None or bool(stored.schema))

@@ -28,6 +28,7 @@ from idunno.runtimes.mlserver.find import SETTINGS, Settings, settings_of
 from idunno.runtimes.python.asynchronous import waited
 from idunno.runtimes.python.load import enter
 from idunno.runtimes.sklearn import load as sklearn
+from idunno.runtimes.tabular.predictor import of_model, walk_through
 
 DATATYPES: Final = {"b": "BOOL", "i": "INT64", "f": "FP64"}
 """MLServer's datatype for each numpy dtype kind. All others are BYTES."""
@@ -52,14 +53,13 @@ def _predictor(settings: Settings, setup: Setup) -> Predictor:
         case _:
             return _of_runtime(setup.entry)
     if type(model).__name__ == "Booster":  # whose file MLServer loads as an XGBRegressor
-        predictor = _as_predict(boosters.of_booster(model, as_estimator=settings.package == "mlserver_xgboost"))
+        predictor = _as_predict(boosters.of_booster(model, setup, as_estimator=settings.package == "mlserver_xgboost"))
         return accelerate(predictor, model, {"predict": "predict"}, setup)
     names = [settings.extra.get("predict_fn", "predict")]
     if names == ["predict"] and hasattr(model, "predict_proba") and labels_of(model):
         names.append("predict_proba")
-    predictor = sklearn.of_estimator(
-        model, lambda batch: {name: _column(getattr(model, name)(batch)) for name in names}
-    )
+    walk = walk_through(model, setup, may_doubt=False)
+    predictor = of_model(model, walk, lambda batch: {name: _column(getattr(model, name)(batch)) for name in names})
     return accelerate(predictor, model, {name: name for name in names}, setup)
 
 

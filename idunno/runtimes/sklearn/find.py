@@ -4,66 +4,95 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.columns import listed
 from idunno.models.kinds.contents import first, head, members, pieces
 from idunno.models.kinds.files import REQUIREMENTS, found_file, only_file
 from idunno.models.kinds.interface import Found, Kind
-from idunno.models.kinds.requirements import pinned, without_gpu
+from idunno.models.kinds.requirements import pinned
+from idunno.runtimes.boosters.find import OLD_SCIKIT_LEARN, pickle_requirements, release, xgboost_version
 
 SUFFIXES: Final = (".skops", ".joblib", ".pkl", ".pickle", ".sav")
-LIBRARIES: Final = {
-    "xgboost": without_gpu("xgboost"),
-    "lightgbm": ["lightgbm"],
-    "catboost": ["catboost"],
-    "imblearn": ["imbalanced-learn"],
-    "category_encoders": ["category-encoders"],
-    "feature_engine": ["feature-engine"],
-    "cloudpickle": ["cloudpickle"],
+PACKAGES: Final = {
+    "sklearn": "scikit-learn",
+    "xgboost": "xgboost",
+    "lightgbm": "lightgbm",
+    "catboost": "catboost",
+    "statsmodels": "statsmodels",
+    "imblearn": "imbalanced-learn",
+    "category_encoders": "category-encoders",
+    "feature_engine": "feature-engine",
+    "cloudpickle": "cloudpickle",
 }
-"""Modules that pipelines often hold, with their packages."""
-_MODULE: Final = re.compile(rb"(%b)\.[a-z_]" % "|".join(LIBRARIES).encode())
-_VERSION: Final = rb"_sklearn_version[\s\S]{1,160}?(\d+\.\d+(?:\.\d+|rc\d+|\.dev\d+)(?:\.post\d+)?)"
+"""Modules that pickled models often hold, with their packages."""
+_MODULE: Final = re.compile(rb"(%b)\.[a-z_]" % "|".join(PACKAGES).encode())
+_VERSIONS: Final[dict[str, Callable[[bytes], str]]] = {
+    "scikit-learn": partial(first, rb"_sklearn_version[\s\S]{1,160}?(\d+\.\d+(?:\.\d+|rc\d+|\.dev\d+)(?:\.post\d+)?)"),
+    "xgboost": xgboost_version,
+    "lightgbm": partial(first, rb"tree\nversion=v(\d+)\n"),  # of its format, which follows the major release
+}
+_STABLE: Final = ("catboost", "cloudpickle")
+"""Any release reads what they have saved."""
 
 
 def find(path: Path, api: str) -> Found | None:
     model = only_file(path, lambda one: one.suffix.lower() in SUFFIXES)
     if model is None:
         return None
-    needed = requirements(model)
-    found = found_file(path, model, needed, api)
-    if "==" in needed[0] or any(file.name == REQUIREMENTS for file in found.files):
+    saved = saved_versions(model)
+    found = found_file(path, model, _requirements(model, saved), api)
+    unknown = [package for package, version in saved.items() if not version and package not in _STABLE]
+    if (saved and not unknown) or any(file.name == REQUIREMENTS for file in found.files):
         return found
-    note = f"{model} does not record which versions saved it, so the newest are used: requirements.txt may name others"
+    note = (
+        f"{model} does not record which versions{' of ' * bool(unknown)}{listed(unknown)} saved it, so the newest are "
+        "used: requirements.txt may name others"
+    )
     return replace(found, notes=[*found.notes, note])
 
 
+def saved_versions(model: Path) -> dict[str, str]:
+    """The packages that the file uses, each with the release that saved it, or "". Raises
+    InvalidArgument."""
+    packages, versions = set[str](), dict.fromkeys(_VERSIONS, "")
+    for content in pieces(model) if head(model, 2) != b"PK" else [_schema(model)]:
+        packages.update(PACKAGES[name.decode()] for name in _MODULE.findall(content))
+        versions = {package: version or _VERSIONS[package](content) for package, version in versions.items()}
+    packages |= {"scikit-learn"} if versions["scikit-learn"] else set()
+    return {package: versions.get(package, "") for package in PACKAGES.values() if package in packages}
+
+
 def requirements(model: Path) -> list[str]:
-    """scikit-learn comes first. Raises InvalidArgument."""
+    """Raises InvalidArgument."""
+    return _requirements(model, saved_versions(model))
+
+
+def _requirements(model: Path, saved: Mapping[str, str]) -> list[str]:
+    version = saved.get("scikit-learn", "")
+    needed = [pinned("scikit-learn", version), "pandas"]
+    for package, its_version in saved.items():
+        needed += pickle_requirements(package, its_version) if package != "scikit-learn" else []
+    if version and release(version) < [1, 4, 2]:  # these were built for numpy 1, and do not declare it
+        needed.append("numpy<2")
+    if "==" in needed[0]:  # it has worked beside the others
+        needed = [line for line in needed if line != OLD_SCIKIT_LEARN]
     if head(model, 2) != b"PK":
-        return [*_libraries(pieces(model)), "joblib"]
+        return list(dict.fromkeys([*needed, "joblib"]))
+    skops = pinned("skops", first(rb'"_skops_version": *"(.*?)"', _schema(model))).replace("==", ">=")
+    return list(dict.fromkeys([*needed, skops]))
+
+
+def _schema(model: Path) -> bytes:
     schema = members(model, "schema.json").get("schema.json")
     if schema is None:
         raise InvalidArgument(f"{model} is an archive, but not one of skops: save the model with skops.io.dump")
-    return [*_libraries([schema]), pinned("skops", first(rb'"_skops_version": *"(.*?)"', schema)).replace("==", ">=")]
-
-
-def _libraries(contents: Iterable[bytes]) -> list[str]:
-    version, modules = "", set[str]()
-    for content in contents:
-        version = version or first(_VERSION, content)
-        modules.update(name.decode() for name in _MODULE.findall(content))
-    needed = [
-        pinned("scikit-learn", version),
-        "pandas",
-        *(line for name in sorted(modules) for line in LIBRARIES[name]),
-    ]
-    # These releases were built for numpy 1, and do not declare it.
-    return [*needed, "numpy<2"] if version and list(map(int, re.findall(r"\d+", version))) < [1, 4, 2] else needed
+    return schema
 
 
 KIND: Final = Kind(

@@ -57,15 +57,14 @@ def test_the_page_says_what_is_done_to_inputs_and_who_says_so(idunno: Terminal) 
 
 def test_deploy_says_if_the_model_failed_on_all_synthetic_inputs(idunno: Terminal, tmp_path: Path) -> None:
     (tmp_path / "dog.onnx").write_bytes(b"model")
-    for why, told in (
-        (
-            f"{UNTRIED}: {BatchRejected(1, 'KeyError: w8')}",
-            "usual for a model of categories or ids (KeyError: w8)",
-        ),
-        (f"{UNTRIED}: its process died", "(its process died). Test it with `idunno predict dog`"),
-        (SIGNATURE.why, ""),
+    rejected = f"{UNTRIED}: {BatchRejected(1, 'KeyError: w8')}"
+    for why, samples, told in (
+        (rejected, {"city": "Oslo"}, "usual for a model of categories or ids (KeyError: w8)"),
+        (rejected, {}, "may fail on every row (KeyError: w8)"),
+        (f"{UNTRIED}: its process died", {}, "(its process died). Test it with `idunno predict dog`"),
+        (SIGNATURE.why, {}, ""),
     ):
-        with_signature(idunno, msgspec.structs.replace(SIGNATURE, why=why))
+        with_signature(idunno, msgspec.structs.replace(SIGNATURE, why=why, samples=samples))
         idunno.fake.world.model_story = [model("dog")]
         said = idunno.ok("deploy", "dog", str(tmp_path / "dog.onnx")).err
         assert (told in said, "is untested" in said) == (True, bool(told))

@@ -23,7 +23,9 @@ import msgspec
 from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
 from idunno.gateway.inference.core.packing import STRUCT_CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, ModelRoute, PackedRows
+from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.models import results
+from idunno.models.options import typed_kind
 from idunno.models.signature import (
     BYTES,
     IMAGE,
@@ -134,6 +136,7 @@ class Reader:
         self._flat_decoder: msgspec.json.Decoder[FlatRequest[Any]] | None = None
         specs = signature.inputs if signature is not None else ()
         self._passthrough = set[tuple[str, str, tuple[int | None, ...]]]()  # inputs whose bytes go on as they are
+        specs = () if _precision(signature) == "float32" else specs  # its bytes would lose their type
         if all(spec.type in ITEM_CODES and spec.batch_axis == 0 and row_size(spec) for spec in specs):
             self._passthrough = {(spec.name, datatype(spec.type), spec.row_shape) for spec in specs}
         if len(specs) == 1 and specs[0].type in STRUCT_CODES and specs[0].batch_axis == 0 and row_size(specs[0]):
@@ -255,10 +258,9 @@ def content(request: InferRequest, tensors: memoryview, route: ModelRoute) -> Pa
         if codec == "base64" and values.type == TEXT:
             values.items = _from_base64(values, route.signature)
     if route.signature is not None and not declares_tensors(route.signature.kind):
-        try:
-            _match_inputs(found, route.signature.inputs)
-        except InvalidArgument:
-            return Body(json.dumps(_undeclared_rows(found, route.signature)).encode(), "json")
+        kind = _kind_of(found, route.signature)
+        if kind != "json" or not _fit_inputs(found, route.signature.inputs):
+            return Body(json.dumps(_undeclared_rows(found, route.signature)).encode(), kind)
     if route.signature is None:
         specs = tuple(TensorSpec(one.name, one.type, (None, *one.shape[1:]), 0) for one in found)
     else:
@@ -270,6 +272,29 @@ def content(request: InferRequest, tensors: memoryview, route: ModelRoute) -> Pa
         if all(row_size(spec) for spec in specs):
             return PackedRows(tuple(packed), rows, route.digest)
     return Body("\n".join(map(json.dumps, _row_objects(found, specs, rows))).encode(), "jsonl")
+
+
+def _precision(signature: Signature | None) -> str:
+    return "" if signature is None or signature.training is None else signature.training.precision
+
+
+def _kind_of(found: Sequence[Values], signature: Signature) -> str:
+    """The kind of a JSON body with these tensors. It has their types if the model would compute
+    in another one without them."""
+    precision, floats = _precision(signature), {one.type for one in found if one.type.startswith("float")}
+    if not precision or not floats or floats == {"float64"} == {precision}:
+        return "json"
+    types = {fold_name(one.name): one.type for one in found}
+    names = column_spec(signature).names if len(found) > 1 else ()
+    return typed_kind("json", [types.get(fold_name(name), "") for name in names] or [one.type for one in found])
+
+
+def _fit_inputs(found: list[Values], specs: Sequence[TensorSpec]) -> bool:
+    try:
+        _match_inputs(found, specs)
+    except InvalidArgument:
+        return False
+    return True
 
 
 def _from_base64(values: Values, signature: Signature | None) -> list[Any]:

@@ -1,0 +1,30 @@
+"""A Predictor that knows what its columns were in training (runtimes/tabular/)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from idunno.inputs.common.rows import Origin
+from idunno.models.kinds.interface import Predictor
+from idunno.models.signature import TensorSpec, Training
+
+
+class Restore(Protocol):
+    @property
+    def training(self) -> Training: ...
+
+    @property
+    def has_categories(self) -> bool: ...
+
+    def __call__(self, specs: Sequence[TensorSpec], arrays: Mapping[str, Any], origin: Origin) -> Mapping[str, Any]:
+        """The arrays for `fast`, and for the batch of `predict`. Raises RowsRejected."""
+        ...
+
+    def note(self, specs: Sequence[TensorSpec], arrays: Mapping[str, Any], origin: Origin) -> str: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoringPredictor(Predictor):
+    restore: Restore

@@ -1,0 +1,253 @@
+"""What XGBoost, LightGBM and CatBoost models show of their columns, and how they must get them.
+
+The first two take categories only as pandas categoricals. Their own methods are adapted to make
+these, because no wrapper, pipeline or MLflow signature can lose the type after that.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import re
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property, wraps
+from itertools import pairwise, repeat
+from typing import Any, Final
+
+import numpy as np
+
+from idunno.base.errors import InvalidArgument
+from idunno.models import model_toml
+from idunno.models.columns import listed
+from idunno.runtimes.common.tables import library_of
+from idunno.runtimes.tabular.columns import NUMBER, UNKNOWN, TrainedColumn, Use, categorical
+from idunno.runtimes.tabular.pairing import Pairing, features_of
+
+_XGBOOST_INTEGERS: Final = dict(enumerate(("i1", "u1", "i2", "u2", "i4", "u4", "i8", "u8"), start=9))
+"""By XGBoost's number for the type of an array. It rejects categories of another integer type."""
+
+
+class Booster:
+    """A fitted model of one of the libraries: an estimator, or the library's own Booster."""
+
+    names: list[str]
+    """Empty if it was trained on an array."""
+    width: int
+    categories: Mapping[int, Sequence[Any]] = {}
+    """By position: those of the columns that it takes as pandas categoricals."""
+    is_strict = False
+    """It rejects an unknown category, rather than taking it for a missing value."""
+    doubt = ""
+    """Why the categories are not known, with the way out."""
+
+    def columns(self) -> list[TrainedColumn]:
+        if self.doubt:
+            return [UNKNOWN] * self.width
+        known = self.categories
+        return [categorical(known[at], takes_null=True) if at in known else NUMBER for at in range(self.width)]
+
+    def is_guess(self, column: int) -> bool:
+        """Whether the categories of this column may belong to another one."""
+        return False
+
+    def adapt(self, threads: int) -> None:
+        """Have the model take the cells of `columns`, however it is called."""
+        raise NotImplementedError
+
+    def with_categoricals(self, table: Any) -> Any:
+        """Raises ValueError."""
+        import pandas
+
+        if not isinstance(table, pandas.DataFrame) or table.shape[1] != self.width:
+            return table
+        given = [at for at, dtype in enumerate(table.dtypes) if dtype.name == "category"]
+        if self._takes(given):
+            return table
+        if self.doubt:
+            raise ValueError(self.doubt)
+        table = table.copy(deep=False)
+        for at, known in self._categories_for(table).items():
+            name, places = table.columns[at], {category: code for code, category in enumerate(known)}
+            codes = np.fromiter(map(places.get, table[name].tolist(), repeat(-1)), int, len(table))
+            if self.is_strict and (unknown := table[name][codes < 0].dropna().tolist()):
+                raise ValueError(f"{name} has the category {unknown[0]!r}, which the model does not know")
+            table[name] = pandas.Categorical.from_codes(codes, known)
+        return table
+
+    def _takes(self, categoricals: Sequence[int]) -> bool:
+        """Whether a table with categoricals at these positions is left to the library."""
+        raise NotImplementedError
+
+    def _categories_for(self, table: Any) -> Mapping[int, Sequence[Any]]:
+        return self.categories
+
+
+class XGBoost(Booster):
+    is_strict = True
+
+    def __init__(self, model: Any) -> None:
+        self._model, booster = model, model.get_booster() if hasattr(model, "get_booster") else model
+        self.names, self.width = list(booster.feature_names or ()), booster.num_features()
+        self._places = [at for at, kind in enumerate(booster.feature_types or ()) if kind == "c" and self.names]
+        self._arrays: dict[int, Any] = {}
+        if self._places:
+            stored = json.loads(booster.save_raw("json"))["learner"]["gradient_booster"]
+            self.doubt = self._read(stored.get("gbtree", stored)["model"].get("cats", {}).get("enc"))
+        self.categories = {} if self.doubt else {at: known.tolist() for at, known in self._arrays.items()}
+
+    def _read(self, encodings: Sequence[Mapping[str, Any]] | None) -> str:
+        """Returns the doubt."""
+        if not encodings:
+            return "the model has categorical columns, but not the categories' names: save it with XGBoost 3.1 or later"
+        for at in self._places:
+            values, offsets = encodings[at]["values"], encodings[at].get("offsets")
+            if offsets is None:
+                self._arrays[at] = np.array(values, _XGBOOST_INTEGERS[encodings[at]["type"]])
+            elif (text := bytes(byte % 256 for byte in values)).isascii():
+                self._arrays[at] = np.array([text[start:end].decode() for start, end in pairwise(offsets)], object)
+            else:  # it splits the bytes at character offsets
+                return (
+                    f"XGBoost has stored the categories of {self.names[at]} damaged, as it does with letters outside "
+                    "ASCII: rename them before the training, or write a model.py"
+                )
+        return ""
+
+    def adapt(self, threads: int) -> None:
+        if self._places and hasattr(self._model, "get_booster"):  # a Booster gets a DMatrix
+            _wrap(self._model, ("predict", "predict_proba", "apply"), self.with_categoricals)
+
+    def _takes(self, categoricals: Sequence[int]) -> bool:
+        return not self._places or (bool(self.doubt) and categoricals == self._places)
+
+    def _categories_for(self, table: Any) -> Mapping[int, Sequence[Any]]:
+        return self._arrays
+
+
+class LightGBM(Booster):
+    """`named`: the categoricals according to model.toml. Raises InvalidArgument for wrong ones."""
+
+    def __init__(self, model: Any, named: Sequence[str]) -> None:
+        self._booster = getattr(model, "booster_", model)
+        names, self.width = self._booster.feature_name(), self._booster.num_feature()
+        lists = self._booster.pandas_categorical or []
+        self.names = [] if names == [f"Column_{at}" for at in range(self.width)] and not lists else names
+        features = features_of(self._booster.model_to_string(num_iteration=1))
+        places = [at for at, name in enumerate(names) if name in map(as_in_lightgbm, named)]
+        self.pairing = Pairing(lists, features, places)
+        if named and not len(named) == len(places) == len(self.pairing.preferred):
+            raise InvalidArgument(
+                f"{model_toml.NAME}: categories must name the {len(lists)} columns among {listed(names, 9)} that were "
+                f"pandas categoricals{self._shown()}"
+            )
+        self.categories = dict(zip(self.pairing.preferred, lists, strict=False))
+        if lists and self.pairing.is_ambiguous:
+            guess = json.dumps([names[at] for at in self.categories] or names[: len(lists)], ensure_ascii=False)
+            self.doubt = (
+                f"LightGBM does not record which columns were pandas categoricals{self._shown()}, and several fit: name "
+                f"them in {model_toml.NAME}, as in categories = {guess}"
+            )
+
+    def _shown(self) -> str:
+        shown = "; ".join(listed(list(map(repr, known)), 3) for known in self.pairing.lists[:3])
+        return f" (with {shown})" if shown else ""
+
+    def columns(self) -> list[TrainedColumn]:
+        found, pairing = super().columns(), self.pairing
+        for at in (
+            set() if self.doubt else {at for columns in pairing.candidates for at in columns if self.is_guess(at)}
+        ):
+            possible = [
+                one
+                for known, columns in zip(pairing.lists, pairing.candidates, strict=True)
+                if at in columns
+                for one in known
+            ]
+            is_complete = pairing.features[at].is_categorical  # else any number may be meant
+            column = categorical(possible, takes_null=True, plain=pairing.plain(at), is_complete=is_complete)
+            if is_complete or column.needs_cells or at in self.categories:  # other numbers need no conversion
+                found[at] = column if at in self.categories else column | NUMBER
+        narrow = {at for at, feature in enumerate(pairing.features) if feature.is_float32}
+        return [replace(column, is_float32=True) if at in narrow else column for at, column in enumerate(found)]
+
+    def is_guess(self, column: int) -> bool:
+        return [column] not in self.pairing.candidates
+
+    def adapt(self, threads: int) -> None:
+        if self.pairing.lists:
+            _wrap(self._booster, ("predict",), self.with_categoricals)
+
+    def _takes(self, categoricals: Sequence[int]) -> bool:
+        return len(categoricals) == len(self.pairing.lists)
+
+    def _categories_for(self, table: Any) -> Mapping[int, Sequence[Any]]:
+        columns = self.pairing.choose(lambda at: set(table.iloc[:, at].tolist()))
+        return dict(zip(columns, self.pairing.lists, strict=True))
+
+
+class CatBoost(Booster):
+    def __init__(self, model: Any) -> None:
+        self._model, names = model, list(model.feature_names_)
+        self.width = len(names)  # n_features_in_ is 0 after a load
+        self.names = [] if names == list(map(str, range(self.width))) else names
+
+    def columns(self) -> list[TrainedColumn]:
+        found = [NUMBER] * self.width
+        for at in self._model.get_text_feature_indices():
+            found[at] = TrainedColumn(Use.TEXT)
+        for at in self._model.get_embedding_feature_indices():
+            found[at] = UNKNOWN
+        for at in self._model.get_cat_feature_indices():
+            found[at] = categorical(self._booleans.get(at, ()), is_complete=False, is_hashed=True)
+        return found
+
+    @cached_property
+    def _booleans(self) -> dict[int, tuple[str, ...]]:
+        """How each categorical spells false and true, which CSV does not show: CatBoost reads a
+        boolean as 0 or 1. A spelling is known if it leads to other leaves than an unknown one."""
+        model, unknown = self._model, "\0unknown"
+        places, spellings = model.get_cat_feature_indices(), (("0", "1"), ("False", "True"))
+        if model.get_text_feature_indices() or model.get_embedding_feature_indices():
+            return {}
+        rows = np.full((1 + 4 * len(places), self.width), math.nan, object)
+        rows[:, places] = unknown
+        for first, at in zip(range(1, len(rows), 4), places, strict=True):
+            rows[first : first + 4, at] = [*spellings[0], *spellings[1]]
+        leaves = model.calc_leaf_indexes(rows, thread_count=1)
+        is_known = (leaves[1:] != leaves[0]).any(axis=1).reshape(-1, 2, 2).any(axis=2)
+        return {at: spellings[known.argmax()] for at, known in zip(places, is_known, strict=True) if known.sum() == 1}
+
+    def adapt(self, threads: int) -> None:
+        """It would take all cores, whatever OMP_NUM_THREADS says."""
+        _wrap(self._model, ("predict", "predict_proba"), lambda table: table, thread_count=threads)
+
+
+def booster_of(model: Any, named: Sequence[str] = ()) -> Booster | None:
+    """None for a model of another library. Raises InvalidArgument."""
+    match library_of(model):
+        case "xgboost":
+            return XGBoost(model)
+        case "lightgbm":
+            return LightGBM(model, named)
+        case "catboost":
+            return CatBoost(model)
+    return None
+
+
+def as_in_lightgbm(name: str) -> str:
+    return re.sub(r"\s", "_", name)
+
+
+def _wrap(model: Any, methods: Sequence[str], convert: Callable[[Any], Any], **defaults: Any) -> None:
+    """Replace methods of this one object."""
+
+    def wrapped(method: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(method)  # scikit-learn reads its name, and MLflow its signature
+        def call(table: Any, *arguments: Any, **keywords: Any) -> Any:
+            return method(convert(table), *arguments, **(defaults | keywords))
+
+        return call
+
+    for name in methods:
+        if hasattr(model, name):
+            setattr(model, name, wrapped(getattr(model, name)))

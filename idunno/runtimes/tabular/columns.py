@@ -1,0 +1,98 @@
+"""What a model shows of a column that it was trained with."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+
+Name: TypeAlias = str | int
+"""A column's name, or its position if the model has no names."""
+EXACT_MAX: Final = 2**53
+"""From here on, float64 cannot tell neighbouring integers apart."""
+
+
+class Use(enum.Flag):
+    NONE = 0
+    NUMBER = enum.auto()
+    CATEGORY = enum.auto()
+    TEXT = enum.auto()
+    """By a vectorizer, or as a text feature of CatBoost."""
+    UNKNOWN = enum.auto()
+    """By code that may take anything."""
+
+
+@dataclass(frozen=True, slots=True)
+class TrainedColumn:
+    use: Use = Use.NONE
+    categories: tuple[Any, ...] = ()
+    """Without Use.CATEGORY: those of a column with this name behind a custom step."""
+    is_complete: bool = True
+    """A value outside `categories` is new to the model."""
+    is_hashed: bool = False
+    """CatBoost takes any string or integer as a category, and stores only hashes."""
+    plain: range = range(0)
+    """The column may have held these integers instead of categories (pairing.py)."""
+    takes_null: bool = False
+    """An imputer or a booster has a rule for NaN."""
+    markers: tuple[str | None, ...] = ()
+    """What imputers take for a missing value instead of NaN."""
+    is_float32: bool = False
+
+    def __or__(self, other: TrainedColumn) -> TrainedColumn:
+        """The column of two steps, such as the members of an ensemble."""
+        for doubtful, certain in ((self, other), (other, self)):
+            if doubtful.plain and not certain.plain and Use.CATEGORY in certain.use:
+                return certain
+        return TrainedColumn(
+            self.use | other.use,
+            tuple(dict.fromkeys((*self.categories, *other.categories))),
+            self.is_complete and other.is_complete,
+            self.is_hashed or other.is_hashed,
+            max(self.plain, other.plain, key=len),
+            self.takes_null or other.takes_null,
+            self.markers + other.markers,
+            self.is_float32 or other.is_float32,
+        )
+
+    @property
+    def holds_text(self) -> bool:
+        return self.is_hashed or Use.TEXT in self.use or any(isinstance(value, str) for value in self.categories)
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether float64 would confuse its integer categories."""
+        return any(isinstance(value, int) and abs(value) >= EXACT_MAX for value in self.categories)
+
+    @property
+    def needs_cells(self) -> bool:
+        """Whether its categories can be found only among cells that no reader has converted."""
+        return Use.CATEGORY in self.use and (self.holds_text or self.is_exact)
+
+
+NUMBER: Final = TrainedColumn(Use.NUMBER)
+UNKNOWN: Final = TrainedColumn(Use.UNKNOWN)
+
+
+def categorical(categories: Iterable[Any], **facts: Any) -> TrainedColumn:
+    known = tuple(categories)
+    return TrainedColumn(Use.CATEGORY, known, is_float32=were_float32(known), **facts)
+
+
+def fractions_among(values: Iterable[Any]) -> list[float]:
+    """Those that float32 and float64 write differently."""
+    floats = (value for value in values if isinstance(value, float) and abs(value) < 1e38 and value % 1)
+    return [value for value in floats if float(str(np.float32(value))) != float(np.float32(value))]
+
+
+def were_float32(values: Iterable[Any]) -> bool:
+    """Whether some values of a column show that: 0.10000000149 was 0.1."""
+    fractions = fractions_among(values)
+    return bool(fractions) and np.array(fractions, np.float32).tolist() == fractions
+
+
+def is_missing(cell: Any) -> bool:
+    return cell is None or type(cell).__name__ == "NAType" or (isinstance(cell, float) and cell != cell)

@@ -1,0 +1,159 @@
+"""The Predictor of a fitted model of tables: its inputs follow from the walk."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
+from functools import partial
+from typing import Any
+
+import numpy as np
+from msgspec import structs
+
+from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.models import model_toml
+from idunno.models.columns import samples_of
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.signature import JSON, TEXT, TensorSpec
+from idunno.runner.predictor.restoring import RestoringPredictor
+from idunno.runtimes.common.row_wise import why_independent
+from idunno.runtimes.common.tables import labels_of
+from idunno.runtimes.tabular.boosters import Booster, LightGBM
+from idunno.runtimes.tabular.categories import bare
+from idunno.runtimes.tabular.columns import UNKNOWN, Name, TrainedColumn, Use
+from idunno.runtimes.tabular.restore import Restorer
+from idunno.runtimes.tabular.walk import Walk, steps_of
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TablePredictor(RestoringPredictor):
+    """With what a compiled form must know beside the library's model."""
+
+    restore: Restorer
+    boosters: Mapping[int, Booster] = field(default_factory=dict)
+    rounds: int = 0
+    """The boosting rounds that an XGBoost Booster uses; 0: all."""
+
+
+def walk_through(model: Any, setup: Setup, *, may_doubt: bool = True) -> Walk:
+    """Also adapts the model's boosters. A booster whose categories are in doubt takes only a table
+    that has its categoricals; without `may_doubt` it is refused. Raises IdunnoError."""
+    named = model_toml.of_folder(setup.folder).categories
+    walk = Walk(model, named)
+    if named and not any(isinstance(booster, LightGBM) for booster in walk.boosters.values()):
+        raise InvalidArgument(f"{model_toml.NAME}: categories is only for LightGBM; other models record theirs")
+    booster = walk.boosters.get(id(steps_of(model)[0]))
+    if booster is not None and booster.doubt and not may_doubt:
+        if setup.signature is None or not booster.categories:
+            raise ModelFailed(booster.doubt)
+        booster.doubt = ""  # an earlier release has deployed it with the preferred pairing, and it keeps that
+        walk.columns = dict(zip(walk.columns, booster.columns(), strict=True))
+    for booster in walk.boosters.values():
+        booster.adapt(setup.threads)
+    return walk
+
+
+def as_trained(walk: Walk, call: Callable[..., Any]) -> Callable[..., Any]:
+    """`call` under the training's `set_config`. A sparse matrix shows that there was none."""
+    return partial(_with_frames, call) if walk.had_frames and not walk.has_sparse else call
+
+
+def _with_frames(call: Callable[..., Any], batch: Any, /, **params: Any) -> Any:
+    import sklearn
+
+    with sklearn.config_context(transform_output="pandas"):
+        return call(batch, **params)
+
+
+def with_columns(predictor: Predictor, walk: Walk, texts: Collection[Name] | None = None) -> TablePredictor:
+    """`texts`: the string columns, if a signature enforces the types. Only those are restored."""
+    if texts is None:
+        restore = Restorer(walk.columns, has_types=walk.rounds_inputs)
+    else:
+        columns = {name: replace(one, plain=range(0)) for name, one in walk.columns.items() if name in texts}
+        restore = Restorer(dict.fromkeys(walk.columns, UNKNOWN) | columns, has_types=False)
+    known = {name: column.categories for name, column in walk.columns.items() if isinstance(name, str)}
+    parts = {one.name: getattr(predictor, one.name) for one in fields(Predictor)}
+    parts["samples"] = dict(predictor.samples) | samples_of({name: some for name, some in known.items() if some})
+    return TablePredictor(**parts, restore=restore, boosters=walk.boosters)
+
+
+def of_model(model: Any, walk: Walk, call: Callable[[Any], Any]) -> Predictor:
+    """`call` gets the batch that `model` takes."""
+    steps = steps_of(model)
+    predictor = _predictor(model, walk, as_trained(walk, call))
+    if getattr(getattr(steps[-1], "cluster_centers_", None), "dtype", None) == np.float32:
+        # KMeans takes only the type that it was trained with.
+        inputs = [structs.replace(one, type="float32") if one.type == "float64" else one for one in predictor.inputs]
+        predictor = replace(predictor, inputs=inputs)
+    predictor = replace(predictor, labels=labels_of(model), independent=why_independent(model))
+    return with_columns(predictor, walk) if predictor.form in ("array", "frame") else predictor
+
+
+def _predictor(model: Any, walk: Walk, call: Callable[[Any], Any]) -> Predictor:
+    steps, names = steps_of(model), walk.names
+    if hasattr(steps[0], "build_analyzer"):
+        return Predictor(call, "texts")
+    if type(steps[0]).__name__ in ("DictVectorizer", "FeatureHasher"):
+        return Predictor(call, "values")
+    if walk.width is None and _takes_texts(model):
+        return Predictor(call, "texts")
+    if walk.width is None and _takes_table(steps):
+        return Predictor(call, "frame")
+    used = {name: column for name, column in walk.columns.items() if column.use}
+    if not names:
+        if any(column.needs_cells or Use.TEXT in column.use for column in used.values()):
+            return Predictor(lambda frame: call(frame.to_numpy(object)), "frame")
+        return Predictor(call, "array", [TensorSpec("input", "float64", (None, walk.width), 0, loose=not walk.width)])
+    specs = [_input(name, column) for name, column in used.items()]
+    is_booster = id(steps[0]) in walk.boosters
+    if not walk.is_plain or None in specs:
+        inputs = [TensorSpec("table", JSON, (None,), 0, "columns", tuple(names))]
+    elif len(used) == len(names) and not any(
+        one.holds_text or (is_booster and one.categories) for one in used.values()
+    ):
+        inputs = [TensorSpec("input", "float64", (None, len(names)), 0, columns=tuple(names))]
+    else:
+        inputs = list(filter(None, specs))
+    return Predictor(partial(in_order, call, names), "frame", inputs)
+
+
+def in_order(call: Callable[..., Any], names: list[str], frame: Any, /, **params: Any) -> Any:
+    """The columns that the model drops are filled with NaN. model.toml may have renamed all."""
+    given = list(frame.columns)
+    return call(frame.reindex(columns=names) if given != names and set(given) <= set(names) else frame, **params)
+
+
+def _input(name: Name, column: TrainedColumn) -> TensorSpec | None:
+    """None: no type of a tensor holds its cells."""
+    is_mixed = column.holds_text and bool(column.plain or Use.NUMBER in column.use)
+    if column.use == Use.UNKNOWN or column.is_exact or is_mixed:
+        return None
+    if not column.holds_text:
+        return TensorSpec(str(name), "float64", (None,), 0)
+    if Use.CATEGORY not in column.use:
+        return TensorSpec(str(name), TEXT, (None,), 0, "text", missing="")
+    is_bare = not column.is_hashed and all(word == bare(word) for word in column.categories if isinstance(word, str))
+    return TensorSpec(str(name), TEXT, (None,), 0, "text", bare=is_bare and Use.TEXT not in column.use)
+
+
+def _takes_texts(model: Any) -> bool:
+    try:
+        return bool(np.shape(_apply_step(model, ["a text", "another one", "a third"]))[0] == 3)
+    except Exception:  # noqa: BLE001 - it takes something else
+        return False
+
+
+def _takes_table(steps: Sequence[Any]) -> bool:
+    """Whether the first step needs named columns, or passes its rows on to a step that does."""
+    first, second = steps[0], steps[:2][-1]
+    try:
+        made = _apply_step(first, np.ones((2, getattr(second, "n_features_in_", 1) or 1)))
+    except Exception as error:  # noqa: BLE001 - numbers of another width, unless it has looked for a name
+        return isinstance(error, AttributeError | LookupError) and "out of bounds" not in str(error)
+    is_named = hasattr(second, "feature_names_in_") or bool(Walk(second).names)
+    return is_named and not hasattr(made, "columns")
+
+
+def _apply_step(step: Any, batch: Any) -> Any:
+    return step.predict(batch) if hasattr(step, "predict") else step.transform(batch)
