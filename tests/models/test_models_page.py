@@ -49,6 +49,15 @@ def test_lightgbm(compare):
     compare("LightGBM's file", answers(), said["model"].predict(said["columns"]))
 
 
+def test_catboost(compare):
+    passengers().to_csv("passengers.csv", index=False)
+    said = follow("guides/xgboost-and-lightgbm.md", "CatBoost")
+    model, table = said["model"], said["table"]
+    compare(
+        "CatBoost's file", [row["probabilities"] for row in answers()], model.predict_proba(table[model.feature_names_])
+    )
+
+
 def test_pytorch(compare):
     from_hub("timm/resnet18.a1_in1k", "*.safetensors")
     timm, torch = pytest.importorskip("timm"), pytest.importorskip("torch")

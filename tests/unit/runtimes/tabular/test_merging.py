@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import joblib
 import numpy as np
+import pandas
 import pytest
 from sklearn.base import clone
 from sklearn.calibration import CalibratedClassifierCV
@@ -22,7 +23,6 @@ from sklearn.preprocessing import FunctionTransformer, OneHotEncoder, StandardSc
 from sklearn.svm import SVC
 
 from idunno.runtimes.common import row_wise
-from tests.models.samples import pandas
 from tests.support.python_models import Process, serve  # noqa: F401
 
 RNG = np.random.default_rng(0)
@@ -58,6 +58,7 @@ def test_only_listed_classes_are_merged(merged, model):
 
 
 def test_every_listed_class_exists():
+    import catboost
     import lightgbm
     import xgboost
     from sklearn import calibration
@@ -68,6 +69,7 @@ def test_every_listed_class_exists():
         "sklearn": [*dict(all_estimators()), *dir(calibration)],
         "xgboost": dir(xgboost),
         "lightgbm": dir(lightgbm),
+        "catboost": dir(catboost),
     }
     assert [name for library, name in row_wise._LISTED if name not in names[library]] == []
 

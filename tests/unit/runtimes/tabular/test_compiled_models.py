@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 from msgspec import structs
 
+from idunno.inputs.common.rows import Origin
 from idunno.inputs.tables.frames import Frame, values_of
 from idunno.runner.predictor.batches import batch_of
 from idunno.runner.predictor.model import load_model
@@ -101,15 +102,17 @@ def around(table, splits):
     return rows
 
 
-def arrays_of(signature, table):
+def arrays_of(predictor, signature, table):
     def array(spec):
         if spec.type == "json":
             return Frame({name: values_of(column) for name, column in table.items()}, len(table))
         if spec.type == "text":
-            return table[spec.name].astype(object).fillna("").to_numpy(object)
+            return table[spec.name].to_numpy(object)
         return (table[list(spec.columns or NUMBERS)] if spec.row_shape else table[spec.name]).to_numpy(spec.type)
 
-    return {spec.name: array(spec) for spec in signature.inputs}
+    arrays = {spec.name: array(spec) for spec in signature.inputs}
+    types = Origin(types=tuple(kind.name for kind in table.dtypes))
+    return predictor.restore(signature.inputs, arrays, types) if signature.training else arrays
 
 
 def named(result):
@@ -128,7 +131,7 @@ def hold(served, library, *tables, accepted=1):
     assert served.signature.execution.startswith("compiled"), served.signature.execution
     predictor = served.child.model()._predictor
     for number, table in enumerate(tables):
-        arrays = arrays_of(served.signature, table)
+        arrays = arrays_of(predictor, served.signature, table)
         ours = predictor.fast(arrays)
         if ours is None:
             assert number >= accepted
