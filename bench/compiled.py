@@ -19,10 +19,12 @@ import joblib
 import tables_data
 from lightgbm import LGBMClassifier
 
-from idunno.models.kinds.interface import Predictor, Setup
+from idunno.inputs.common.rows import Origin
+from idunno.models.kinds.interface import Setup
 from idunno.runner.predictor.batches import batch_of
 from idunno.runtimes.boosters.load import load_xgboost
 from idunno.runtimes.sklearn.load import load
+from idunno.runtimes.tabular.predictor import TablePredictor
 
 SIZES = (1, 16, 65_536)
 
@@ -32,23 +34,28 @@ def call_s(call: Callable[[], object]) -> float:
     return min(timeit.repeat(call, timer=time.process_time, number=number, repeat=3)) / number
 
 
-def by_library(predictor: Predictor, arrays: object) -> object:
-    return predictor.predict(batch_of(predictor.form, predictor.inputs, arrays))
+def compiled(predictor: TablePredictor, arrays: object) -> object:
+    return predictor.fast(predictor.restore(predictor.inputs, arrays, Origin()))
+
+
+def by_library(predictor: TablePredictor, arrays: object) -> object:
+    restored = predictor.restore(predictor.inputs, arrays, Origin())
+    return predictor.predict(batch_of(predictor.form, predictor.inputs, restored))
 
 
 def main(folder: Path) -> None:
-    tables_data.make(folder, 0)
+    files = [tables_data.make(folder, name).name for name in ("xgb", "rf", "lr")]
     features, labels = tables_data.training_set()
     joblib.dump(LGBMClassifier(verbose=-1).fit(features[tables_data.NUMBERS], labels), folder / "lgbm.joblib")
     rows = tables_data.table(max(SIZES))
     print("microseconds a row, compiled / library, in batches of", *SIZES)
-    for name in (*tables_data.MODELS.values(), "lgbm.joblib"):
+    for name in (*files, "lgbm.joblib"):
         predictor, cells = (load_xgboost if name.endswith(".ubj") else load)(Setup(folder, folder / name)), []
         for size in SIZES:
             arrays = {
                 one.name: rows[list(one.columns) or one.name][:size].to_numpy().copy() for one in predictor.inputs
             }
-            times_s = call_s(partial(predictor.fast, arrays)), call_s(partial(by_library, predictor, arrays))
+            times_s = [call_s(partial(call, predictor, arrays)) for call in (compiled, by_library)]
             cells.append(" / ".join(f"{one / size * 1e6:.1f}" for one in times_s))
         print(name, *cells, sep=" | ")
 

@@ -1,23 +1,27 @@
-"""What a user would write instead of deploying, for bench/tables_online.py: the models of the
-folder $MODELS behind FastAPI, one JSON object a request."""
+"""What a skilled user writes instead of deploying, for bench/tables_online.py: the models of the
+folder $MODELS behind FastAPI, one JSON object a request. There is no pydantic, and no thread pool.
+A booster gets an array, and only a model of scikit-learn the DataFrame that it needs."""
 
 from __future__ import annotations
 
 import os
 from pathlib import Path
-from typing import Any
 
+import numpy as np
+import orjson
 import pandas as pd
-from fastapi import FastAPI
-from tables_data import load
+from fastapi import FastAPI, Request, Response
+from tables_script import predictor
 
-FOLDERS = Path(os.environ["MODELS"]).iterdir()
-MODELS = {folder.name: load(next(folder.glob("weights.*"))) for folder in FOLDERS}
+FILES = {folder.name: next(folder.glob("weights.*")) for folder in Path(os.environ["MODELS"]).iterdir()}
+MODELS = {name: (*predictor(file, threads=1), file.suffix == ".joblib") for name, file in FILES.items()}
 app = FastAPI()
 
 
 @app.post("/models/{name}")
-async def predict(name: str, row: dict[str, Any]):  # with a return type, FastAPI would validate the response
-    model = MODELS[name]
-    (probabilities,) = model.predict_proba(pd.DataFrame([row])[list(model.feature_names_in_)])
-    return {"label": int(probabilities.argmax()), "probabilities": probabilities.tolist()}
+async def serve(name: str, request: Request) -> Response:
+    (predict, names, takes_frame), row = MODELS[name], orjson.loads(await request.body())
+    cells = [[row[column] for column in names]]
+    positive = float(predict(pd.DataFrame(cells, columns=names) if takes_frame else np.array(cells))[0])
+    output = {"label": int(positive > 0.5), "probabilities": [1 - positive, positive]}
+    return Response(orjson.dumps(output), media_type="application/json")

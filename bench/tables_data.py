@@ -1,30 +1,27 @@
-"""The table and the three models that the benchmarks of tables share.
+"""The table and the models that the benchmarks of tables share.
 
-    python bench/tables_data.py FOLDER [ROWS]
-
-A row has an id, 20 floats and a category. The models are XGBoost and a random forest on the
-floats, and a pipeline of scaler, one-hot encoder and logistic regression on the floats and the
-category. They do not depend on ROWS.
+A row has an id, 20 floats and a category. `lr` is a pipeline of scaler, one-hot encoder and
+logistic regression on the floats and the category. The other models are trees on the floats.
 """
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Any
 
 import joblib
 import numpy as np
 import pandas as pd
-from sklearn.compose import ColumnTransformer
-from sklearn.ensemble import RandomForestClassifier
-from sklearn.linear_model import LogisticRegression
-from sklearn.pipeline import make_pipeline
-from sklearn.preprocessing import OneHotEncoder, StandardScaler
-from xgboost import XGBClassifier
 
 NUMBERS = [f"f{i}" for i in range(20)]
-MODELS = {"xgb": "xgb.ubj", "rf": "rf.joblib", "lr": "lr.joblib"}
+MODELS = {
+    "xgb": "xgb.ubj",  # 100 trees of depth 6
+    "xgb500": "xgb500.ubj",  # 500 trees of depth 8
+    "lgb500": "lgb500.txt",  # 500 trees of 63 leaves
+    "cat500": "cat500.cbm",
+    "rf": "rf.joblib",  # 100 trees of depth 12
+    "lr": "lr.joblib",
+}
 """The file of each model."""
 
 
@@ -35,36 +32,51 @@ def table(rows: int, seed: int = 0) -> pd.DataFrame:
     return frame.assign(plan=rng.choice(["basic", "pro", "team"], rows))
 
 
-def training_set() -> tuple[pd.DataFrame, pd.Series]:
+def training_set(rows: int = 20_000) -> tuple[pd.DataFrame, pd.Series]:
     """Features and labels. The noise in the labels makes the trees grow to their full depth."""
-    frame = table(20_000, seed=1).drop(columns="id")
+    frame = table(rows, seed=1).drop(columns="id")
     noise = np.random.default_rng(2).standard_normal(len(frame))
     return frame, (frame["f0"] + frame["f1"] * frame["f2"] + noise > 0).astype(int)
 
 
-def make(folder: Path, rows: int) -> None:
-    """Write the files of MODELS, and `rows` rows as t.csv and t.parquet, unless that is 0."""
+def make(folder: Path, name: str) -> Path:
+    """Train one of MODELS, and return its file."""
+    from sklearn.compose import ColumnTransformer
+    from sklearn.ensemble import RandomForestClassifier
+    from sklearn.linear_model import LogisticRegression
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import OneHotEncoder, StandardScaler
+    from xgboost import XGBClassifier
+
     folder.mkdir(parents=True, exist_ok=True)
-    features, labels = training_set()
-    XGBClassifier(n_estimators=100, max_depth=6).fit(features[NUMBERS], labels).save_model(folder / MODELS["xgb"])
-    forest = RandomForestClassifier(100, max_depth=12, random_state=0)
-    joblib.dump(forest.fit(features[NUMBERS][:5_000], labels[:5_000]), folder / MODELS["rf"])
-    columns = ColumnTransformer([("numbers", StandardScaler(), NUMBERS), ("plan", OneHotEncoder(), ["plan"])])
-    joblib.dump(make_pipeline(columns, LogisticRegression()).fit(features, labels), folder / MODELS["lr"])
-    if rows:
-        frame = table(rows)
-        frame.to_csv(folder / "t.csv", index=False)
-        frame.to_parquet(folder / "t.parquet")
+    path, (features, labels) = folder / MODELS[name], training_set(100_000 if name.endswith("500") else 20_000)
+    numbers = features[NUMBERS]
+    if name == "xgb":
+        XGBClassifier(n_estimators=100, max_depth=6).fit(numbers, labels).save_model(path)
+    elif name == "xgb500":
+        XGBClassifier(n_estimators=500, max_depth=8, learning_rate=0.05).fit(numbers, labels).save_model(path)
+    elif name == "lgb500":
+        from lightgbm import LGBMClassifier
+
+        model = LGBMClassifier(n_estimators=500, num_leaves=63, learning_rate=0.05, verbose=-1)
+        model.fit(numbers, labels).booster_.save_model(path)
+    elif name == "cat500":
+        from catboost import CatBoostClassifier
+
+        CatBoostClassifier(500, verbose=0, allow_writing_files=False).fit(numbers, labels).save_model(path)
+    elif name == "rf":
+        joblib.dump(
+            RandomForestClassifier(100, max_depth=12, random_state=0).fit(numbers[:5_000], labels[:5_000]), path
+        )
+    else:
+        columns = ColumnTransformer([("numbers", StandardScaler(), NUMBERS), ("plan", OneHotEncoder(), ["plan"])])
+        joblib.dump(make_pipeline(columns, LogisticRegression()).fit(features, labels), path)
+    return path
 
 
-def load(path: Path) -> Any:
-    """A model as its own library loads it."""
-    if path.suffix != ".ubj":
-        return joblib.load(path)
-    model = XGBClassifier()
-    model.load_model(path)
-    return model
+def positive(path: Path, rows: pd.DataFrame) -> Any:
+    """The probability of class 1, by the model's own library."""
+    from tables_script import predictor
 
-
-if __name__ == "__main__":
-    make(Path(sys.argv[1]), int(sys.argv[2]) if len(sys.argv) > 2 else 500_000)
+    predict, names = predictor(path, threads=1)
+    return predict(rows[names] if path.suffix == ".joblib" else rows[names].to_numpy())

@@ -1,13 +1,14 @@
-"""Requests of one JSON row to models of tables, beside the same models behind FastAPI.
+"""Requests of one JSON row to models of tables, beside the same models behind a tuned FastAPI.
 
     python bench/tables_online.py [MODEL ...]
 
-xgb, rf, lr  the models of tables_data.py, at 1 and 16 connections
+xgb, lgb500, cat500, rf, lr
+             models of tables_data.py, at 1 and 16 connections
 library      lr with `accelerate = false`, at 1 connection, as the next two
 function     lr with a FunctionTransformer as its first step
 python       a model.py that takes a DataFrame, and calls lr
 
-It needs wrk, and scikit-learn, xgboost, pandas, fastapi and uvicorn[standard] in this environment.
+It needs wrk, and fastapi, uvicorn[standard], orjson and the models' libraries in this environment.
 Before it is timed, each server's responses are compared with the library's.
 """
 
@@ -34,10 +35,8 @@ from online_load import ROOT, HttpCluster, Target, in_turn, median
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer
 
-GOALS = {name: {1: 8, 16: 25} for name in tables_data.MODELS} | {
-    name: {1: 0.9} for name in ("library", "function", "python")
-}
-"""By model and number of connections: how many times FastAPI's rate."""
+CONNECTIONS = dict.fromkeys(("xgb", "lgb500", "cat500", "rf", "lr"), (1, 16))
+CONNECTIONS |= dict.fromkeys(("library", "function", "python"), (1,))
 CHECKED_ROWS = 20
 WARM_UP_S = 4
 """A new process records its first 200 rows for the next deploy, and its first 512 for drift."""
@@ -57,8 +56,8 @@ def predict(model, batch: pd.DataFrame):
 
 
 def save_model(name: str, made: Path, folder: Path) -> Path:
-    """Fill the model's folder from the files in `made`. Returns the file for its library."""
-    source = made / tables_data.MODELS.get(name, tables_data.MODELS["lr"])
+    """Fill the model's folder from a file that is made in `made`. Returns that file's copy."""
+    source = tables_data.make(made, name if name in tables_data.MODELS else "lr")
     folder.mkdir(parents=True)
     weights = Path(shutil.copy(source, folder / f"weights{source.suffix}"))
     if name == "library":
@@ -66,7 +65,7 @@ def save_model(name: str, made: Path, folder: Path) -> Path:
     elif name == "python":
         (folder / "model.py").write_text(MODEL_PY)
     elif name == "function":
-        steps = [step for _, step in tables_data.load(source).steps]
+        steps = [step for _, step in joblib.load(source).steps]
         pipeline = make_pipeline(FunctionTransformer(pd.DataFrame.dropna), *steps)
         joblib.dump(pipeline.fit(*tables_data.training_set()), weights)
     return weights
@@ -83,15 +82,14 @@ def fastapi(models: Path, port: int) -> Iterator[int]:
             process.terminate()
 
 
-def check(url: str, model: Any, rows: Any) -> None:
-    expected = model.predict_proba(rows[list(model.feature_names_in_)])
-    for row, probabilities in zip(rows.to_dict("records"), expected, strict=True):
+def check(url: str, file: Path, rows: Any) -> None:
+    for row, expected in zip(rows.to_dict("records"), tables_data.positive(file, rows), strict=True):
         request = urllib.request.Request(url, json.dumps(row).encode(), {"Content-Type": "application/json"})
         with urllib.request.urlopen(request, timeout=30) as response:
             found = json.load(response)
         (output,) = found.get("outputs", [found])
-        assert output["label"] == probabilities.argmax(), (url, output)
-        np.testing.assert_allclose(output["probabilities"], probabilities, rtol=1e-5, err_msg=url)
+        positive = output["probabilities"][1] if isinstance(output, dict) else output  # a Booster has no labels
+        np.testing.assert_allclose(positive, expected, rtol=1e-5, err_msg=url)
 
 
 def main() -> None:
@@ -100,30 +98,29 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--port", type=int, default=18200, help="the first of three")
     options = parser.parse_args()
-    if unknown := set(options.models) - set(GOALS):
+    if unknown := set(options.models) - set(CONNECTIONS):
         parser.error(f"no such model: {', '.join(unknown)}")
     rows = tables_data.table(CHECKED_ROWS)
     body = json.dumps(rows.to_dict("records")[0]).encode()
     with HttpCluster(1, options.port) as cluster:
         made, folders = cluster.directory / "made", cluster.directory / "models"
-        tables_data.make(made, 0)
-        files = {name: save_model(name, made, folders / name) for name in options.models or GOALS}
+        files = {name: save_model(name, made, folders / name) for name in options.models or CONNECTIONS}
         with fastapi(folders, options.port + 2) as process:
             servers = {cluster.address("n1"): cluster.pid("n1"), f"127.0.0.1:{options.port + 2}": process}
-            print("| model | connections | requests/s of idunno, FastAPI | CPU a request, us | ratio (goal) |")
+            print("| model | connections | requests/s of idunno, FastAPI | CPU a request, us | ratio |")
             for name, file in files.items():
                 cluster.command("deploy", name, str(file.parent))
                 targets = [Target(f"http://{address}/models/{name}", pid, body) for address, pid in servers.items()]
                 for target in targets:
-                    check(target.url, tables_data.load(file), rows)
+                    check(target.url, file, rows)
                 targets[0].burst(1, WARM_UP_S)
-                for connections, goal in GOALS[name].items():
+                for connections in CONNECTIONS[name]:
                     found = in_turn(targets, connections, options.rounds)
                     ratio = statistics.median(a.per_s / b.per_s for a, b in zip(*found, strict=True))
                     ours, theirs = map(median, found)
                     print(
                         f"| {name} | {connections} | {ours.per_s:,.0f}; {theirs.per_s:,.0f} | "
-                        f"{ours.cpu_us:,.0f}; {theirs.cpu_us:,.0f} | {ratio:.2f} ({goal}) |",
+                        f"{ours.cpu_us:,.0f}; {theirs.cpu_us:,.0f} | {ratio:.2f} |",
                         flush=True,
                     )
 
