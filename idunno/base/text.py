@@ -1,6 +1,7 @@
 # Bounds for text that comes from elsewhere, such as the error message of a model.
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 NOTE_CHARACTERS_MAX: Final = 300
@@ -25,3 +26,9 @@ def one_line(text: str, *, characters_max: int = 500) -> str:
 def join_notes(*notes: str) -> str:
     """Several warnings for a client as one, without those that are empty or repeated."""
     return "; ".join(dict.fromkeys(filter(None, notes)))
+
+
+def some_of(names: Sequence[str], most: int = 6) -> str:
+    """The first names, and how many more there are."""
+    more = f" and {len(names) - most:,} more" if len(names) > most else ""
+    return ", ".join(names[:most]) + more

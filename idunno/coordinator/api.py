@@ -151,7 +151,7 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
     state: str  # active | suspicious | failed | stopped | left
     role: str  # scheduler | worker
     incarnation: int
-    version: str
+    version: str  # its release; a range if it is older than 0.4.0, and could not be asked
     slots: int
     zone: str
     problem: str = ""  # not a failure, but worth fixing: blocked UDP, or a wrong clock
@@ -161,6 +161,7 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
 
 class MembersResponse(msgspec.Struct, frozen=True):
     members: list[Member]
+    has_releases: bool = False  # False: each `version` is what its node calls itself (base/version.py)
 
 
 class MemberEvent(msgspec.Struct, AsDataclass, frozen=True):
@@ -198,6 +199,7 @@ class Attention(msgspec.Struct, AsDataclass, frozen=True):
     model: str = ""
     since: float = 0.0  # seconds since 1970; 0: not known
     stream: str = ""
+    application: str = ""
 
 
 class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
@@ -249,7 +251,7 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):
     name: str
     id: NodeId
-    software: str
+    software: str  # its release, as in Member
     supports: int  # 0: the node did not say
     why: str  # why the node is not ready for the next version; "" when it is
 
@@ -351,6 +353,7 @@ class NewToken(msgspec.Struct, frozen=True):
     role: str
     ttl_s: int
     request: str
+    name: str = ""  # the only user name that may log in with it; needs state machine version 7
 
 
 REQUESTS_PER_S: Final = 1_000
@@ -387,6 +390,7 @@ class TokenRow(msgspec.Struct, AsDataclass, frozen=True):
     created_by: str
     state: str  # valid | expired | revoked
     user: str = ""  # for whom it acts, if it is a key for HTTP; `role` is this user's
+    name: str = ""  # the only user name that may log in with it, if there is one
 
 
 class TokenRows(msgspec.Struct, frozen=True):
@@ -402,11 +406,37 @@ class UserRow(msgspec.Struct, AsDataclass, frozen=True):
     name: str
     role: str
     since: str
-    state: str = "valid"  # valid | revoked
+    state: str = "valid"  # valid | revoked | reserved (by a restore, for the user who had it)
 
 
 class UserRows(msgspec.Struct, frozen=True):
     users: list[UserRow]
+
+
+class ByUser(msgspec.Struct, frozen=True):
+    name: str
+
+
+class RevokeName(ById, frozen=True):
+    keep_name: bool = False  # as in the command; it is ignored below state machine version 7
+
+
+class Owned(msgspec.Struct, AsDataclass, frozen=True):
+    """What belongs to a user name."""
+
+    models: list[str] = []
+    applications: list[str] = []
+    files: int = 0
+    jobs: int = 0
+
+
+class Revocation(msgspec.Struct, AsDataclass, frozen=True):
+    """What `revoke_user` has done, or would do."""
+
+    name: str
+    released: bool  # the next user to log in under the name gets all that it owns
+    changed: bool  # False: it was revoked already, and keeps its name
+    owns: Owned | None  # None: the node is too old to tell
 
 
 TOKEN_NEW: Final = Method("token.new", NewToken, NewTokenResponse, Role.ADMIN, known_by="request")
@@ -414,4 +444,5 @@ HTTP_KEY_NEW: Final = Method("token.new-http", NewHttpKey, NewHttpKeyResponse, R
 TOKEN_LIST: Final = Method("token.ls", Empty, TokenRows, Role.ADMIN)
 TOKEN_REVOKE: Final = Method("token.revoke", ById, Empty, Role.ADMIN, known_by="request")
 USERS: Final = Method("users.ls", Empty, UserRows, Role.ADMIN)
-USER_REVOKE: Final = Method("users.revoke", ById, Empty, Role.ADMIN, known_by="request")
+USER_REVOKE: Final = Method("users.revoke", RevokeName, Empty, Role.ADMIN, known_by="request")
+OWNED: Final = Method("users.owned", ByUser, Owned, Role.ADMIN)

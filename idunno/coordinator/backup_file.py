@@ -1,6 +1,7 @@
 # The file of `idunno snapshot`: the metadata of a cluster, and small contents, for another cluster.
 #
-# Rule 1: Without a passphrase the file holds no secrets: no key, no token, no user.
+# Rule 1: Without a passphrase the file holds no secrets: no key, token or certificate. It names the
+#         users and the valid HTTP keys, so that a restore can reserve the names and list them.
 # Rule 2: Each record's checksum covers all bytes before it, and the end holds a digest of
 #         everything. So a file that was cut, damaged or extended is refused as a whole, before
 #         anything is made of it. A reader knows the limit of what it allocates before it reads.
@@ -24,11 +25,12 @@ import msgspec
 from blake3 import blake3
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from msgspec.structs import replace
 
 from idunno.base.errors import Corrupt, Incompatible, InvalidArgument, Unauthenticated
 from idunno.base.ids import BlockId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, TokenRecord, UserRecord
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, TokenRecord, UserRecord, reserved_user
 from idunno.coordinator.state_machine.state.roster import Roster, RosterState
 
 MAGIC: Final = b"idunno-backup\n"
@@ -84,18 +86,27 @@ _SMALLS: Final = msgspec.msgpack.Decoder(list[Small])
 
 
 def without_secrets(machine: ClusterStateMachine) -> ClusterStateMachine:
-    """The same machine without the cluster's key, users and tokens. It shares all other parts with
-    the original, so use it only for a capture."""
+    """The same machine without the cluster's key, and with nothing that admits a user. It shares
+    all other parts with the original, so use it only for a capture."""
     state = machine.roster.state()
-    return _with_roster(machine, RosterState(state.cluster, b"", state.machine_version, state.nodes))
+    users = tuple(map(_name_only, state.users))
+    keys = tuple(replace(one, secret_hash=b"") for one in state.tokens if one.user and not one.revoked)
+    return _with_roster(machine, RosterState(state.cluster, b"", state.machine_version, state.nodes, users, keys))
+
+
+def _name_only(user: UserRecord) -> UserRecord:
+    """Of its key, only the fact stays that it had a login."""
+    if not user.fingerprint:
+        return user
+    return replace(reserved_user(user.name, user.role, user.since_ms), key=user.key and b"login")
 
 
 def for_a_report(machine: ClusterStateMachine) -> ClusterStateMachine:
     """The same machine without usable secrets: zeros replace the cluster's key and the hashes of
     the tokens."""
     state = machine.roster.state()
-    tokens = tuple(msgspec.structs.replace(token, secret_hash=bytes(32)) for token in state.tokens)
-    return _with_roster(machine, msgspec.structs.replace(state, cluster_key=bytes(32), tokens=tokens))
+    tokens = tuple(replace(token, secret_hash=bytes(32)) for token in state.tokens)
+    return _with_roster(machine, replace(state, cluster_key=bytes(32), tokens=tokens))
 
 
 def _with_roster(machine: ClusterStateMachine, state: RosterState) -> ClusterStateMachine:

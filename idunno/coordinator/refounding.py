@@ -3,8 +3,8 @@
 #
 # Rule 1: Use this only for a state machine that nothing else holds. The result is written as the
 #         snapshot with which all first nodes begin.
-# Rule 2: Nothing of the old identity is left: no cluster id, key, tokens, users or certificates.
-#         Only the names of users stay, in what they own.
+# Rule 2: Nothing of the old identity is left: no cluster id, key, tokens or certificates. The
+#         names of users stay in what they own, and the caller says which are reserved (owners.py).
 # Rule 3: Work that waits for clients or nodes that are gone is ended: always the open puts, and
 #         unfinished jobs if the state machine is an older state.
 # Rule 4: Everything in the trash is kept for its whole time once more. After days without a

@@ -21,6 +21,7 @@ from idunno.coordinator import api
 from idunno.coordinator import messages as m
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.enrolment import Enrolment
+from idunno.coordinator.owners import owned_by
 from idunno.coordinator.state_machine.schema.commands import (
     SINCE,
     AddKey,
@@ -30,7 +31,7 @@ from idunno.coordinator.state_machine.schema.commands import (
     decode_command,
 )
 from idunno.coordinator.state_machine.schema.records import KEY_ROLE, TokenRecord, UserRecord
-from idunno.coordinator.state_machine.state.roster import TOKEN_ROLES
+from idunno.coordinator.state_machine.state.roster import TOKEN_ROLES, why_taken
 from idunno.coordinator.views import token_row, user_row
 from idunno.wire import certificates
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
@@ -72,6 +73,7 @@ class CoordinatorService:
         registrar.register(api.TOKEN_REVOKE, self._token_revoke)
         registrar.register(api.USERS, self._users)
         registrar.register(api.USER_REVOKE, self._user_revoke)
+        registrar.register(api.OWNED, self._owned)
 
     # -- between nodes -----------------------------------------------------------------------------
 
@@ -123,11 +125,13 @@ class CoordinatorService:
             raise InvalidArgument(f"a token is valid for 1 s to {TTL_MAX_S // 86_400} days, not {request.ttl_s} s")
 
         async def here(timeout_s: float) -> api.NewTokenResponse:
+            if request.name:
+                self._check_name(request)
             # The leader makes the token, because the expiry counts by the leader's clock, which
             # also moves state machine time.
             text, token, secret_hash = make_token(certificates.fingerprint(self._ca_pem))
             expires_ms = self._now_ms() + request.ttl_s * 1000
-            record = TokenRecord(token, request.role, secret_hash, expires_ms, actor.name)
+            record = TokenRecord(token, request.role, secret_hash, expires_ms, actor.name, name=request.name)
             await self._coordinator.propose_here(
                 AddToken(record), actor=actor, request=request.request, timeout_s=timeout_s
             )
@@ -136,6 +140,16 @@ class CoordinatorService:
         # A repeated request makes two tokens. Nobody has seen the text of the first, so it lets
         # nobody in.
         return await self._coordinator.respond_at_leader(api.TOKEN_NEW, call, here)
+
+    def _check_name(self, request: api.NewToken) -> None:
+        """Raises InvalidArgument, and Conflict if nobody could log in with the token."""
+        roster = self._coordinator.machine.roster
+        if request.role == Role.NODE.value:
+            raise InvalidArgument("a token for nodes has no user name: leave the name out")
+        if roster.machine_version < 7:
+            raise Conflict("a token for one name needs state machine version 7: run `idunno upgrade`")
+        if (user := roster.user(request.name)) is not None and not user.fingerprint:
+            raise Conflict(why_taken(user))
 
     async def _http_key_new(self, call: Call[api.NewHttpKey]) -> api.NewHttpKeyResponse:
         request, actor = call.request, call.actor
@@ -171,11 +185,15 @@ class CoordinatorService:
         machine = await self._coordinator.read(left_s(call))
         return api.UserRows([user_row(user) for user in machine.roster.users()])
 
-    async def _user_revoke(self, call: Call[api.ById]) -> Empty:
-        await self._command(RevokeUser(call.request.id), call)
+    async def _user_revoke(self, call: Call[api.RevokeName]) -> Empty:
+        keep_name = call.request.keep_name and self._coordinator.machine.roster.machine_version >= 7
+        await self._command(RevokeUser(call.request.id, keep_name), call)
         return Empty()
 
-    async def _command(self, command: RevokeToken | RevokeUser, call: Call[api.ById]) -> Any:
+    async def _owned(self, call: Call[api.ByUser]) -> api.Owned:
+        return await owned_by(await self._coordinator.read(left_s(call)), call.request.name)
+
+    async def _command(self, command: RevokeToken | RevokeUser, call: Call[Any]) -> Any:
         result, _ = await self._coordinator.propose(
             command, actor=call.actor, request=call.request.request, timeout_s=left_s(call)
         )

@@ -3,7 +3,7 @@ from __future__ import annotations
 
 from idunno.base.times import iso_time
 from idunno.coordinator.api import MemberAddress, NodePause, TokenRow, UserRow
-from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord, may_work
+from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord, is_reserved, may_work
 
 
 def token_row(token: TokenRecord, now_ms: int, user: UserRecord | None = None) -> TokenRow:
@@ -12,11 +12,12 @@ def token_row(token: TokenRecord, now_ms: int, user: UserRecord | None = None) -
         role, state = user.role if user is not None else "", "revoked" if token.revoked else "valid"
         return TokenRow(token.token, role, "", token.created_by, state, token.user)
     state = "revoked" if token.revoked else "expired" if token.expires_ms <= now_ms else "valid"
-    return TokenRow(token.token, token.role, iso_time(token.expires_ms), token.created_by, state)
+    return TokenRow(token.token, token.role, iso_time(token.expires_ms), token.created_by, state, name=token.name)
 
 
 def user_row(user: UserRecord) -> UserRow:
-    return UserRow(user.name, user.role, iso_time(user.since_ms), "valid" if user.fingerprint else "revoked")
+    state = "reserved" if is_reserved(user) else "valid" if user.fingerprint else "revoked"
+    return UserRow(user.name, user.role, iso_time(user.since_ms), state)
 
 
 def paused(node: NodeRecord, now_ms: int) -> str:

@@ -32,6 +32,7 @@ def test_the_dashboard_of_a_real_cluster(page, tmp_path):
             a_dropped_table_comes_back_with_its_ids(page, client, tmp_path)
             a_page_at_another_port_reads_and_changes_nothing(page, cluster, client)
             metrics_have_all_that_the_board_for_grafana_asks_for(cluster)
+            an_admin_can_leave_a_dropped_model_to_its_owner(page, cluster, client)
             signing_out_ends_links_and_cookies(page, cluster, client)
             the_last_node_still_shows_the_cluster_and_answers(page, cluster, client)
         leave(page)
@@ -214,6 +215,23 @@ def _names(query):
         for word in "".join(c if c.isalnum() or c == "_" else " " for c in query).split()
         if word.startswith("idunno_")
     ]
+
+
+def an_admin_can_leave_a_dropped_model_to_its_owner(page, cluster, client):
+    key, model = (
+        {"Authorization": f"Bearer {client.new_http_key('alice').token}"},
+        TOP / "idunno/models/examples/iris.onnx",
+    )
+    first = json.loads(ask(cluster.address, "/api/deploy/iris", key, model.read_bytes()).content)["version"]
+    page.open(cluster.link)
+    page.drop(model)
+    page.shows("alice", "dialog[open] label:has([type=checkbox])")
+    page.click("dialog[open] [type=checkbox]")
+    page.click("dialog[open] button.main:enabled")
+    page.shows("iris is deployed", "dialog[open] h2")
+    page.click("dialog[open] .actions button")
+    assert (client.model("iris").version, client.model("iris").owner) == (first + 1, "alice")
+    client.undeploy("iris")
 
 
 def signing_out_ends_links_and_cookies(page, cluster, client):

@@ -187,3 +187,22 @@ def test_nothing_from_outside_is_unpickled_or_evaluated() -> None:
         for node in nodes(path):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
                 assert node.func.id not in ("eval", "exec"), f"{path}: {ast.unparse(node)}"
+
+
+def test_a_refusal_of_the_cluster_is_not_taken_for_an_error_of_the_system() -> None:
+    """PermissionDenied is an OSError. So where a client calls the cluster, a handler of OSError
+    must consider it, or raise the error again."""
+    callers = [
+        path
+        for path in TOP.rglob("*.py")
+        if {"client", "cli", "routes", "protocols", "fs"} & {*module_of(path).split(".")}
+    ]
+    for path in callers:
+        for node in nodes(path):
+            if isinstance(node, ast.Try) and any(
+                isinstance(one, ast.Await) for part in node.body for one in ast.walk(part)
+            ):
+                handler = next((one for one in node.handlers if "OSError" in ast.unparse(one.type or one)), None)
+                if handler is not None and ast.unparse(handler.body[-1]) != "raise":
+                    text = "".join(map(ast.unparse, node.handlers[: node.handlers.index(handler) + 1]))
+                    assert "IdunnoError" in text or "PermissionDenied" in text, f"{path}:{handler.lineno}"

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from idunno.base.text import some_of
 from idunno.cli.commands.models import show_deployed
-from idunno.cli.common import render
+from idunno.cli.common import owners, render
 from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, group, settings
 from idunno.cli.common.running import agree, can_ask, note, protect_inputs, result, usage, work
 from idunno.features.canary.cli import NO_RULE, check_rule
@@ -107,6 +108,7 @@ def app_set(
     """
 
     async def body(cluster: Cluster) -> tuple[bool, Application]:
+        awaited = {model for one in await cluster.applications(name) for model in one.awaited}
         changed = await cluster.set_application(
             name,
             stages,
@@ -117,9 +119,12 @@ def app_set(
             durable=durable,
             labels=dict(label.partition("=")[::2] for label in labels),
         )
-        if any(info.model == name for info in await cluster.models()):
+        models, made = {info.model: info for info in await cluster.models()}, await cluster.application(name)
+        if name in models:
             note(f"predictions of {name} now go to the application; jobs and /v2 still use the model {name}")
-        return changed, await cluster.application(name)
+        for model in sorted(awaited.intersection(models, (variant.model for variant in made.variants()))):
+            note(f"{name} now calls the {model} of {models[model].owner}, which took the name of an undeployed model")
+        return changed, made
 
     changed, made = work(body)
     if made.reason:
@@ -177,9 +182,10 @@ def promote(name: str, canary: int | None, rule: str | None) -> None:
 @click.option(
     "--prune", is_flag=True, help="Also remove your models, applications and streams that FILE does not name."
 )
-@click.option("--yes", is_flag=True, help="Prune without asking.")
+@click.option("--yes", is_flag=True, help="Do not ask before pruning, or before taking over another user's model.")
 @click.option("--dry-run", is_flag=True, help="Only print the changes.")
-def apply(file: str, prune: bool, yes: bool, dry_run: bool) -> None:
+@owners.KEEP_OWNER
+def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) -> None:
     """Change the models, applications and streams to match the TOML file FILE, and print the
     changes. `idunno export` writes such a file."""
 
@@ -192,9 +198,15 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool) -> None:
             if not can_ask():
                 raise usage(f"--prune would remove {removed}, and there is no terminal to confirm: add --yes")
             agree(f"Permanently remove {removed}?")
+        if taken := [one.name for one in changes if one.taken_from]:
+            note("--keep-owner leaves other users' models to them")
+            if can_ask() and not yes and not dry_run:
+                agree(f"Become the owner of {some_of(taken)}?")
         return True
 
-    changes = work(lambda cluster: cluster.apply(file, prune=prune, dry_run=dry_run, agreed=agreed))
+    changes = work(
+        lambda cluster: cluster.apply(file, prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed)
+    )
     done = f"{render.counted(len(changes), 'change')} {'to make' if dry_run else 'made'}"
     document = {"changes": changes, "applied": not dry_run}
     result(document, lambda: click.echo(done if changes else "nothing to change"))
@@ -205,16 +217,20 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool) -> None:
 @click.option("--models", type=LOCAL, metavar="DIR", help="Fetch the models' files into DIR, for another cluster.")
 def export(file: str | None, models: str | None) -> None:
     """Print all models, applications and streams as TOML, or write them to FILE, for `idunno
-    apply`."""
+    apply`. Comments at the end name what it cannot declare, such as owners and drift references."""
     import tomllib
 
-    from idunno.client.serving.declarations import RENUMBERED
+    from idunno.client.serving.omissions import BROKEN, OMITTED, RENUMBERED
 
     if file is not None:
         protect_inputs(Path(file))
     text = work(lambda cluster: cluster.export(file, models=models))
     if RENUMBERED in text:
         note("applications that name versions by number are only comments: see the end of the file")
+    if BROKEN in text:
+        note("applications that lack a model are only comments: see the end of the file")
+    if OMITTED in text and (file or models):
+        note("owners, and what else the file cannot declare, are named in comments at its end")
     result(tomllib.loads(text), lambda: click.echo(f"{file} written\n" if file else text, nl=False))
 
 

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from idunno.base.errors import IdunnoError, Incompatible, NotFound
-from idunno.cli.common import render
+from idunno.cli.common import owners, render
 from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command
-from idunno.cli.common.running import note, result, seconds_since, usage, work
+from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.features.canary.cli import NO_RULE, check_rule
 
@@ -91,6 +91,8 @@ def _options(ctx: click.Context, param: click.Parameter, given: tuple[str, ...])
     is_flag=True,
     help="Refuse the version if it fails recent rows of the serving one, has other inputs, or cannot be checked.",
 )
+@owners.KEEP_OWNER
+@owners.YES
 def deploy(
     name: str,
     path: str,
@@ -109,6 +111,8 @@ def deploy(
     reference: str | None,
     reference_exclude: tuple[str, ...],
     strict: bool,
+    keep_owner: bool,
+    yes: bool,
 ) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 
@@ -130,6 +134,8 @@ def deploy(
     rule = None if rule == NO_RULE else rule
     if rule and not (canary or shadow):
         raise usage("a rule judges a canary or a shadow: add --canary PERCENT or --shadow")
+    if not (yes or keep_owner):
+        owners.ask_before_taking(name)
     began = time.monotonic()
     shown: dict[str, str] = {}
 
@@ -177,6 +183,7 @@ def deploy(
                 rule=rule,
                 reference=reference,
                 reference_exclude=reference_exclude,
+                keep_owner=keep_owner,
                 downloaded=bar.phase(f"{name}: downloading") if bar else None,
                 sent=bar.phase(f"{name}: sending") if bar else None,
                 progress=progress,
@@ -279,12 +286,31 @@ def rollback(name: str, to: int | None) -> None:
     show_deployed(info, began)
 
 
-@command("undeploy", section=Section.MODELS, brief="stop serving a model", example="idunno undeploy digits")
+@command("undeploy", section=Section.MODELS, brief="delete a model", example="idunno undeploy digits")
 @click.argument("name", type=MODEL)
-def undeploy(name: str) -> None:
-    """Stop serving the model NAME."""
-    work(lambda cluster: cluster.undeploy(name))
-    result({"model": name}, lambda: click.echo(f"{name} undeployed"))
+@click.option("--if-unused", is_flag=True, help="Refuse if an application or a stream calls the model.")
+@click.option("--dry-run", is_flag=True, help="Only show what would be deleted, and what would break.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def undeploy(name: str, if_unused: bool, dry_run: bool, yes: bool) -> None:
+    """Stop serving the model NAME, and delete all its versions, its accuracy and its drift
+    references. They do not go to the trash.
+
+    Applications and streams that call it break. On a terminal, this asks first.
+    """
+    from idunno.client.serving.removals import deleted_in_words, users_in_words
+
+    if dry_run or (can_ask() and not yes):
+        planned = work(lambda cluster: cluster.undeploy(name, if_unused=if_unused, dry_run=True))
+        lines = f"this would permanently delete from {name}: {deleted_in_words(planned)}"
+        lines += f"\nit would break {users}" if (users := users_in_words(planned)) else ""
+        if dry_run:
+            result(planned, lambda: click.echo(lines))
+            return
+        note(f"{lines}\n`idunno export --models DIR` keeps a copy of the serving version")
+        agree(f"Undeploy {name}?")
+        if_unused = not users  # the user has not agreed to break what began to use it meanwhile
+    removal = work(lambda cluster: cluster.undeploy(name, if_unused=if_unused, told=note))
+    result(removal, lambda: click.echo(f"{name} undeployed"))
 
 
 @command("models", section=Section.MODELS, brief="list or show models", example="idunno models digits")

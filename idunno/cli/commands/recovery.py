@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from idunno.base.text import some_of
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, TEXT, Section, command, settings
 from idunno.cli.common.running import can_ask, decline, note, protect_inputs, result, usage, work
@@ -51,7 +52,10 @@ SHOWN_MAX = 20
     is_flag=True,
     help="Discard a recovery that was prepared with other nodes and has not begun here.",
 )
-def recover(directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_run: bool, again: bool) -> None:
+@click.option("--reserve-names", is_flag=True, help="Keep the user names that own something for their users.")
+def recover(
+    directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_run: bool, again: bool, reserve_names: bool
+) -> None:
     """Create a new cluster from the directories (DIR) of the stopped surviving nodes, after more
     than half of the voters are permanently lost.
 
@@ -65,11 +69,16 @@ def recover(directories: tuple[str, ...], more: tuple[str, ...], yes: bool, dry_
     def agree(report: Report) -> bool:
         if not settings().json:
             _show(report)
+            if report.owners and not reserve_names:
+                note(
+                    f"whoever logs in first as {some_of(report.owners, SHOWN_MAX)} gets all that the name owns; "
+                    "--reserve-names keeps these names for their users"
+                )
         return not dry_run and (
             yes or _asked(f"make a new cluster of {render.counted(len(report.survivors), 'node')}?")
         )
 
-    response = make(paths, agree, again=again)
+    response = make(paths, agree, again=again, reserve_names=reserve_names)
     if not response["recovered"] and not dry_run:
         decline()
     result(response, lambda: _done(response, paths))
@@ -136,10 +145,37 @@ def _done(response: dict[str, Any], paths: list[Path]) -> None:
     else:
         click.echo(response["token"])
         note("the token lets nodes in: `idunno join ADDRESS --token TOKEN --dir DIR --adopt`")
+        _missing_access(response)
     note(
         f"start them with `idunno node run --dir DIR`; the old data is in DIR/{response['aside']}; "
         "delete it when you no longer need it"
     )
+
+
+def _missing_access(response: dict[str, Any]) -> None:
+    """What to do about the users and keys that the new cluster lacks."""
+    reserved, logins = response["names_reserved"], response["logins_missing"]
+    named = {login["name"] for login in logins}.intersection(reserved)
+    commands = [
+        f"idunno token new --role {login['role']} {'--name' if login['name'] in named else '  # for'} {login['name']}"
+        for login in logins
+    ]
+    commands += [
+        f"idunno token new --http {key['user']} --role {key['role']}"
+        + (f" --rate {key['requests_per_s']}" if key["requests_per_s"] else "")
+        for key in response["keys_missing"]
+    ]
+    if reserved:
+        note(f"names that own something or were revoked cannot be taken: {some_of(reserved, SHOWN_MAX)}")
+    if not commands:
+        return
+    if named and response["machine_version"] < 7:  # it has no tokens for one name
+        commands.insert(0, "idunno upgrade")
+    note("the old logins and HTTP keys are not valid here; once the cluster runs, create them again:")
+    for line in commands[:SHOWN_MAX]:
+        note(f"  {line}")
+    if len(commands) > SHOWN_MAX:
+        note(f"  and {len(commands) - SHOWN_MAX} more; --json has them")
 
 
 @command(
@@ -176,6 +212,8 @@ def snapshot(file: str, with_files: bool, with_keys: bool, passphrase_file: str 
         )
         if response.smalls_missing:
             note(f"{response.smalls_missing} contents of small files are on no node; see `idunno repair`")
+        if not with_keys:
+            note("logins and HTTP keys are left out, and must be created again after a restore; --with-keys keeps them")
 
     result(response, show)
 
@@ -322,6 +360,7 @@ def _restored(response: dict[str, Any]) -> None:
     files = render.counted(response["files"], "file")
     click.echo(f"cluster {response['cluster']} holds {files}, as of {was['time']} in {was['cluster'][:8]}")
     click.echo(response["token"])
+    note(f"the backup was taken by idunno {was['release']}")
     if "backup" in response:
         note(f"restored {render.size(response['block_bytes'])} of contents from {response['backup']}")
         note("start the cluster; the token lets more nodes in: `idunno join ADDRESS --token TOKEN --dir DIR`")
@@ -329,6 +368,9 @@ def _restored(response: dict[str, Any]) -> None:
         note(
             "the token lets nodes in: `idunno join ADDRESS --token TOKEN --dir DIR --adopt` brings blocks of old nodes"
         )
+    _missing_access(response)
+    if response["logins_missing"] and not response["has_users"]:
+        note("this backup does not tell roles, keys or revoked names: leave out those users who were revoked")
     if response["jobs_cancelled"]:
         note(f"cancelled: {render.counted(response['jobs_cancelled'], 'unfinished job')}")
     for row in response.get("blocks_lost", [])[:SHOWN_MAX]:

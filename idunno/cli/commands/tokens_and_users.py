@@ -8,7 +8,7 @@ import click
 
 from idunno.cli.common import render
 from idunno.cli.common.options import TEXT, Duration, Section, command, group
-from idunno.cli.common.running import note, result, work
+from idunno.cli.common.running import agree, can_ask, note, result, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -36,21 +36,27 @@ def token() -> None:
     metavar="N",
     help="A key's rate limit, in requests per second on each node. [default: 1000]",
 )
-def token_new(role: str | None, ttl: float | None, user: str | None, rate: int | None) -> None:
+@click.option(
+    "--name", type=TEXT, metavar="NAME", help="Only the user NAME may log in with it, also if the name is reserved."
+)
+def token_new(role: str | None, ttl: float | None, user: str | None, rate: int | None, name: str | None) -> None:
     """Create a token, or an HTTP API key, which is valid until it is revoked. The secret is shown
     only once: the cluster keeps only its hash."""
     if user is not None:
         if ttl is not None or role == "node":
             raise click.UsageError("an HTTP API key is valid until it is revoked, and cannot have the role node")
+        if name is not None:
+            raise click.UsageError("--name is for a token to log in with; --http names the user of a key")
         _new_key(user, role or "", rate)
         return
     if role is None or rate is not None:
         raise click.UsageError("give --role ROLE for a token, or --http NAME for an API key")
-    response = work(lambda cluster: cluster.new_token(role, ttl_s=max(1, round(ttl or TOKEN_TTL_S))))
+    response = work(lambda cluster: cluster.new_token(role, ttl_s=max(1, round(ttl or TOKEN_TTL_S)), name=name or ""))
 
     def show() -> None:
         click.echo(response.token)
-        note(f"token {response.id} for role {response.role}, valid until {response.expires}")
+        whom = f" and the user {name}" if name else ""
+        note(f"token {response.id} for role {response.role}{whom}, valid until {response.expires}")
 
     result(response, show)
 
@@ -78,6 +84,7 @@ def token_ls() -> None:
     """List the tokens and keys, without their secrets."""
     rows = work(lambda cluster: cluster.tokens())
     columns = ["id", "role", "expires", "created_by", "state", "user"]
+    columns += ["name"] if any(row.name for row in rows) else []
     cells = [[getattr(row, column) for column in columns] for row in rows]
     result(rows, lambda: render.table(columns, cells, spare=("created_by",)))
 
@@ -100,7 +107,7 @@ def token_revoke(token_id: str) -> None:
 )
 @click.pass_context
 def users(ctx: click.Context) -> None:
-    """List the users that have a certificate."""
+    """List the users, and the names that are revoked or reserved."""
     if ctx.invoked_subcommand is not None:
         return
     rows = work(lambda cluster: cluster.users())
@@ -110,17 +117,34 @@ def users(ctx: click.Context) -> None:
 
 @command("revoke", example="idunno users revoke alice")
 @click.argument("name", type=TEXT)
-def users_revoke(name: str) -> None:
-    """Revoke the certificate of the user NAME. The name stays reserved and keeps what it owns;
-    revoke it again to free both."""
-    work(lambda cluster: cluster.revoke_user(name))
-    result({"name": name}, lambda: click.echo(f"{name} revoked"))
+@click.option("--keep-name", is_flag=True, help="Never release the name, so that the command is safe to repeat.")
+@click.option("--yes", is_flag=True, help="Do not ask before releasing the name.")
+def users_revoke(name: str, keep_name: bool, yes: bool) -> None:
+    """Revoke the certificate and HTTP keys of the user NAME. The name stays taken, and keeps what
+    it owns.
+
+    A second time, this releases the name: the next user to log in under it owns all that.
+    """
+    from idunno.client.admin.operations import owned_in_words
+
+    is_repeatable = keep_name
+    if can_ask() and not (yes or keep_name):
+        planned = work(lambda cluster: cluster.revoke_user(name, dry_run=True))
+        keep_name = not planned.released
+        if planned.released:
+            note(f"{name} is revoked already, and owns {owned_in_words(planned.owns)}")
+            agree("Release the name, and give all that to whoever logs in under it next?")
+    done = work(lambda cluster: cluster.revoke_user(name, keep_name=keep_name))
+    what = "released" if done.released else "revoked" if done.changed else "is revoked already"
+    result(done, lambda: click.echo(f"{name} {what}"))
+    if not done.released:
+        note(f"the name stays taken, and owns {owned_in_words(done.owns)}")
+    if not done.released and not is_repeatable:
+        note("the same command would now release it; with --keep-name it is safe to repeat")
     tokens = work(lambda cluster: cluster.tokens())
     if hold := [row.id for row in tokens if row.state == "valid" and row.role != "node" and not row.user]:
-        note(
-            "anybody who still has a valid token can log in again, under another name; these are "
-            f"valid: {', '.join(hold)}"
-        )
+        under = "this or another name" if done.released else "another name"
+        note(f"anybody who still has a valid token can log in again, under {under}; these are valid: {', '.join(hold)}")
         note("`idunno token revoke ID` revokes one")
 
 

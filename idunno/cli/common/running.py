@@ -221,8 +221,12 @@ def can_ask() -> bool:
 
 def agree(prompt: str) -> None:
     """Ask the user. Raises Exit if the user declines."""
-    if not click.confirm(prompt, err=True):
-        decline()
+    with contextlib.ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            # Within `work`, Ctrl-C only cancels the task, which waits here for the reply.
+            stack.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
+        if not click.confirm(prompt, err=True):
+            decline()
 
 
 def decline() -> NoReturn:

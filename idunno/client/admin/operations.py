@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final
 
 import msgspec
 
-from idunno.base.errors import DecodeError, InvalidArgument
+from idunno.base.errors import DecodeError, Incompatible, InvalidArgument, NotFound
 from idunno.base.ids import begun_by
+from idunno.base.text import some_of
 from idunno.base.times import parse_until
-from idunno.client.connection.base import Base, Deadline, new_request
+from idunno.client.admin import compat
+from idunno.client.connection.base import Base, Deadline, log, new_request
 from idunno.coordinator.api import (
     CLOCK,
     HTTP_KEY_NEW,
@@ -22,6 +25,7 @@ from idunno.coordinator.api import (
     NODE_PAUSE,
     NODE_REMOVE,
     NODE_RESUME,
+    OWNED,
     REQUESTS_PER_S,
     SET_CLOCK,
     STATUS,
@@ -33,20 +37,25 @@ from idunno.coordinator.api import (
     USER_REVOKE,
     USERS,
     ById,
+    ByUser,
     ClockResponse,
     GoneNode,
     LeaveNode,
     Member,
     MemberEvent,
     Members,
+    MembersResponse,
     NewHttpKey,
     NewHttpKeyResponse,
     NewToken,
     NewTokenResponse,
     NodePause,
+    Owned,
     PauseNode,
     RemoveDead,
     ResumeNode,
+    Revocation,
+    RevokeName,
     SetClock,
     Status,
     StatusResponse,
@@ -88,13 +97,17 @@ class Operations(Base):
 
         >>> [row.name for row in await cluster.members() if row.state == "active"]
         """
-        return await self._list_members(self._deadline())
+        response = await self._list_members(self._deadline())
+        if response.has_releases:
+            return response.members
+        return await compat.members_with_releases(self.session, response.members)
 
-    async def _list_members(self, deadline: Deadline) -> list[Member]:
-        found = (await self._call(MEMBERS, Members(), deadline)).members
+    async def _list_members(self, deadline: Deadline) -> MembersResponse:
+        response = await self._call(MEMBERS, Members(), deadline)
+        found = response.members
         self._nodes = Counter(member.state for member in found)
         self._scheduler = next((member.name for member in found if member.role == "scheduler"), None)
-        return found
+        return response
 
     async def member_events(self) -> list[MemberEvent]:
         """List the recent state changes of nodes, as the connected node saw them.
@@ -112,16 +125,19 @@ class Operations(Base):
         self._nodes, self._scheduler = response.members, response.scheduler
         return response
 
-    async def new_token(self, role: str, *, ttl_s: int = 86_400) -> NewTokenResponse:
+    async def new_token(self, role: str, *, ttl_s: int = 86_400, name: str = "") -> NewTokenResponse:
         """Create a token: for role "node" to join, for "admin", "user" and "reader" to log in.
 
-        It is valid for `ttl_s` seconds. The secret is returned only once. Raises InvalidArgument.
+        It is valid for `ttl_s` seconds. With `name`, only that user can log in with it, also if a
+        restore has reserved the name. The secret is returned only once. Raises InvalidArgument.
 
         >>> (await cluster.new_token("user", ttl_s=3_600)).token
         """
         if role not in TOKEN_ROLES:
             raise InvalidArgument(f"there are no tokens for the role {role!r}: choose one of {', '.join(TOKEN_ROLES)}")
-        return await self._call(TOKEN_NEW, NewToken(role, ttl_s, new_request()))
+        if name:
+            await self._check_upgraded(7, "a token for one name")
+        return await self._call(TOKEN_NEW, NewToken(role, ttl_s, new_request(), name))
 
     async def new_http_key(
         self, user: str, *, role: str = "", requests_per_s: int = REQUESTS_PER_S
@@ -157,20 +173,35 @@ class Operations(Base):
         return whole
 
     async def users(self) -> list[UserRow]:
-        """List the users that have a certificate.
+        """List the users, and the names that are revoked or reserved.
 
         >>> [row.name for row in await cluster.users()]
         """
         return (await self._call(USERS, Empty())).users
 
-    async def revoke_user(self, name: str) -> None:
-        """Revoke a user's certificate and close the user's connections.
+    async def revoke_user(self, name: str, *, keep_name: bool = False, dry_run: bool = False) -> Revocation:
+        """Revoke a user's certificate and HTTP keys, and close the user's connections.
 
-        The name stays reserved; a second call frees it.
+        The name keeps what it owns. A second call releases the name, so that the next user to log
+        in under it owns all that. With `keep_name` it never does, and is safe to repeat. With
+        `dry_run`, nothing changes. Raises NotFound.
 
-        >>> await cluster.revoke_user("alice")
+        >>> (await cluster.revoke_user("alice", keep_name=True)).owns
         """
-        await self._change_routes(USER_REVOKE, ById(name, new_request()))
+        state = next((row.state for row in await self.users() if row.name == name), None)
+        if state is None:
+            raise NotFound(f"there is no user {name[:80]}; see `idunno users`")
+        owns = None
+        with suppress(Incompatible):  # the node runs an earlier release
+            owns = await self._call(OWNED, ByUser(name))
+        released = state == "revoked" and not keep_name
+        done = Revocation(name, released, changed=released or state != "revoked", owns=owns)
+        if done.changed and not dry_run:
+            # Somebody else may revoke the user meanwhile, which must not turn this into a release.
+            await self._change_routes(USER_REVOKE, RevokeName(name, new_request(), keep_name=not released))
+            if released:
+                log.warning("whoever logs in as %s next owns %s", name, owned_in_words(owns))
+        return done
 
     async def leave(self, node: str) -> GoneNode:
         """Decommission a node, and wait until its copies are on other nodes.
@@ -227,7 +258,8 @@ class Operations(Base):
 
         >>> (await cluster.upgrade(check=True)).ready
         """
-        return await self._call(UPGRADE_CHECK if check else UPGRADE, Upgrade(check, new_request()))
+        response = await self._call(UPGRADE_CHECK if check else UPGRADE, Upgrade(check, new_request()))
+        return compat.upgrade_with_releases(response)
 
     async def clock(self, *, fix: bool = False, mend: bool = False) -> ClockResponse:
         """Compare the cluster's time with the nodes' clocks.
@@ -303,3 +335,13 @@ class Operations(Base):
             if heard is not None:
                 heard(matches)
         return Matches(**msgspec.structs.asdict(response), matches=matches if heard is None else [])
+
+
+def owned_in_words(owned: Owned | None) -> str:
+    if owned is None:
+        return "the name's models, applications, files and jobs"
+    names = (("model", owned.models), ("application", owned.applications))
+    parts = [f"the {kind}{'s' * (len(some) > 1)} {some_of(some)}" for kind, some in names if some]
+    counts = (("file", owned.files), ("job", owned.jobs))
+    parts += [f"{count:,} {kind}{'s' * (count > 1)}" for kind, count in counts if count]
+    return "; ".join(parts) or "nothing"

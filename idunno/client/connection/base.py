@@ -11,7 +11,8 @@ import uuid
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from idunno.base.errors import WHEN_LOST, DeadlineExceeded, IdunnoError, NoQuorum
+from idunno.base.errors import WHEN_LOST, DeadlineExceeded, IdunnoError, Incompatible, NoQuorum
+from idunno.coordinator.api import STATUS, UPGRADE_CHECK, Status, Upgrade
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
 from idunno.wire.calls import A, Empty, Method, Q
 
@@ -94,6 +95,16 @@ class Base:
             await self.session.call(SPREAD_NEWS, Empty(), timeout_s=2 * HEAR_S)
         except IdunnoError as error:  # the change is made all the same, and reaches them by the log
             log.debug("not every node may know of the change yet: %s", error)
+
+    async def _check_upgraded(self, machine_version: int, what: str) -> None:
+        """Call this before a request with a field that older nodes would ignore. Raises
+        Incompatible."""
+        if (await self._call(STATUS, Status(own=True))).machine_version >= machine_version:
+            return
+        if (await self._call(UPGRADE_CHECK, Upgrade(check=True))).version < machine_version:  # the node may lag
+            raise Incompatible(
+                f"{what} needs state machine version {machine_version}: upgrade all nodes, then run `idunno upgrade`"
+            )
 
     async def _poll(self, method: Method[Q, A], request: Callable[[float], Q], deadline: Deadline) -> A | None:
         """Make one long poll with `request(wait_s)`.

@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from idunno.base.errors import Incompatible, InvalidArgument, NotFound
-from idunno.client.connection.base import DEPLOY_S, new_request
+from idunno.client.connection.base import DEPLOY_S, log, new_request
+from idunno.client.serving.model_files import new_owner_in_words
 from idunno.client.serving.models import Models
 from idunno.client.serving.stage_notation import read_stage
 from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.scheduler.api.applications import (
     APPLICATION_STATS,
-    APPLICATIONS,
     CONFIGURE,
     PROMOTE,
     REMOVE_APPLICATION,
@@ -70,7 +70,7 @@ class Applications(Models):
         """Like `set_application`, for an Application such as `applications` returns.
 
         With `only_new`, raises Conflict if it exists. With `missing_models` it may name models that
-        are not deployed yet.
+        are not deployed yet, and keeps awaiting those in `awaited`.
 
         >>> reader = await cluster.application("reader")
         >>> await cluster.put_application(reader)
@@ -87,12 +87,7 @@ class Applications(Models):
 
         >>> [one.name for one in await cluster.applications()]
         """
-        found: list[Application] = []
-        while True:
-            response = await self._call(APPLICATIONS, ListApplications(len(found), name))
-            found += response.applications
-            if not response.more or not response.applications:
-                return found
+        return await self._list_applications(ListApplications(name=name))
 
     async def application(self, name: str) -> Application:
         """Return the application `name`, or else the rollout of that model. Raises NotFound.
@@ -135,8 +130,12 @@ class Applications(Models):
         >>> await cluster.promote("digits")
         """
         deadline = self._deadline(DEPLOY_S)
+        owner = await self._owner(model)
         info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
-        return await self._deployed(info, deadline, None)
+        info = await self._deployed(info, deadline, None)
+        if owner not in ("", info.owner):
+            log.warning("%s", new_owner_in_words(model, owner, info.owner, is_later=percent < 100))
+        return info
 
     async def set_rule(self, model: str, rule: CanaryRule | str | None) -> None:
         """Let the cluster promote or roll back a model's canary or shadow; None removes the rule.

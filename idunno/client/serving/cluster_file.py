@@ -18,6 +18,8 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.toml_writer import toml_key, toml_value
 from idunno.client.serving.stage_notation import read_stage, stage_text
+from idunno.features.accuracy.api import Tracking
+from idunno.features.accuracy.core import sheets
 from idunno.features.streams.api import MAX_FAILURES, StreamSpec
 from idunno.features.streams.core.addresses import dead_letters_of
 from idunno.features.streams.core.specs import default_group, spec_of
@@ -26,7 +28,7 @@ from idunno.scheduler.core.common.application_records import record_of
 
 T = TypeVar("T", bound=msgspec.Struct)
 _Count = Annotated[int, msgspec.Meta(ge=0)]
-_OF_THE_CLUSTER = ("name", "owner", "trial", "reason")
+_OF_THE_CLUSTER = ("name", "owner", "trial", "reason", "awaited")
 """Fields of an application that are not keys of the file."""
 
 
@@ -44,6 +46,8 @@ class ModelEntry(msgspec.Struct, frozen=True):
     task: str = ""
     quantize: str = ""
     options: dict[str, str | int | float | bool] = {}
+    track: Tracking | None = None
+    """The options of `idunno track`. None changes nothing, since `off` deletes the labels."""
 
 
 class _StreamEntry(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -76,7 +80,7 @@ def read(content: bytes) -> ClusterFile:
         raise InvalidArgument(f"it is not valid TOML: {error}") from None
     _check_keys(given, ClusterFile.__struct_fields__, "the file")
     models = {
-        check_label("model", name): _struct(table, ModelEntry, f"models.{name}")
+        check_label("model", name): _model(name, table)
         for name, table in _table(given.get("models", {}), "models").items()
     }
     applications = {
@@ -88,7 +92,7 @@ def read(content: bytes) -> ClusterFile:
 
 
 def write(file: ClusterFile) -> str:
-    tables = [(f"models.{toml_key(name)}", given_fields(model)) for name, model in file.models.items()]
+    tables = [(f"models.{toml_key(name)}", model_fields(model)) for name, model in file.models.items()]
     for name, application in file.applications.items():
         tables.append((f"applications.{toml_key(name)}", application_fields(application)))
     tables += [(f"streams.{toml_key(name)}", stream_fields(spec)) for name, spec in file.streams.items()]
@@ -96,6 +100,15 @@ def write(file: ClusterFile) -> str:
         f"[{title}]\n" + "".join(f"{key} = {toml_value(value)}\n" for key, value in fields.items())
         for title, fields in tables
     )
+
+
+def model_fields(model: ModelEntry) -> dict[str, Any]:
+    """Its keys in the file."""
+    fields = given_fields(model)
+    if model.track is not None:
+        settings = given_fields(model.track)
+        fields["track"] = settings if len(settings) > 1 else model.track.task
+    return fields
 
 
 def application_fields(application: Application) -> dict[str, Any]:
@@ -139,6 +152,25 @@ def _stage_value(stage: Stage) -> Any:
         if read_stage(stage_text(stage)) == stage:
             return stage_text(stage)
     return given_fields(stage) | {"variants": list(map(given_fields, stage.variants))}
+
+
+def _model(name: str, given: Any) -> ModelEntry:
+    where = f"models.{name}"
+    table = dict(_table(given, where))
+    track = table.pop("track", None)
+    entry = _struct(table, ModelEntry, where)
+    if track is None:
+        return entry
+    if track == "off" or not isinstance(track, str | dict):
+        raise InvalidArgument(
+            f'{where}: write track = "classification" or "regression"; only `idunno track {name} off` ends tracking'
+        )
+    tracking = _struct({"task": track} if isinstance(track, str) else track, Tracking, f"{where}.track")
+    try:
+        sheets.check(tracking)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{where}.track: {error}") from None
+    return msgspec.structs.replace(entry, track=tracking)
 
 
 def _application(name: str, given: Any) -> Application:

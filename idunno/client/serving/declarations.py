@@ -14,12 +14,12 @@ from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import Incompatible, InvalidArgument, NotFound
+from idunno.base.errors import Incompatible, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.structs import AsDataclass
 from idunno.base.toml_writer import toml_value
@@ -29,11 +29,12 @@ from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
 from idunno.client.files.transfer import sink_of
 from idunno.client.hub.downloads import STALL_S, pin
 from idunno.client.hub.sources import PREFIX, source_of
-from idunno.client.serving import cluster_file
+from idunno.client.serving import cluster_file, omissions, removals
 from idunno.client.serving.applications import Applications
 from idunno.client.serving.cluster_file import ClusterFile, ModelEntry
 from idunno.client.serving.servers import servers, with_servers
-from idunno.features.streams.api import STREAMS, StreamList, StreamSpec
+from idunno.features.accuracy.api import ACCURACY, TRACK, GetAccuracy, Track, Tracking
+from idunno.features.streams.api import STREAMS, StreamSpec
 from idunno.features.streams.client import Streams
 from idunno.features.streams.core.specs import check_beside
 from idunno.models.examples import example_or_path
@@ -52,16 +53,15 @@ from idunno.scheduler.api.applications import (
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Empty
 
-RENUMBERED: Final = "Left out, because they name versions by number, and the fetched ones will be version 1:"
-
 
 class Change(msgspec.Struct, AsDataclass, frozen=True):
     """A difference between the file and the cluster."""
 
     action: str  # add | change | remove
-    kind: str  # model | application | stream
+    kind: str  # model | tracking | application | stream
     name: str
     what: str = ""
+    taken_from: str = ""  # the owner of a model that would pass to the caller
 
 
 class _Step(NamedTuple):
@@ -76,13 +76,15 @@ class Declarations(Applications, Streams):
         *,
         prune: bool = False,
         dry_run: bool = False,
+        keep_owner: bool = False,
         agreed: Callable[[list[Change]], bool] | None = None,
     ) -> list[Change]:
         """Change the models, applications and streams to match a TOML file, and return the changes.
 
         It is idempotent. `prune` also removes those of yours that the file does not
         name. Nothing changes with `dry_run`, or if the callback `agreed(changes)` returns False.
-        Raises InvalidArgument, OSError, and what `deploy` and `set_application` raise.
+        `keep_owner` is as in `deploy`. Raises InvalidArgument, OSError, and what `deploy` and
+        `set_application` raise.
 
         >>> await cluster.export("cluster.toml")
         >>> await cluster.apply("cluster.toml", dry_run=True)
@@ -92,7 +94,7 @@ class Declarations(Applications, Streams):
             file = cluster_file.read(await asyncio.to_thread(path.read_bytes))
         except InvalidArgument as error:
             raise InvalidArgument(f"{path}: {error}") from None
-        steps = await self._steps(file, path.parent, prune=prune)
+        steps = await self._steps(file, path.parent, prune=prune, keep_owner=keep_owner)
         changes = [step.change for step in steps]
         if (agreed is None or agreed(changes)) and not dry_run:
             for step in steps:
@@ -106,11 +108,14 @@ class Declarations(Applications, Streams):
 
         It is also written to `path`, if given. With `models`, the model files are fetched into that
         folder, for use in another cluster. Versions start at 1 there, so an application that would
-        then name other versions is commented out. Rollouts are not exported. Raises OSError.
+        then name other versions is commented out. Comments at the end name what the file cannot
+        declare, such as owners, rollouts and drift references. Raises OSError.
 
         >>> text = await cluster.export()
         """
-        entries, at_first_version = {}, set()
+        listed = await self.applications()
+        applications, rollouts = ({one.name: one for one in listed if one.trial == trial} for trial in (False, True))
+        entries, at_first_version, owners, omitted = {}, set(), {}, list[str]()
         for info in await self.models():
             stored, place, api = await self._call(STORED_MODEL, ByVersion(info.model)), "", ""
             if models is not None and info.runtime != upstream.KIND:
@@ -126,22 +131,39 @@ class Declarations(Applications, Streams):
                 entries[info.model] = replace(entries[info.model], path=origin.source, **asdict(origin.choices))
             if stored.settings.version == 1:
                 at_first_version.add(info.model)
-        applications = {one.name: one for one in await self.applications() if not one.trial}
-        renumbered = {
-            name: applications.pop(name)
-            for name, one in list(applications.items())
-            if models is not None and _is_renumbered(one, at_first_version)
-        }
-        streams = {one.name: one.spec for one in (await self._listed_streams()).streams}
-        renumbered_streams = {name: streams.pop(name) for name, one in list(streams.items()) if one.model in renumbered}
-        text = cluster_file.write(ClusterFile(entries, applications, streams))
-        if renumbered:
-            lines = cluster_file.write(ClusterFile({}, renumbered, renumbered_streams)).split("\n")[:-1]
-            text += "\n" + "".join(f"# {line}".rstrip() + "\n" for line in (RENUMBERED, *lines))
+            may_see = False
+            with suppress(PermissionDenied):  # a comment says so
+                entries[info.model], may_see = replace(entries[info.model], track=await self._tracking(stored)), True
+            owners[f"model {info.model}"] = stored.owner
+            omitted += omissions.of_model(stored, rollouts.get(info.model), may_see_tracking=may_see)
+        streams = (await self._listed_streams()).streams
+        owners |= {f"application {name}": one.owner for name, one in applications.items()}
+        omitted += omissions.of_streams(streams)
+        if omitted or (owners and {*owners.values()} != {await self._own_name()}):
+            omitted += omissions.of_owners(owners)
+        whole, left_out = ClusterFile(entries, applications, {one.name: one.spec for one in streams}), ""
+        if models is not None:  # in another cluster, these would fail or call other models
+            renumbered = _take_out(whole, lambda one: _is_renumbered(one, at_first_version))
+            broken = _take_out(whole, lambda one: bool(one.awaited or {v.model for v in one.variants()} - {*entries}))
+            left_out = omissions.commented_tables(omissions.BROKEN, broken)
+            left_out += omissions.commented_tables(omissions.RENUMBERED, renumbered)
+        text = cluster_file.write(whole)
+        text += omissions.commented(omissions.OMITTED, [*omitted, omissions.NEVER_EXPORTED]) if omitted else ""
+        text += left_out
         if path is not None:
             async with replacing_aside(Path(path)) as file:
                 await in_thread(file.write, text.encode())
         return text
+
+    async def _own_name(self) -> str:
+        return (await self._call(APPLICATIONS, ListApplications())).asker
+
+    async def _tracking(self, stored: StoredModel) -> Tracking | None:
+        """Raises PermissionDenied."""
+        if stored.is_tracked or not stored.versions:  # a node before 0.4.0 tells neither
+            with suppress(Incompatible):  # and one before 0.3.0 tracks nothing
+                return (await self._call(ACCURACY, GetAccuracy(stored.settings.model))).tracking
+        return None
 
     async def _fetch_model(self, stored: StoredModel, folder: Path) -> None:
         for file in stored.files:
@@ -149,17 +171,23 @@ class Declarations(Applications, Streams):
             target.parent.mkdir(parents=True, exist_ok=True)
             await self.get(file.name, target, version=file.version)
 
-    async def _steps(self, file: ClusterFile, folder: Path, *, prune: bool) -> list[_Step]:
+    async def _steps(self, file: ClusterFile, folder: Path, *, prune: bool, keep_owner: bool) -> list[_Step]:
         deployed = {info.model: info.state for info in await self.models()}
         listed = await self.applications()
         there = {one.name: one for one in listed if not one.trial}
         rollouts = {one.name for one in listed if one.trial}
         named = {variant.model for one in file.applications.values() for variant in one.variants()}
-        steps = []
+        if keep_owner:
+            await self._check_upgraded(7, "keeping a model's owner")
+        steps: list[_Step] = []
         for name, entry in file.models.items():
-            step = await self._model_step(name, entry, folder, deployed.get(name, ""), in_rollout=name in rollouts)
-            steps += [step] if step is not None else []
-        renewed = {step.change.name for step in steps}
+            stored = await self._call(STORED_MODEL, ByVersion(name)) if name in deployed else None
+            has_failed = deployed.get(name) == "failed"
+            step = await self._model_step(
+                name, entry, folder, stored, has_failed=has_failed, in_rollout=name in rollouts, keep_owner=keep_owner
+            )
+            steps += filter(None, (step, await self._tracking_step(name, entry.track, stored)))
+        renewed = {step.change.name for step in steps if step.change.kind == "model"}
         for name, application in file.applications.items():
             before = cluster_file.application_fields(there[name]) if name in there else {}
             what = _differences(before, cluster_file.application_fields(application))
@@ -175,22 +203,31 @@ class Declarations(Applications, Streams):
         if prune:
             streamed = {one.model for one in streams}
             named |= streamed
-            me = (await self._call(APPLICATIONS, ListApplications())).asker
+            me = await self._own_name()
             for name in sorted(there.keys() - file.applications.keys()):
                 if there[name].owner == me and name not in streamed:
                     steps.append(_Step(Change("remove", "application", name), partial(self.remove_application, name)))
                 else:
                     named |= {variant.model for variant in there[name].variants()}
             for name in sorted(deployed.keys() - file.models.keys() - named):
-                if (await self._call(STORED_MODEL, ByVersion(name))).owner == me:
-                    steps.append(_Step(Change("remove", "model", name), partial(self.undeploy, name)))
+                if (stored := await self._call(STORED_MODEL, ByVersion(name))).owner == me:
+                    what = removals.deleted_in_words(removals.removal_of(stored))
+                    undeploy = partial(self.undeploy, name, if_unused=True)  # somebody may use it by then
+                    steps.append(_Step(Change("remove", "model", name, what), undeploy))
         return steps
 
-    async def _listed_streams(self) -> StreamList:
-        try:
-            return await self._call(STREAMS, Empty())
-        except Incompatible:  # a node of an older release, which has none
-            return StreamList([])
+    async def _tracking_step(self, name: str, wanted: Tracking | None, stored: StoredModel | None) -> _Step | None:
+        before = await self._tracking(stored) if wanted is not None and stored is not None else None
+        if wanted is None or wanted == before:
+            return None
+        if before is not None and before.task != wanted.task:
+            raise InvalidArgument(
+                f"{name} is tracked as {before.task}: first delete that with `idunno track {name} off`"
+            )
+        await self._check_upgraded(6, "tracking")
+        what = _differences(cluster_file.given_fields(before) if before else {}, cluster_file.given_fields(wanted))
+        change = Change("change" if before else "add", "tracking", name, what)
+        return _Step(change, partial(self._change_routes, TRACK, Track(name, wanted)))
 
     async def _stream_steps(
         self, file: ClusterFile, served: set[str], *, prune: bool
@@ -216,17 +253,24 @@ class Declarations(Applications, Streams):
         return after, steps
 
     async def _model_step(
-        self, name: str, entry: ModelEntry, folder: Path, state: str, *, in_rollout: bool
+        self,
+        name: str,
+        entry: ModelEntry,
+        folder: Path,
+        stored: StoredModel | None,
+        *,
+        has_failed: bool,
+        in_rollout: bool,
+        keep_owner: bool,
     ) -> _Step | None:
-        """`state` is the model's state; "" if it is not deployed."""
-        if not state and not entry.path:
+        """`stored`: None if the model is not deployed."""
+        if stored is None and not entry.path:
             raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
         choices = Choices.of(entry.task, entry.quantize, entry.options)
         if (source := source_of(entry.path)) is not None:
             choices = source.added_to(choices)
         if choices and not entry.path:
             raise InvalidArgument(f"models.{name} has a task, quantize or options, so it also needs its path")
-        stored = await self._call(STORED_MODEL, ByVersion(name)) if state else None
         path, is_stored = await self._compared(entry, choices, folder, stored) if entry.path else ("", True)
         settings: dict[str, Any] = {
             "workers": entry.workers,
@@ -235,12 +279,14 @@ class Declarations(Applications, Streams):
             "workers_min": entry.min_workers,
             "workers_max": entry.max_workers,
         }
-        deploy = partial(self.deploy, name, path, api=entry.api, **asdict(choices), **settings)
+        deploy = partial(self.deploy, name, path, api=entry.api, keep_owner=keep_owner, **asdict(choices), **settings)
         if stored is None:
             return _Step(Change("add", "model", name, entry.path), deploy)
-        if entry.path and (state == "failed" or not is_stored):
+        if entry.path and (has_failed or not is_stored):
             what = f"a new version from {entry.path}" + (", which ends the rollout" if in_rollout else "")
-            return _Step(Change("change", "model", name, what), deploy)
+            taken_from = stored.owner if stored.changes_owner and not keep_owner else ""
+            what += taken_from and f"; it passes from {taken_from} to you"
+            return _Step(Change("change", "model", name, what, taken_from), deploy)
         wanted = ModelSettings(name, stored.settings.version, **settings)
         what = _differences(*(cluster_file.given_fields(_entry(one)) for one in (stored.settings, wanted)))
         return _Step(Change("change", "model", name, what), partial(self.configure, wanted)) if what else None
@@ -284,6 +330,15 @@ class Declarations(Applications, Streams):
 def _entry(settings: ModelSettings, path: str = "", api: str = "") -> ModelEntry:
     limits = settings.workers_min, settings.workers_max
     return ModelEntry(path, api, settings.workers, settings.batch_size, settings.weight, *limits)
+
+
+def _take_out(file: ClusterFile, is_wanted: Callable[[Application], bool]) -> ClusterFile:
+    """Move these applications, and their streams, into a file of their own."""
+    applications = {
+        name: file.applications.pop(name) for name, one in list(file.applications.items()) if is_wanted(one)
+    }
+    streams = {name: file.streams.pop(name) for name, one in list(file.streams.items()) if one.model in applications}
+    return ClusterFile({}, applications, streams)
 
 
 def _is_renumbered(application: Application, at_first_version: set[str]) -> bool:

@@ -6,17 +6,30 @@ import io
 from collections.abc import Sequence
 from functools import partial
 
-from idunno.base.errors import IdunnoError
+from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import check_file_name
 from idunno.client.connection.base import Deadline
 from idunno.client.files.transfer import Progress, Tally, several
 from idunno.client.serving.signatures import Signatures
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
-from idunno.scheduler.api.calls import FileVersion
+from idunno.scheduler.api.calls import GET_MODEL, FileVersion, GetModel
+
+
+def new_owner_in_words(model: str, old: str, new: str, *, is_later: bool = False) -> str:
+    if is_later:
+        return f"{model} belongs to {old}, but passes to {new} once this version serves"
+    return f"{model} has passed from {old} to {new}, who is now its owner"
 
 
 class ModelFiles(Signatures):
+    async def _owner(self, model: str) -> str:
+        """Empty if the model is not deployed."""
+        try:
+            return (await self._call(GET_MODEL, GetModel(model))).owner
+        except NotFound:
+            return ""
+
     async def _put_model(
         self, model: str, request: str, found: FoundModel, deadline: Deadline, progress: Progress | None
     ) -> list[FileVersion]:

@@ -8,23 +8,46 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import Any, Final
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError, Incompatible, InvalidArgument, ModelFailed, from_code
+from msgspec.structs import replace
+
+from idunno.base.errors import (
+    Conflict,
+    DeadlineExceeded,
+    IdunnoError,
+    Incompatible,
+    InvalidArgument,
+    ModelFailed,
+    from_code,
+)
 from idunno.base.ids import check_label
+from idunno.base.text import some_of
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
 from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
 from idunno.client.hub.downloads import STALL_S, download
 from idunno.client.hub.sources import source_of, suggestion
+from idunno.client.serving import removals
 from idunno.client.serving.conversions import Conversions
+from idunno.client.serving.model_files import new_owner_in_words
 from idunno.client.serving.servers import servers
 from idunno.client.serving.setup_progress import reporting_setup
 from idunno.client.serving.signatures import check_reference, deploy_notices, vectors_notice
-from idunno.features.accuracy.api import ACCURACY
+from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.api import CanaryRule
 from idunno.features.canary.core import rules
 from idunno.features.replay.core import in_words
+from idunno.features.streams.api import STREAMS, StreamList
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import BUILT_IN, FoundModel, find_model, upstream
 from idunno.models.kinds.repositories import Choices
+from idunno.scheduler.api.applications import (
+    APPLICATIONS,
+    CHECK_UNDEPLOY,
+    STORED_MODEL,
+    Application,
+    ByVersion,
+    ListApplications,
+    Removal,
+)
 from idunno.scheduler.api.calls import (
     ASSIGNMENTS,
     BATCH_SIZE,
@@ -85,6 +108,7 @@ class Models(Conversions):
         rule: CanaryRule | str | None = None,
         reference: Any = None,
         reference_exclude: Sequence[str] = (),
+        keep_owner: bool = False,
         downloaded: Callable[[int, int], None] | None = None,
         sent: Callable[[int, int], None] | None = None,
         progress: Callable[[ModelInfo], None] | None = None,
@@ -118,6 +142,9 @@ class Models(Conversions):
         result. With `strict`, it is refused if it fails any, if its inputs differ, or if the rows
         cannot be tried.
 
+        An admin who deploys a version of another user's model becomes its owner, unless
+        `keep_owner` is set.
+
         `downloaded(done, total)` and `sent(done, total)` are called with bytes, `progress` on every
         state change, and `told` with notices about the model, which are logged by default. Raises
         InvalidArgument, OSError, ModelFailed (with each worker's reason), DeadlineExceeded (it may
@@ -135,6 +162,8 @@ class Models(Conversions):
         check_reference(reference)
         rule = await self._checked_rule(model, rule)
         choices = Choices.of(task, quantize, options or {})
+        if keep_owner:
+            await self._check_upgraded(7, "keeping a model's owner")
         report = told or log.warning
         async with AsyncExitStack() as copies:
             if is_in_bucket(path):
@@ -152,6 +181,7 @@ class Models(Conversions):
             files = await self._convert(model, found.conversion, files, told or log.info)
             deadline.renew_default()
         try:
+            owner = await self._owner(model)
             info = await self._call(
                 DEPLOY_GUARDED if strict or rule else DEPLOY,
                 DeployModel(
@@ -167,6 +197,7 @@ class Models(Conversions):
                     trial=canary if canary or shadow else None,
                     strict=strict,
                     rule=rule,
+                    keep_owner=keep_owner,
                 ),
                 deadline,
             )
@@ -180,6 +211,11 @@ class Models(Conversions):
             raise
         async with reporting_setup(self.session, model, info.version, deadline, told or log.info):
             info = await self._deployed(info, deadline, progress)
+        if owner and info.owner != owner:
+            back = f"`idunno rollback {model}` returns it, and `idunno deploy --keep-owner` leaves it to {owner}"
+            report(f"{new_owner_in_words(model, owner, info.owner, is_later=bool(canary or shadow))}; {back}")
+        if not owner:
+            await self._report_awaiting(model, report)
         signature = await self._stored_signature(info, deadline)
         for text in deploy_notices(model, signature) if signature is not None else ():
             report(text)
@@ -205,13 +241,36 @@ class Models(Conversions):
                 ) from None
         return info
 
+    async def _calling(self, model: str) -> list[Application]:
+        """The applications that name the model."""
+        with suppress(Incompatible):  # release 0.1.0 has none
+            found = await self._list_applications(ListApplications(model=model))
+            return [one for one in found if not one.trial and any(used.model == model for used in one.variants())]
+        return []
+
+    async def _list_applications(self, request: ListApplications) -> list[Application]:
+        found: list[Application] = []
+        while True:
+            response = await self._call(APPLICATIONS, replace(request, skip=len(found)))
+            found += response.applications
+            if not response.more or not response.applications:
+                return found
+
+    async def _report_awaiting(self, model: str, report: Callable[[str], None]) -> None:
+        with suppress(IdunnoError):  # the model is deployed all the same
+            if names := [one.name for one in await self._calling(model) if model in one.awaited]:
+                report(
+                    f"another user's {model} was part of {some_of(names)}; an application calls this one only after "
+                    "its owner runs `idunno app set` again"
+                )
+
     async def _checked_rule(self, model: str, rule: CanaryRule | str | None) -> CanaryRule | None:
         """Raises InvalidArgument for a rule that could never decide."""
         found = rules.parse(rule) if isinstance(rule, str) else rule
         if found is None or found.accuracy is None:
             return found
         try:
-            is_tracked = bool((await self._call(ACCURACY, ByModel(model))).task)
+            is_tracked = bool((await self._call(ACCURACY, GetAccuracy(model))).task)
         except Incompatible as error:
             raise Incompatible(f"a rule needs all nodes upgraded, and `idunno upgrade`: {error}") from None
         if not is_tracked:
@@ -289,16 +348,50 @@ class Models(Conversions):
         deadline = self._deadline(DEPLOY_S)
         if to is not None and to < 1:
             raise InvalidArgument(f"there is no version {to}: versions start at 1")
+        owner = await self._owner(model)
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
         async with reporting_setup(self.session, model, info.version, deadline, log.info):
-            return await self._deployed(info, deadline, None)
+            info = await self._deployed(info, deadline, None)
+        if owner not in ("", info.owner):
+            log.warning("%s", new_owner_in_words(model, owner, info.owner))
+        return info
 
-    async def undeploy(self, model: str) -> None:
-        """Stop serving a model. Raises NotFound.
+    async def undeploy(
+        self, model: str, *, if_unused: bool = False, dry_run: bool = False, told: Callable[[str], None] | None = None
+    ) -> Removal:
+        """Delete a model with all its versions, and return what is deleted and what breaks.
 
-        >>> await cluster.undeploy("digits")
+        Nothing goes to the trash. With `if_unused`, raises Conflict if an application or a stream
+        calls the model. With `dry_run`, nothing changes. `told` is called with a summary, which by
+        default is logged if something breaks. Raises NotFound, PermissionDenied, Conflict.
+
+        >>> (await cluster.undeploy("digits")).applications
         """
-        await self._change_routes(UNDEPLOY, UndeployModel(model, new_request()))
+        removal = await self._removal(model)
+        users = removals.users_in_words(removal)
+        if if_unused and users:
+            raise Conflict(f"{model} is used by {users}, so it stays: see `idunno app ls` and `idunno stream ls`")
+        if not dry_run:
+            await self._change_routes(UNDEPLOY, UndeployModel(model, new_request()))
+            (told or (log.warning if users else log.info))(removals.in_words(removal))
+        return removal
+
+    async def _removal(self, model: str) -> Removal:
+        """Raises what an undeploy would raise, as far as the node can tell."""
+        with suppress(Incompatible):  # before release 0.4.0, only the undeploy itself is checked
+            await self._call(CHECK_UNDEPLOY, ByModel(model))
+        try:
+            stored = await self._call(STORED_MODEL, ByVersion(model))
+        except Incompatible:  # release 0.1.0
+            return Removal(model, [], [], [], [])
+        applications = [one.name for one in await self._calling(model)]
+        return removals.removal_of(stored, applications, (await self._listed_streams()).streams)
+
+    async def _listed_streams(self) -> StreamList:
+        try:
+            return await self._call(STREAMS, Empty())
+        except Incompatible:  # a node of an older release, which has none
+            return StreamList([])
 
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.

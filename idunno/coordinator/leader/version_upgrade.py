@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError
-from idunno.base.version import VERSION
+from idunno.base.version import VERSION, release_of
 from idunno.coordinator.api import UPGRADE, UPGRADE_CHECK, Upgrade, UpgradeNode, UpgradeResponse
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.messages import KNOWS, Knows
@@ -64,7 +64,7 @@ class Upgrades:
 
         responses = await asyncio.gather(*(fetch(record) for record in records))
         newest = max((a.supports for a in responses if isinstance(a, Knows)), default=version)
-        nodes = [_row(record, response, newest) for record, response in zip(records, responses, strict=True)]
+        nodes = [_row(record, response, version, newest) for record, response in zip(records, responses, strict=True)]
         blockers = [node for node in nodes if node.why]
         if blockers:
             shown = "; ".join(f"{node.name}: {node.why}" for node in blockers[:8])
@@ -97,12 +97,11 @@ class Upgrades:
         return UpgradeResponse(found.next, found.next, True, True, why, found.nodes)
 
 
-def _row(record: NodeRecord, response: Knows | IdunnoError, newest: int) -> UpgradeNode:
+def _row(record: NodeRecord, response: Knows | IdunnoError, version: int, newest: int) -> UpgradeNode:
     if isinstance(response, IdunnoError):
         why = f"it does not respond ({response}): start it, or `idunno remove {record.name}`"
-        return UpgradeNode(record.name, record.node, record.software, 0, why)
-    why = response.problem
+        return UpgradeNode(record.name, record.node, release_of(record.software, at_least=version), 0, why)
+    why, release = response.problem, release_of(response.software, response.supports)
     if response.supports < newest:
-        release = response.software or "(unknown)"
         why = f"idunno {release} supports only state machine version {response.supports}: upgrade it and restart it"
-    return UpgradeNode(record.name, record.node, response.software, response.supports, why)
+    return UpgradeNode(record.name, record.node, release, response.supports, why)

@@ -39,6 +39,9 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
     if done.changed:
         machine.emit(e.ModelChanged(command.model))
         _update_references(machine, command.model, old)
+        if not old and machine.roster.machine_version >= 7:
+            for name in machine.applications.name_taken(command.model, caller.actor.name):
+                machine.emit(e.ApplicationChanged(name))
     return done
 
 
@@ -55,16 +58,21 @@ def _rollback(machine: MachineState, command: c.Rollback, caller: Caller) -> msg
     return done
 
 
+def check_undeploy(machine: MachineState, model: str) -> None:
+    """Raises NotFound, Conflict."""
+    machine.registry.get(model)
+    machine.applications.check_unpinned(model)
+    waiting = [job.job for job in machine.ledger.unfinished() if job.model == model]
+    if waiting:
+        raise Conflict(
+            f"model {model} has {len(waiting)} unfinished jobs, the first is "
+            f"{waiting[0]}; wait for them, or cancel them: `idunno cancel {waiting[0]}`"
+        )
+
+
 def _undeploy(machine: MachineState, command: c.Undeploy, caller: Caller) -> Done:
     def undeploy() -> Done:
-        machine.registry.get(command.model)
-        machine.applications.check_unpinned(command.model)
-        waiting = [job.job for job in machine.ledger.unfinished() if job.model == command.model]
-        if waiting:
-            raise Conflict(
-                f"model {command.model} has {len(waiting)} unfinished jobs, the first is "
-                f"{waiting[0]}; wait for them, or cancel them: `idunno cancel {waiting[0]}`"
-            )
+        check_undeploy(machine, command.model)
         old = machine.registry.versions(command.model)
         done = machine.registry.undeploy(command.model)
         if (description := machine.description(command.model)) is not None:
@@ -72,6 +80,9 @@ def _undeploy(machine: MachineState, command: c.Undeploy, caller: Caller) -> Don
         machine.remove_files([tracking_name(command.model)])
         machine.emit(e.ModelChanged(command.model))
         _update_references(machine, command.model, old)
+        if machine.roster.machine_version >= 7:
+            for name in machine.applications.model_undeployed(command.model, old[0].owner):
+                machine.emit(e.ApplicationChanged(name))
         return done
 
     return machine.once(command, command.model, caller, undeploy)
@@ -181,7 +192,8 @@ def _set_application(machine: MachineState, command: c.SetApplication, caller: C
         old = machine.applications.find(command.application.name)
         if old is not None and command.only_new:
             raise Conflict(f"application {old.name} already exists")
-        new = msgspec.structs.replace(command.application, owner=old.owner if old else caller.actor.name)
+        owner, awaited = (old.owner, _still_awaited(machine, old, command)) if old else (caller.actor.name, ())
+        new = msgspec.structs.replace(command.application, owner=owner, awaited=awaited)
         for variant in variants(new):
             if variant.version:
                 _check_pinnable(machine, variant.model, variant.version)
@@ -191,6 +203,17 @@ def _set_application(machine: MachineState, command: c.SetApplication, caller: C
         return _application_changed(machine, new.name, old, new)
 
     return machine.once(command, command.application.name, caller, set_application)
+
+
+def _still_awaited(
+    machine: MachineState, old: ApplicationRecord, command: c.SetApplication
+) -> tuple[tuple[str, str], ...]:
+    named = {variant.model for variant in variants(command.application)}
+    return tuple(
+        (model, owner)
+        for model, owner in old.awaited
+        if model in named and not (command.accept and machine.registry.find(model) is not None)
+    )
 
 
 def _remove_application(machine: MachineState, command: c.RemoveApplication, caller: Caller) -> Done:

@@ -97,7 +97,8 @@ def _add_user(machine: MachineState, command: c.AddUser, caller: Caller) -> msgs
 
 def _revoke_user(machine: MachineState, command: c.RevokeUser, caller: Caller) -> Done:
     def revoke() -> Done:
-        done = machine.emit_if(machine.roster.revoke_user(command.name, machine.now_ms), e.RosterChanged())
+        done = machine.roster.revoke_user(command.name, machine.now_ms, keep_name=command.keep_name)
+        machine.emit_if(done, e.RosterChanged())
         if machine.roster.user(command.name) is None:
             machine.emit_if(machine.namespace.retention.free(command.name), e.RetentionChanged())
         return done

@@ -10,7 +10,6 @@ from msgspec.structs import asdict
 
 from idunno.base.structs import AsDataclass
 from idunno.features.dashboard.api import Metrics
-from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Empty, Method, Role
 
 CLASSIFICATION: Final = "classification"
@@ -35,7 +34,8 @@ class Tracking(msgspec.Struct, AsDataclass, frozen=True):
 
 
 class AccuracyDay(msgspec.Struct, AsDataclass, frozen=True):
-    """The labelled rows that one version predicted on one day. A wrong class is an error of 1."""
+    """The labelled rows that one version predicted on one day. A wrong or missing class is an error
+    of 1."""
 
     day: str  # in UTC
     version: int
@@ -43,18 +43,19 @@ class AccuracyDay(msgspec.Struct, AsDataclass, frozen=True):
     correct: int  # rows with an error of 0
     absolute_error: float  # the sum over the rows
     squared_error: float  # the sum over the rows
+    unanswered: int = 0  # more labelled rows of a regression, which have no prediction and so no error
 
     @property
     def accuracy(self) -> float:
-        return self.correct / self.rows
+        return self.correct / (self.rows + self.unanswered)
 
     @property
     def mae(self) -> float:
-        return self.absolute_error / self.rows
+        return self.absolute_error / self.rows if self.rows else math.nan
 
     @property
     def rmse(self) -> float:
-        return math.sqrt(self.squared_error / self.rows)
+        return math.sqrt(self.squared_error / self.rows) if self.rows else math.nan
 
 
 class Accuracy(msgspec.Struct, AsDataclass, frozen=True):
@@ -84,10 +85,15 @@ class Feedback(msgspec.Struct, AsDataclass, frozen=True):
     unknown: int  # their ids or keys are unknown, or have expired
     empty: int  # without a label
     repeated: int  # a later row has the same id or key, and replaces them
-    unanswered: int  # the model failed on their rows, or returned no value
+    unanswered: int  # the model failed on their rows, or returned no value; that counts against it
     unknown_ids: list[str]  # the first few
     job: str = ""  # the job whose rows were labelled
     note: str = ""
+
+
+class GetAccuracy(msgspec.Struct, frozen=True):
+    model: str
+    all_days: bool = False  # also those with only unanswered rows, which clients before 0.4.0 cannot show
 
 
 class Track(msgspec.Struct, frozen=True):
@@ -118,13 +124,14 @@ class Score(msgspec.Struct, frozen=True):
     errors: dict[int, dict[int, float]]  # by version, and by `row_key` or the row's number in the job
     segment: str = ""
     job: str = ""
+    unanswered: dict[int, list[int]] = {}  # by version: the rows of a regression that have no error
 
 
 class Scored(msgspec.Struct, frozen=True):
     expired: bool
 
 
-ACCURACY: Final = Method("model.accuracy", ByModel, Accuracy, Role.READER)
+ACCURACY: Final = Method("model.accuracy", GetAccuracy, Accuracy, Role.READER)
 """Any node answers, and nodes may call it."""
 TRACK: Final = Method("accuracy.track", Track, Empty, Role.USER, known_by="model")
 SEGMENTS: Final = Method("accuracy.segments", ListSegments, Segments, Role.READER)

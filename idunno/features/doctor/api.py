@@ -21,6 +21,7 @@ class Finding(msgspec.Struct, AsDataclass, frozen=True):
 
 class Findings(msgspec.Struct, frozen=True):
     findings: list[Finding]
+    has_releases: bool = False  # as in MembersResponse
 
 
 CHECK: Final = Method("cluster.check", Empty, Findings, Role.ADMIN, provisional=True)

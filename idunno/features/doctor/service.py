@@ -188,7 +188,8 @@ class DoctorService:
                 *of_links(links),
                 *of_clocks({names[node]: clock for node, clock in clocks.items()}),
                 *of_machines([one.facts for one in examined.values()], machine_version=version),
-            ]
+            ],
+            has_releases=True,
         )
 
     async def _clock(self, node: NodeId, step: Step) -> Clock:
@@ -200,7 +201,7 @@ class DoctorService:
 
 def _silent(member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], names: dict[NodeId, str]) -> Finding:
     if isinstance(error, Incompatible):
-        text = "it runs an older release, and was not checked"
+        text = "it runs idunno 0.1.0, which has no checks"
         return Finding("versions", "warning", text, "install this release there, and restart it", member.name)
     results = {names[source]: one.tcp[member.node][1] for source, one in tried.items() if member.node in one.tcp}
     reaching = [source for source, why in results.items() if not why]

@@ -25,6 +25,7 @@ class Train(msgspec.Struct, frozen=True):
     script: str  # the path of one of the files; for a conversion "module:function"
     files: list[FileVersion]
     limit_s: float = 0.0  # 0: none
+    keep_owner: bool = False  # as in DeployModel
 
 
 class TrainingInfo(msgspec.Struct, AsDataclass, frozen=True):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from idunno.base.errors import Incompatible
-from idunno.cli.common import render
+from idunno.cli.common import owners, render
 from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, settings
 from idunno.cli.common.running import note, result, usage, work
 
@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     "--time-limit", type=Duration(), metavar="T", help="Stop the training after this long, e.g. 2h. [default: no limit]"
 )
 @click.option("--no-wait", is_flag=True, help="Print the training's id and return.")
+@owners.KEEP_OWNER
+@owners.YES
 def train(
     name: str,
     more: tuple[str, ...],
@@ -45,6 +47,8 @@ def train(
     data: tuple[str, ...],
     time_limit: float | None,
     no_wait: bool,
+    keep_owner: bool,
+    yes: bool,
 ) -> None:
     """Run a script on a worker, in the sandbox, and deploy the model that it writes as NAME.
 
@@ -53,6 +57,8 @@ def train(
     """
     if more and not data:
         raise usage(f"{more[0]} belongs to no option: write --data before it")
+    if not (yes or keep_owner):
+        owners.ask_before_taking(name)
 
     async def body(cluster: Cluster) -> TrainingInfo:
         with render.bar(f"{name}: sending", in_bytes=True) as sent:
@@ -62,6 +68,7 @@ def train(
                 requirements=requirements,
                 data=[*data, *more],
                 time_limit_s=time_limit or 0.0,
+                keep_owner=keep_owner,
                 wait=False,
                 sent=sent,
             )

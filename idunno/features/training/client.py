@@ -12,7 +12,7 @@ from typing import Final
 from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
 from idunno.base.ids import begun_by, check_label
 from idunno.client.connection.base import TRANSFER_S, new_request
-from idunno.client.serving.model_files import ModelFiles
+from idunno.client.serving.model_files import ModelFiles, new_owner_in_words
 from idunno.features.training.api import (
     CANCEL_TRAINING,
     ENDED,
@@ -49,6 +49,7 @@ class Trainings(ModelFiles):
         requirements: str | os.PathLike[str] | None = None,
         data: str | os.PathLike[str] | Iterable[str | os.PathLike[str]] = (),
         time_limit_s: float = 0.0,
+        keep_owner: bool = False,
         wait: bool = True,
         sent: Callable[[int, int], None] | None = None,
         lines: Callable[[str], None] | None = None,
@@ -59,7 +60,7 @@ class Trainings(ModelFiles):
         must write a file or folder called `model`. `requirements` is the path of its
         requirements.txt, and `time_limit_s` stops it after that long (0: no limit). `sent(done,
         total)` is called with the bytes uploaded. With `wait`, this then calls `follow_training`
-        with `lines`. Raises InvalidArgument, OSError.
+        with `lines`. `keep_owner` is as in `deploy`. Raises InvalidArgument, OSError.
 
         >>> await cluster.train("iris", "train.py", requirements="needs.txt", data="iris.csv")
         """
@@ -67,13 +68,22 @@ class Trainings(ModelFiles):
         check_label("model", model)
         paths = [Path(one) for one in ([data] if isinstance(data, str | os.PathLike) else data)]
         given = await asyncio.to_thread(_given, Path(script), Path(requirements) if requirements else None, paths)
-        training = PREFIX + new_request()
+        if keep_owner:
+            await self._check_upgraded(7, "keeping a model's owner")
+        training, owner = PREFIX + new_request(), await self._owner(model)
         files = await self._put_model(model, training, FoundModel("", given), deadline, sent)
         try:
-            info = await self._call(TRAIN, Train(training, model, given[0].name, files, time_limit_s), deadline)
+            info = await self._call(
+                TRAIN, Train(training, model, given[0].name, files, time_limit_s, keep_owner), deadline
+            )
         except IdunnoError as error:
             await self._discard_model(files, error)
             raise
+        if owner not in ("", info.owner) and not keep_owner:
+            log.warning(
+                "%s; `idunno train --keep-owner` avoids that",
+                new_owner_in_words(model, owner, info.owner, is_later=True),
+            )
         return await self.follow_training(info.training, lines=lines) if wait else info
 
     async def follow_training(self, training: str, *, lines: Callable[[str], None] | None = None) -> TrainingInfo:

@@ -27,6 +27,7 @@ from idunno.base.version import VERSION
 from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import MemberAddress, Succession
+from idunno.coordinator.owners import reserved_owners, revoked_users
 from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
@@ -99,9 +100,13 @@ def create_identity(
     authority: Authority | None,
     *,
     keep_jobs: bool,
+    reserve_names: bool = True,
 ) -> NewCluster:
-    """Make the identity of the new cluster. This changes `machine` into its first state."""
-    chosen = authority if authority is not None else Authority(*make_ca())
+    """Make the identity of the new cluster. This changes `machine` into its first state. Without
+    `authority`, revoked names stay revoked, and `reserve_names` reserves those of owners."""
+    chosen = authority or Authority(
+        *make_ca(), users=(*revoked_users(machine), *(reserved_owners(machine) if reserve_names else ()))
+    )
     text, token_id, secret_hash = make_token(fingerprint(chosen.ca_pem))
     at_ms = now_ms()
     new = NewCluster(

@@ -22,6 +22,7 @@ from idunno.base.ids import BlockId, NodeId
 from idunno.base.times import iso_time
 from idunno.consensus.core.quorum import majority
 from idunno.coordinator.api import HELLO, Hello, HelloResponse, Succession
+from idunno.coordinator.owners import left_out_access, reserved_owners
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord, VersionRecord
 from idunno.node.admin import identity_switch, new_cluster
@@ -78,7 +79,8 @@ class Report(msgspec.Struct, frozen=True):
     versions_lost: int
     lost: list[LostVersion]  # the first ROWS_TOLD_MAX
     blocks_unnamed: int  # nothing refers to them: deleted, never finished, or their entries are missing
-    users: list[str]  # who must log in again
+    users: list[str]  # who must log in again, or needs a new key
+    owners: list[str] = []  # the names that own something, and are not revoked
 
 
 @dataclass(slots=True)
@@ -110,6 +112,7 @@ def recover(
     agree: Callable[[Report], bool],
     *,
     again: bool = False,
+    reserve_names: bool = False,
     step: identity_switch.Step = identity_switch.quiet,
 ) -> dict[str, Any]:
     """Make a new cluster of the nodes in these directories, if `agree` accepts the report.
@@ -126,7 +129,7 @@ def recover(
         asyncio.run(check_gone(survey))
         if not agree(survey.report):
             return {"recovered": False, "report": msgspec.to_builtins(survey.report)}
-        return _carry_out(survey, step)
+        return _carry_out(survey, step, reserve_names=reserve_names)
 
 
 def finished(begun: new_cluster.Unfinished) -> dict[str, Any]:
@@ -209,7 +212,8 @@ async def _report(
         versions_lost=len(lost),
         lost=lost[:ROWS_SHOWN_MAX],
         blocks_unnamed=sum(block not in machine.references for block in held),
-        users=[user.name for user in machine.roster.users()],
+        users=[user.name for user in machine.roster.users() if user.fingerprint],
+        owners=[user.name for user in reserved_owners(machine)],
     )
 
 
@@ -314,16 +318,16 @@ async def check_gone(survey: Survey) -> None:
 # -- recovering ------------------------------------------------------------------------------------
 
 
-def _carry_out(survey: Survey, step: identity_switch.Step) -> dict[str, Any]:
+def _carry_out(survey: Survey, step: identity_switch.Step, *, reserve_names: bool) -> dict[str, Any]:
     machine, report = survey.machine, survey.report
     founders = []
     for survivor in survey.survivors:
         old = machine.roster.node(survivor.identity.node)
         record = msgspec.structs.replace(old, address=survivor.address, boot=survivor.boot)
         founders.append(Founder(survivor.directory, record, report.cluster))
-    directories = [survivor.directory for survivor in survey.survivors]
+    directories, left_out = [survivor.directory for survivor in survey.survivors], left_out_access(machine)
     wanted = small_wanted(machine)
-    new = new_cluster.create_identity("recover", founders, machine, None, keep_jobs=True)
+    new = new_cluster.create_identity("recover", founders, machine, None, keep_jobs=True, reserve_names=reserve_names)
     new.past = _past(survey, new)
     step("share small contents")
     asyncio.run(share_smalls(directories, wanted, survey.smalls, directories))
@@ -337,6 +341,9 @@ def _carry_out(survey: Survey, step: identity_switch.Step) -> dict[str, Any]:
         "token": new.token,
         "aside": plans[0].aside,
         "unfinished": [],
+        **left_out,
+        "names_reserved": [user.name for user in machine.roster.users()],
+        "machine_version": machine.roster.machine_version,
         "report": msgspec.to_builtins(report),
     }
 

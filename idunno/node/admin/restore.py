@@ -22,9 +22,10 @@ import msgspec
 from idunno.base.errors import Conflict, Corrupt, DecodeError, IdunnoError, InvalidArgument
 from idunno.base.ids import BlockId, check_file_name, check_label
 from idunno.base.times import iso_time
-from idunno.base.version import VERSION
+from idunno.base.version import VERSION, release_of
 from idunno.coordinator import backup_file as b
 from idunno.coordinator.backup_contents import NAMED_MAX, contents_of, users_of
+from idunno.coordinator.owners import left_out_access
 from idunno.coordinator.refounding import what_is_there
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -101,6 +102,8 @@ def _check_names(machine: ClusterStateMachine) -> None:
             check_label("model", model.model)
         for job in machine.ledger.jobs():
             check_label("job", job.job)
+        for user in machine.roster.users():
+            check_label("user", user.name)
     except InvalidArgument as error:
         raise DecodeError(str(error)) from None
 
@@ -128,7 +131,8 @@ def restore(
     event loop.
 
     Returns {restored, cluster, nodes, token, from, files, versions_lost, lost, jobs_cancelled,
-    users, aside}, and with `blocks` also {backup, block_bytes, blocks_lost}.
+    users, names_reserved, logins_missing, keys_missing, has_users, machine_version, aside}, and
+    with `blocks` also {backup, block_bytes, blocks_lost}.
     Raises Conflict, and what read_backup and `fill` raise.
     """
     if new is not None:
@@ -237,12 +241,14 @@ def _record(config: NodeConfig) -> NodeRecord:
 def _carry_out(
     path: Path, backup: Backup, founders: list[Founder], term: int, step: identity_switch.Step
 ) -> dict[str, Any]:
-    machine = backup.machine
+    machine, head = backup.machine, backup.head
     directories = [founder.directory for founder in founders]
     held = {block for directory in directories for block, _ in blocks_of(directory)}
     wanted = small_wanted(machine)
     lacking = asyncio.run(small_missing(directories, (block for block in wanted if block not in backup.smalls)))
     lost = list(lost_versions(machine, held, lacking))
+    has_users = bool(machine.roster.users())
+    left_out = left_out_access(machine) if backup.authority is None else {"logins_missing": [], "keys_missing": []}
     new = new_cluster.create_identity("restore", founders, machine, backup.authority, keep_jobs=False)
     step("add small contents")
     for directory in directories:
@@ -255,12 +261,21 @@ def _carry_out(
         "cluster": new.cluster,
         "nodes": [node.name for node in new.nodes],
         "token": new.token,
-        "from": {"cluster": backup.head.cluster, "index": backup.head.index, "time": iso_time(backup.head.at_ms)},
+        "from": {
+            "cluster": head.cluster,
+            "index": head.index,
+            "time": iso_time(head.at_ms),
+            "release": release_of(head.software, at_least=head.machine_version),
+        },
         "files": machine.namespace.files,
         "versions_lost": len(lost),
         "lost": msgspec.to_builtins(lost[:ROWS_SHOWN_MAX]),
         "jobs_cancelled": new.jobs_cancelled,
-        "users": [user.name for user in machine.roster.users()],
+        "users": [user.name for user in backup.authority.users] if backup.authority is not None else [],
+        "names_reserved": [user.name for user in machine.roster.users()] if backup.authority is None else [],
+        **left_out,
+        "has_users": has_users,
+        "machine_version": machine.roster.machine_version,
         "aside": plans[0].aside,
         "unfinished": [],
     }

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from idunno.base.text import some_of
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
 from idunno.features.canary.api import CanaryReport
 from idunno.features.streams.api import StreamInfo
@@ -33,6 +34,12 @@ class UnreadyModel(NamedTuple):
     can_roll_back: bool = False
 
 
+class BrokenApplication(NamedTuple):
+    name: str
+    reason: str
+    is_serving: bool  # other variants take the requests
+
+
 def attention(
     status: StatusResponse,
     members: Sequence[Member],
@@ -43,6 +50,7 @@ def attention(
     clock_problem: str,
     now: float,
     rolled_back: Sequence[tuple[CanaryReport, float]] = (),
+    applications: Sequence[BrokenApplication] = (),
 ) -> list[Attention]:
     """The urgent entries come first. `since`: when each member entered its state, by name.
     `shortage`: the limit that this node has nearly reached. `rolled_back`: each with its time."""
@@ -55,6 +63,7 @@ def attention(
             "idunno members",
         ),
         *_few([_unready(model) for model in waiting], "models could not be set up", "idunno models"),
+        *_few(list(map(_broken, applications)), "applications lack a model", "idunno app ls"),
         *_few(
             [_rolled_back(report, at) for report, at in rolled_back if now - at < ROLLED_BACK_S],
             "canaries were rolled back",
@@ -119,6 +128,15 @@ def _unready(model: UnreadyModel) -> Attention:
     return Attention(level, title, why, command, model=name, since=model.since)
 
 
+def _broken(application: BrokenApplication) -> Attention:
+    name = application.name
+    title = f"Application {name} {'lacks a model' if application.is_serving else 'is broken'}"
+    why = f"{application.reason}. Have its owner deploy it again, or choose the models with `idunno app set {name}`."
+    return Attention(
+        "soon" if application.is_serving else "now", title, why, f"idunno app show {name}", application=name
+    )
+
+
 def _rolled_back(report: CanaryReport, since: float) -> Attention:
     name = report.model
     title = f"Version {report.version} of {name} was rolled back by its rule"
@@ -156,9 +174,8 @@ def _machine_problems(status: StatusResponse, members: Sequence[Member], shortag
 def _few(entries: list[Attention], what: str, command: str) -> list[Attention]:
     if len(entries) <= OF_A_KIND_MAX:
         return entries
-    names = list(dict.fromkeys(entry.node or entry.model or entry.stream for entry in entries))
-    more = f" and {len(names) - OF_A_KIND_MAX} more" if len(names) > OF_A_KIND_MAX else ""
-    why = f"Affected: {', '.join(names[:OF_A_KIND_MAX])}{more}. {entries[0].title}: {entries[0].why}"
+    names = list(dict.fromkeys(entry.node or entry.model or entry.stream or entry.application for entry in entries))
+    why = f"Affected: {some_of(names, OF_A_KIND_MAX)}. {entries[0].title}: {entries[0].why}"
     level = "now" if any(entry.level == "now" for entry in entries) else "soon"
     return [Attention(level, f"{len(entries)} {what}", why, command, since=min(entry.since for entry in entries))]
 

@@ -8,6 +8,8 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.base.errors import IdunnoError, Unavailable
 from idunno.base.times import iso_time
 from idunno.consensus.driver import RaftDriver
@@ -25,12 +27,14 @@ from idunno.coordinator.api import (
 )
 from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.canary.service import rolled_back
 from idunno.features.streams.api import StreamInfo
 from idunno.features.streams.service.handlers import StreamService
 from idunno.membership.detector import Membership
 from idunno.node.members.known_members import MemberDirectory
-from idunno.node.services.attention import UnreadyModel
+from idunno.node.services.attention import BrokenApplication, UnreadyModel
+from idunno.node.services.releases import NodeReleases
 from idunno.node.services.status_report import (
     BLOCKS_SHOWN_MAX,
     LeaderView,
@@ -40,7 +44,7 @@ from idunno.node.services.status_report import (
     status,
 )
 from idunno.scheduler.service import SchedulerService
-from idunno.scheduler.state.views import is_loading, model_info, versions_that_can_serve
+from idunno.scheduler.state.views import is_loading, model_info, versions_that_can_serve, why_not_called
 from idunno.sdfs.leader.leader import Leading
 from idunno.wire.calls import Actor, Call, Empty, Peers, Registrar, Role
 
@@ -77,7 +81,7 @@ class StatusService:
         self._http, self._streams = http, streams
         self._name, self._machine, self._driver, self._membership = name, machine, driver, membership
         self._known, self._peers, self._files, self._scheduler = known, peers, files, scheduler
-        self._now_ms = now_ms
+        self._now_ms, self._releases = now_ms, NodeReleases(machine, peers)
         self._shortage, self._clock_problem, self._loop_late = shortage, clock_problem, loop_late
         registrar.register(MEMBERS, self._members)
         registrar.register(MEMBER_EVENTS, self._events)
@@ -92,7 +96,12 @@ class StatusService:
     def own_members(self) -> MembersResponse:
         view = {member.node: member for member in self._membership.view()}
         roster, driver = self._machine.roster.nodes(), self._driver
-        return MembersResponse(members(roster, view, driver.me, driver.leader, self._now_ms()))
+        rows = members(roster, view, driver.me, driver.leader, self._now_ms(), self._releases.of)
+        return MembersResponse(rows, has_releases=True)
+
+    async def learn_releases(self) -> None:
+        """Make the releases in `own_members` exact, as far as the nodes respond."""
+        await self._releases.learn({member.node for member in self._membership.view() if member.state == "active"})
 
     def job_rates(self) -> dict[str, float]:
         """The rates of jobs only: on the scheduler, those in the status include requests."""
@@ -104,13 +113,14 @@ class StatusService:
         return {one.name: state_since_ms(one, view.get(one.node)) / 1000 for one in self._machine.roster.nodes()}
 
     async def _members(self, call: Call[Members]) -> MembersResponse:
+        await self.learn_releases()
         response = self.own_members()
         if not response.members:  # not even this node: a user would believe an empty table
             raise Unavailable(
                 f"node {self._name} has not heard from the cluster since its start, "
                 "so it does not know the members; try another node, or see `idunno status`"
             )
-        return response if self._http is None else MembersResponse(await self._http(response.members))
+        return response if self._http is None else replace(response, members=await self._http(response.members))
 
     async def _known_members(self, call: Call[Empty]) -> KnownMembers:
         return KnownMembers(self._known.members())
@@ -210,6 +220,7 @@ class StatusService:
             unready=list(unready_models(machine)),
             rolled_back=rolled_back(machine.registry),
             streams=streams,
+            broken=list(broken_applications(machine)),
         )
 
 
@@ -230,3 +241,19 @@ def unready_models(machine: ClusterStateMachine) -> Iterator[UnreadyModel]:
                 serving=serving.version if serving.state == "deployed" else 0,
                 can_roll_back=newest is tried or (newest is serving and oldest < newest.version),
             )
+
+
+def broken_applications(machine: ClusterStateMachine) -> Iterator[BrokenApplication]:
+    for record in machine.applications.each():
+        awaited = dict(record.awaited)
+        faults = {
+            one.model: why_not_called(machine, one.model, is_awaited=one.model in awaited) for one in variants(record)
+        }
+        if any(faults.values()):
+            is_serving = all(
+                (any if stage.mode == "split" else all)(
+                    not faults[one.model] for one in stage.variants if not one.shadow
+                )
+                for stage in record.stages
+            )
+            yield BrokenApplication(record.name, "; ".join(filter(None, faults.values())), is_serving)

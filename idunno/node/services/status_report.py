@@ -8,20 +8,20 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from operator import attrgetter
 from typing import Final
 
 import msgspec
 
 from idunno.base.errors import WHEN_LOST
 from idunno.base.ids import NodeId
-from idunno.base.version import VERSION
 from idunno.coordinator.api import Member, StatusResponse
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord
 from idunno.coordinator.views import paused
 from idunno.features.canary.api import CanaryReport
 from idunno.features.streams.api import StreamInfo
 from idunno.membership.core.messages import MemberView
-from idunno.node.services.attention import UnreadyModel, attention
+from idunno.node.services.attention import BrokenApplication, UnreadyModel, attention
 
 BLOCKS_SHOWN_MAX: Final = 100
 
@@ -68,10 +68,16 @@ class StatusInputs(msgspec.Struct, frozen=True):
     rolled_back: Sequence[tuple[CanaryReport, float]] = ()  # each with its time
     models_loading: int = 0
     streams: Sequence[StreamInfo] = ()
+    broken: Sequence[BrokenApplication] = ()
 
 
 def members(
-    roster: Sequence[NodeRecord], view: Mapping[NodeId, MemberView], me: NodeId, leader: NodeId | None, now_ms: int
+    roster: Sequence[NodeRecord],
+    view: Mapping[NodeId, MemberView],
+    me: NodeId,
+    leader: NodeId | None,
+    now_ms: int,
+    release: Callable[[NodeRecord], str] = attrgetter("software"),
 ) -> list[Member]:
     """The members of the roster, sorted by name, with their gossip state. `now_ms`: state machine
     time."""
@@ -94,7 +100,7 @@ def members(
                 state=state,
                 role="scheduler" if record.node == leader else "worker",
                 incarnation=seen.incarnation if seen is not None else 0,
-                version=record.software or VERSION,
+                version=release(record),
                 slots=record.slots,
                 zone=record.zone,
                 problem=seen.problem if seen is not None else "",
@@ -188,6 +194,7 @@ def status(seen: StatusInputs) -> StatusResponse:
         clock_problem=seen.clock_problem,
         now=seen.now_ms / 1000,
         rolled_back=seen.rolled_back,
+        applications=seen.broken,
     )
     return msgspec.structs.replace(response, attention=entries)
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.structs import AsDataclass
-from idunno.scheduler.api.calls import FileVersion, ModelInfo
+from idunno.scheduler.api.calls import ByModel, FileVersion, ModelInfo
 from idunno.wire.calls import Empty, Method, Role
 
 
@@ -61,6 +61,8 @@ class Application(msgspec.Struct, AsDataclass, frozen=True):
     """True if it represents the canary or shadow of the model with this name."""
     reason: str = ""
     """Which of its models cannot serve, and why."""
+    awaited: list[str] = []
+    """Its models that were undeployed. It does not call a stranger's model of that name."""
 
     def variants(self) -> list[Variant]:
         """The variants of all stages."""
@@ -110,7 +112,9 @@ class PutApplication(msgspec.Struct, frozen=True):
     application: Application
     request: str
     only_new: bool = False
-    missing_models: bool = False  # whether it may name models that are not deployed yet
+    # Whether it may name models that are not deployed yet. Otherwise it accepts the deployed ones,
+    # also those that it awaits.
+    missing_models: bool = False
 
 
 class Changed(msgspec.Struct, frozen=True):
@@ -130,6 +134,7 @@ class DeleteApplication(msgspec.Struct, frozen=True):
 class ListApplications(msgspec.Struct, frozen=True):
     skip: int = 0  # for paging
     name: str = ""  # only those of this name
+    model: str = ""  # only the applications that name this model; nodes before 0.4.0 ignore it
 
 
 class Applications(msgspec.Struct, frozen=True):
@@ -170,6 +175,23 @@ class StoredModel(msgspec.Struct, frozen=True):
     owner: str
     files: list[FileVersion]
     blocks: list[list[tuple[str, int]]]  # of each file: their names, which are hashes, and sizes
+    # Of the whole model. Nodes before 0.4.0 leave these out.
+    versions: list[int] = []  # all that are kept, ascending
+    with_reference: list[int] = []  # those that have a reference table for drift
+    is_tracked: bool = False
+    has_description: bool = False
+    unloaded_by: str = ""
+    changes_owner: bool = False  # the caller may deploy a version, and would become the owner
+
+
+class Removal(msgspec.Struct, AsDataclass, frozen=True):
+    """What an undeploy deletes, and what stops working."""
+
+    model: str
+    versions: list[int]  # empty if the node is too old to tell
+    also_deleted: list[str]  # accuracy | drift references | description
+    applications: list[str]  # those that call the model
+    streams: list[str]  # those that call it, or one of these applications
 
 
 class ConfigureModel(msgspec.Struct, frozen=True):
@@ -183,6 +205,8 @@ APPLICATIONS: Final = Method("application.ls", ListApplications, Applications, R
 APPLICATION_STATS: Final = Method("application.figures", ByApplication, ApplicationStats, Role.READER)
 PROMOTE: Final = Method("model.promote", PromoteVersion, ModelInfo, Role.USER, known_by="request")
 STORED_MODEL: Final = Method("model.stored", ByVersion, StoredModel, Role.READER)
+CHECK_UNDEPLOY: Final = Method("model.check-undeploy", ByModel, Empty, Role.USER)
+"""Raises what an undeploy would raise now."""
 CONFIGURE: Final = Method("model.configure", ConfigureModel, Changed, Role.USER, known_by="request")
 SPREAD_NEWS: Final = Method("routes.spread", Empty, Empty, Role.USER, provisional=True)
 """It returns when every node's gateway has seen all changes that were acknowledged before."""

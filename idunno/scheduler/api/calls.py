@@ -37,6 +37,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     # See DEPLOY_GUARDED.
     strict: bool = False  # the version must pass its replay
     rule: CanaryRule | None = None  # only with `trial`
+    keep_owner: bool = False  # the model keeps its owner; needs state machine version 7
 
     @property
     def is_guarded(self) -> bool:

@@ -9,9 +9,12 @@ import msgspec
 
 from idunno.base.errors import Conflict, NotFound
 from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.model_changes import check_undeploy
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import variants
+from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.features.canary.api import SET_RULE, SetCanaryRule
 from idunno.features.canary.core import rules
@@ -19,6 +22,7 @@ from idunno.features.drift.api import SET_REFERENCE, PutReference
 from idunno.features.drift.core import reference
 from idunno.scheduler.api.applications import (
     APPLICATIONS,
+    CHECK_UNDEPLOY,
     CONFIGURE,
     PROMOTE,
     REMOVE_APPLICATION,
@@ -37,12 +41,12 @@ from idunno.scheduler.api.applications import (
     StoredModel,
     trial_of,
 )
-from idunno.scheduler.api.calls import FileVersion, ModelInfo
+from idunno.scheduler.api.calls import ByModel, FileVersion, ModelInfo
 from idunno.scheduler.core.common.application_records import application_of, record_of, thousandths
 from idunno.scheduler.core.common.paging import page
 from idunno.scheduler.handlers.models import check_batch_size
-from idunno.scheduler.state.views import awaited_info
-from idunno.wire.calls import Call, Empty, Registrar, left_s
+from idunno.scheduler.state.views import awaited_info, why_not_called
+from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 
 _Change: TypeAlias = PutApplication | DeleteApplication | PromoteVersion | ConfigureModel | SetCanaryRule | PutReference
 
@@ -57,6 +61,7 @@ class ApplicationCalls:
         registrar.register(APPLICATIONS, self.applications)
         registrar.register(PROMOTE, self.promote)
         registrar.register(STORED_MODEL, self.stored)
+        registrar.register(CHECK_UNDEPLOY, self.check_undeploy)
         registrar.register(CONFIGURE, self.configure)
         registrar.register(SET_RULE, self.set_rule)
         registrar.register(SET_REFERENCE, self.set_reference)
@@ -70,7 +75,8 @@ class ApplicationCalls:
                 is_application = machine.applications.find(variant.model) is not None
                 what = "is an application, but a stage can only call models" if is_application else "is not deployed"
                 raise NotFound(f"application {record.name}: {variant.model} {what}; see `idunno models`")
-        return await self._propose(c.SetApplication(record, request.only_new), call)
+        accept = not request.missing_models and machine.roster.machine_version >= 7
+        return await self._propose(c.SetApplication(record, request.only_new, accept), call)
 
     async def remove(self, call: Call[DeleteApplication]) -> Empty:
         await self._propose(c.RemoveApplication(call.request.name), call)
@@ -79,7 +85,9 @@ class ApplicationCalls:
     async def applications(self, call: Call[ListApplications]) -> Applications:
         machine, name = await self._cluster.read(left_s(call)), call.request.name
         names = {name}
-        if not name:
+        if call.request.model:
+            names = {record.name for record in machine.applications.calling(call.request.model)}
+        elif not name:
             names = {record.name for record in machine.applications.each()}
             names |= {record.model for record in machine.registry.each() if machine.registry.rollout(record.model)}
         found = [one for each in sorted(names) for one in _named(machine, each)][max(0, call.request.skip) :]
@@ -95,10 +103,12 @@ class ApplicationCalls:
 
     async def stored(self, call: Call[ByVersion]) -> StoredModel:
         model, version = call.request.model, call.request.version
-        registry = (await self._cluster.read(left_s(call))).registry
+        machine = await self._cluster.read(left_s(call))
+        registry = machine.registry
         record = registry.version(model, version or registry.get(model).version)
         if record is None:
             raise NotFound(f"model {model[:80]!r} has no version {version}; see `idunno models`")
+        serving, kept = registry.get(model), sorted(registry.versions(model), key=lambda one: one.version)
         limits = record.workers_min, record.workers_max, sum(worker.state == "ready" for worker in record.workers)
         return StoredModel(
             ModelSettings(
@@ -107,7 +117,19 @@ class ApplicationCalls:
             record.owner,
             [FileVersion(file.path, file.name, file.version) for file in record.files],
             [[(block.block, block.size) for block in file.blocks] for file in record.files],
+            versions=[one.version for one in kept],
+            with_reference=[one.version for one in kept if one.reference],
+            is_tracked=machine.namespace.find(tracking_name(model)) is not None,
+            has_description=machine.description(model) is not None,
+            unloaded_by=serving.unloaded_by,
+            changes_owner=call.actor.may(Role.ADMIN) and call.actor.name != serving.owner,
         )
+
+    async def check_undeploy(self, call: Call[ByModel]) -> Empty:
+        machine = await self._cluster.read(left_s(call))
+        permissions.check(c.Undeploy(call.request.model), call.actor, machine)
+        check_undeploy(machine, call.request.model)
+        return Empty()
 
     async def configure(self, call: Call[ConfigureModel]) -> Changed:
         given = call.request.settings
@@ -160,8 +182,8 @@ def _reason(machine: ClusterStateMachine, application: Application) -> str:
     for variant in application.variants():
         registry = machine.registry
         record = registry.version(variant.model, variant.version) if variant.version else registry.find(variant.model)
-        if record is None:
-            reasons.append(f"{variant} is not deployed")
-        elif record.state != "deployed":
+        if fault := why_not_called(machine, variant.model, is_awaited=variant.model in application.awaited):
+            reasons.append(fault)
+        elif record is not None and record.state != "deployed":
             reasons.append(f"{variant} is {record.state}: {reason_of(record)[:200]}")
     return "; ".join(dict.fromkeys(reasons))

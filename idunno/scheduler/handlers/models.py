@@ -23,7 +23,7 @@ from idunno.coordinator.state_machine.schema.commands import (
     SetLoaded,
     Undeploy,
 )
-from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, ModelRecord
+from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, ModelRecord, deployer_of
 from idunno.features.canary.core import rules
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
@@ -121,6 +121,8 @@ class ModelCalls:
             raise Conflict(f"state machine version {version} cannot check {what}: run `idunno upgrade`")
         if request.runtime == UPSTREAM and (version := machine.roster.machine_version) < 6:
             raise Conflict(f"state machine version {version} cannot check who names a server: run `idunno upgrade`")
+        if request.keep_owner and (version := machine.roster.machine_version) < 7:
+            raise Conflict(f"state machine version {version} cannot keep a model's owner: run `idunno upgrade`")
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
         command = Deploy(
@@ -135,6 +137,7 @@ class ModelCalls:
             trial=request.trial,
             strict=request.strict,
             rule=rules.encode(request.rule),
+            keep_owner=request.keep_owner,
             assign=self._first_workers(
                 request.model, request.workers, request.workers_min, request.workers_max, actor.name, request.runtime
             ),
@@ -174,7 +177,7 @@ class ModelCalls:
                 target.workers_wanted,
                 target.workers_min,
                 target.workers_max,
-                target.owner,
+                deployer_of(target),
                 target.runtime,
             )
             command = Rollback(request.model, request.to, workers)
@@ -196,7 +199,7 @@ class ModelCalls:
             assign: tuple[NodeId, ...] = ()
             if request.loaded:
                 wanted = record.workers_wanted, record.workers_min, record.workers_max
-                assign = self._first_workers(request.model, *wanted, record.owner, record.runtime)
+                assign = self._first_workers(request.model, *wanted, deployer_of(record), record.runtime)
             command = SetLoaded(request.model, request.loaded, assign)
             await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
             return model_info(machine, machine.registry.get(request.model))

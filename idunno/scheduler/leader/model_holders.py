@@ -15,7 +15,7 @@ from typing import Final
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.commands import Assign, Unassign
-from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.placement import holders
@@ -89,7 +89,7 @@ class ModelHolders:
 
     def candidates(self, record: ModelRecord, eligible: list[NodeId]) -> list[NodeId]:
         """Those of the eligible nodes that may hold this version."""
-        return self.unconfined.candidates(eligible, self._cluster.machine.roster, record.owner, record.runtime)
+        return self.unconfined.candidates(eligible, self._cluster.machine.roster, deployer_of(record), record.runtime)
 
     def gets_requests(self, record: ModelRecord) -> bool:
         """Whether requests go to this version."""

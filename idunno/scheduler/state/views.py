@@ -311,3 +311,11 @@ def _names(machine: ClusterStateMachine, nodes: frozenset[NodeId]) -> str:
 def _join_names(names: list[str]) -> str:
     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
     return ", ".join(names[:NAMES_SHOWN]) + more
+
+
+def why_not_called(machine: ClusterStateMachine, model: str, *, is_awaited: bool) -> str:
+    """Why an application that names the model cannot call it until somebody acts; "": it can."""
+    record = machine.registry.find(model)
+    if record is None:
+        return f"{model} is not deployed"
+    return f"{model} was undeployed, and a model of {record.owner} has taken the name" if is_awaited else ""

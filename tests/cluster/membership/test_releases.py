@@ -15,15 +15,16 @@ import pytest
 
 import idunno
 from idunno.base.errors import IdunnoError
+from idunno.base.version import VERSION
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.node.directory.identity import running_pid
 from tests.cluster.harness import TOP, Cluster, CommandFailed, until
 
 pytestmark = pytest.mark.cluster
 
-LAST_COMMIT_BEFORE = "e675e57c7e2f4de23a0581745331157483576274"
-"""The last one on main of machine version 5."""
-assert STATE_MACHINE_VERSION == 6, "a new machine version: LAST_COMMIT_BEFORE is another one now"
+LAST_COMMIT_BEFORE = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
+"""The last one on main of machine version 6: release 0.3.0."""
+assert STATE_MACHINE_VERSION == 7, "a new machine version: LAST_COMMIT_BEFORE is another one now"
 
 
 def git(*words: str) -> bytes:
@@ -119,14 +120,15 @@ def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path
         cluster.restart("n2", TOP)
         cluster.led_by(["n1", "n2"], old)
         work()  # a new one leads an old one
-        with pytest.raises(CommandFailed, match="a strict deploy needs all nodes upgraded"):
-            cluster.command("deploy", "iris", "example:iris", "--strict", where=str(cluster.directory / "n3"))
+        for name in ("n1", "n3"):
+            where = str(cluster.directory / name)
+            assert [row["version"] for row in cluster.json("members", where=where)] == [VERSION, VERSION, "0.3.0"]
+            with pytest.raises(CommandFailed, match="needs state machine version 7"):
+                cluster.command("deploy", "iris", "example:iris", "--keep-owner", where=where)
         with pytest.raises(CommandFailed) as caught:
-            cluster.command(
-                "upgrade", "--check", where=str(cluster.directory / "n1")
-            )  # the old one does not know the word
+            cluster.command("upgrade", "--check", where=str(cluster.directory / "n1"))
         assert caught.value.status == 1
-        assert "n3: idunno" in caught.value.error
+        assert "n3: idunno 0.3.0" in caught.value.error
         with pytest.raises(CommandFailed):
             cluster.command("upgrade", where=str(cluster.directory / "n1"))
         cluster.restart("n1", old)
@@ -139,8 +141,8 @@ def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path
             STATE_MACHINE_VERSION,
             True,
         )
-        with pytest.raises(CommandFailed, match="cannot check a strict deploy"):
-            cluster.command("deploy", "iris", "example:iris", "--strict")
+        with pytest.raises(CommandFailed, match="needs state machine version 7"):
+            cluster.command("token", "new", "--role", "user", "--name", "alice")
         assert cluster.json("upgrade")["raised"]
         assert cluster.json("upgrade", "--check")["version"] == STATE_MACHINE_VERSION
         work()

@@ -100,6 +100,7 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
     files = (ModelFile("m.onnx", f"models/{model}", 1, weights.size, (weights,)),)
     rollout = world.machine.registry.rollout(model)
     judged = (rollout.version, rollout.revision) if rollout is not None else (current, 0)
+    is_new = world.machine.roster.machine_version >= 7 and at % 2 == 0
     choices: list[tuple[c.Command, Actor]] = [
         (c.AddNode(node(i), "t-node"), SYSTEM),
         (c.UpdateNode(who, f"h:{i}", rng.randrange(9), 1, "z", "0.1"), Actor(who, SYSTEM.role)),
@@ -111,7 +112,7 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
         (c.TakeDigest(), SYSTEM),
         (c.ConfirmDigest(at, bytes(32)), SYSTEM),
         (c.AddUser(user(f"u{i}", i=i), "t-user"), SYSTEM),
-        (c.RevokeUser(f"u{i}"), ADMIN),
+        (c.RevokeUser(f"u{i}", keep_name=is_new), ADMIN),
         (c.AddToken(token(f"t{i}", "user", 10**7)), ADMIN),
         (c.RevokeToken(f"t{i}"), ADMIN),
         (c.AddKey(key(f"k{i}", f"u{i}"), user(f"u{i}", i=i)), ADMIN),
@@ -140,13 +141,14 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
         (c.Unassign(model, current if at % 5 == 0 else 99, who, "less"), SYSTEM),
         *[(c.ReportWorker(model, current, n, rng.choice(["", "", "no"])), SYSTEM) for n in nodes[:3]],
         (c.SetBatchSize(model, i), person) if at % 3 else (c.CountQueries(((model, timing(i + 1)),)), SYSTEM),
-        (c.Deploy(model, "onnx", files, 0, i, 1_000, 0, 0, (who,), trial=10 * (at % 3)), person),
+        (c.Deploy(model, "onnx", files, 0, i, 1_000, 0, 0, (who,), trial=10 * (at % 3), keep_owner=is_new), person),
         (c.Promote(model, 50 * (at % 3)), person),
         (c.SetRule(model, b"rule" * (at % 2)), person),
         (c.JudgeRollout(model, *judged, b"evidence", b"report" * (at % 3), promote=at % 2 == 0), SYSTEM),
         (c.SetReference(model, current, b"profile" * i), person),
         (c.Configure(model, current, i, i, 1_000, 0, 0), person),
         (c.SetApplication(ApplicationRecord(f"a{at % 2}", (StageRecord((VariantRecord(model, current),)),))), person),
+        (c.SetApplication(ApplicationRecord("a9", (StageRecord((VariantRecord("m9"),)),)), accept=is_new), BOB),
         (c.RemoveApplication(f"a{at % 2}"), person),
         *[(c.SubmitJob(job, model, f".idunno/jobs/{job}/input", 1, "lines"), ALICE)] * 3,
         (c.SubmitJob(job, model, name, 1, "lines"), person),

@@ -205,8 +205,9 @@ def test_followers_hear_of_every_model_that_is_or_was_and_of_all_jobs_at_once() 
     applier.subscribe(lambda index, effect: told.append(effect))
     assert list(old.ledger.jobs())
     models = {model.model for machine in (old, new) for model in machine.registry.models()}
+    applications = {one.name for machine in (old, new) for one in machine.applications.each()}
     applier.replace(new)
-    assert (told[0], told[-1], len(told)) == (RosterChanged(), JobsReplaced(), len(models) + 2)
+    assert (told[0], told[-1], len(told)) == (RosterChanged(), JobsReplaced(), len(models) + len(applications) + 2)
     assert {effect.model for effect in told if isinstance(effect, ModelChanged)} == models
 
 

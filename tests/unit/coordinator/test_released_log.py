@@ -1,5 +1,4 @@
-# What the release of machine version 4 wrote: its log makes the very machine here that it made
-# there.
+# What earlier releases wrote: a log makes the very machine here that it made there.
 from __future__ import annotations
 
 import lzma
@@ -7,6 +6,7 @@ from collections import Counter
 from pathlib import Path
 
 import msgspec
+import pytest
 
 from idunno.base.ids import Index
 from idunno.consensus.core.voters import names_voters
@@ -24,23 +24,34 @@ DIGESTS = {
 }
 """By that commit, behind so many entries. They never change: nodes of both releases compare
 them."""
+LOG_6 = LOG.with_name("version-6.log.xz")
+"""The same by commit e2d7df0b, from version 4 up to 6. It has what version 7 changes: a model of an
+application is undeployed, and another user takes its name."""
+DIGESTS_6 = {
+    500: "386e2cdff718ad7240ee1f9910549819f6413870c08e44360b9aaa3707c2ea99",
+    1000: "0d5809b2ec21dfeb509a4d369ea1382ba3de1663787f78dc3f65b4aceee5c5f0",
+    2000: "ddc090573a8d9566bff0e05c3f8fb10495f5fafb7b795503ab80d0685e329f8a",
+    3000: "ed576589b003f2dd76ced2187efa2dc62ba78fd85e941957ed2651ff821c8cff",
+    3284: "2f9ee6635af30558aa88d0946f1b5ac19e039f26368be98e71086d4718e538e8",
+}
 
 
-def _log() -> list[bytes]:
-    return msgspec.msgpack.decode(lzma.decompress(LOG.read_bytes()), type=list[bytes])
+def _log(path: Path = LOG) -> list[bytes]:
+    return msgspec.msgpack.decode(lzma.decompress(path.read_bytes()), type=list[bytes])
 
 
-def test_a_log_of_version_4_makes_the_machine_that_its_own_release_made() -> None:
+@pytest.mark.parametrize(("path", "digests", "version"), [(LOG, DIGESTS, 4), (LOG_6, DIGESTS_6, 6)], ids=["4", "6"])
+def test_a_log_makes_the_machine_that_its_own_release_made(path, digests, version) -> None:
     whole, restored = ClusterStateMachine(), ClusterStateMachine()
-    for index, payload in enumerate(_log(), 1):
+    for index, payload in enumerate(_log(path), 1):
         whole.apply(Index(index), payload)
         restored.apply(Index(index), payload)
-        if index in DIGESTS:
-            assert whole.digest().hex() == DIGESTS[index], f"behind entry {index}"
+        if index in digests:
+            assert whole.digest().hex() == digests[index], f"behind entry {index}"
             restored = ClusterStateMachine.restore(restored.snapshot())
-            assert restored.digest().hex() == DIGESTS[index], f"restored behind entry {index}"
-    assert whole.index == max(DIGESTS)
-    assert whole.roster.machine_version == 4
+            assert restored.digest().hex() == digests[index], f"restored behind entry {index}"
+    assert whole.index == max(digests)
+    assert whole.roster.machine_version == version
 
 
 def test_that_log_has_every_command_of_its_release_done_and_refused() -> None:

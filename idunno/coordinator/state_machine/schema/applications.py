@@ -4,11 +4,16 @@
 # Rule 1: A variant names a model, never an application. So there are no cycles.
 # Rule 2: A version that a variant pins by number exists, and is kept while it is pinned. A variant
 #         without a number calls the serving version, and its model may be missing.
-# Rule 3: Every method either raises and has changed nothing, or has done all of it.
+# Rule 3: From state machine version 7 on, an application *awaits* a model that was undeployed, and
+#         does not call it. That ends when the former owner or the application's owner deploys it,
+#         or when the application is set again. So taking the name gets nobody its requests.
+# Rule 4: Every method either raises and has changed nothing, or has done all of it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from typing import Final
+
+from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound
 from idunno.base.ids import check_label
@@ -55,6 +60,8 @@ class ApplicationRecord(Record, frozen=True):
     cache_s: int = 0
     durable: bool = False
     owner: str = ""
+    # The models of rule 3, sorted, each with its former owner; "": that is unknown.
+    awaited: tuple[tuple[str, str], ...] = ()
 
 
 def variants(record: ApplicationRecord | None) -> Iterator[VariantRecord]:
@@ -65,6 +72,7 @@ class Applications:
     def __init__(self, records: Iterable[ApplicationRecord] = ()) -> None:
         self._records: dict[str, ApplicationRecord] = {}
         self._pins: dict[str, dict[int, set[str]]] = {}  # the applications, by model and version
+        self._callers: dict[str, set[str]] = {}  # the applications, by model
         for record in records:
             self._add(record)
 
@@ -85,6 +93,13 @@ class Applications:
     def each(self) -> list[ApplicationRecord]:
         """All applications, sorted by name."""
         return [record for _, record in sorted(self._records.items())]
+
+    def calling(self, model: str) -> list[ApplicationRecord]:
+        """The applications that name the model, sorted by name."""
+        return [self._records[name] for name in sorted(self._callers.get(model, ()))]
+
+    def is_called(self, model: str) -> bool:
+        return model in self._callers
 
     def versions(self, model: str) -> list[int]:
         """The versions of the model that applications pin, in ascending order."""
@@ -118,12 +133,42 @@ class Applications:
                 del by_version[version]
             if not by_version:
                 del self._pins[model]
-        del self._records[name]
+        for model in _models(self._records.pop(name)):
+            self._callers[model].remove(name)
+            if not self._callers[model]:
+                del self._callers[model]
+
+    def model_undeployed(self, model: str, owner: str) -> list[str]:
+        """Returns the applications that have changed."""
+        return [one.name for one in self.calling(model) if self._await(one, model, dict(one.awaited).get(model, owner))]
+
+    def name_taken(self, model: str, owner: str) -> list[str]:
+        """`owner` has deployed a model under a free name. Returns the applications that have
+        changed."""
+        changed = []
+        for record in self.calling(model):
+            former = dict(record.awaited).get(model, "")
+            if self._await(record, model, None if owner in (former, record.owner) else former):
+                changed.append(record.name)
+        return changed
+
+    def _await(self, record: ApplicationRecord, model: str, former_owner: str | None) -> bool:
+        """None: the application may call the model. Returns whether that is a change."""
+        others = [pair for pair in record.awaited if pair[0] != model]
+        awaited = tuple(others if former_owner is None else sorted([*others, (model, former_owner)]))
+        self._records[record.name] = replace(record, awaited=awaited)
+        return awaited != record.awaited
 
     def _add(self, record: ApplicationRecord) -> None:
         self._records[record.name] = record
+        for model in _models(record):
+            self._callers.setdefault(model, set()).add(record.name)
         for model, version in _pinned_versions(record):
             self._pins.setdefault(model, {}).setdefault(version, set()).add(record.name)
+
+
+def _models(record: ApplicationRecord) -> Iterable[str]:
+    return dict.fromkeys(variant.model for variant in variants(record))
 
 
 def _pinned_versions(record: ApplicationRecord) -> Iterable[tuple[str, int]]:

@@ -95,7 +95,10 @@ class AddUser(Record, frozen=True, tag="add-user"):
 
 
 class RevokeUser(Record, frozen=True, tag="revoke-user"):
+    """Revoke the user, or release the name if it is revoked already."""
+
     name: str
+    keep_name: bool = False  # never release it; only from state machine version 7 on
 
 
 class AddToken(Record, frozen=True, tag="add-token"):
@@ -231,6 +234,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     trial: int | None = None
     strict: bool = False  # as in ModelRecord; only from state machine version 6 on
     rule: bytes = b""  # as in Rollout; only from state machine version 6 on
+    keep_owner: bool = False  # the version belongs to the model's owner; only from state machine version 7 on
 
 
 class Promote(Record, frozen=True, tag="promote"):
@@ -344,6 +348,9 @@ class SetApplication(Record, frozen=True, tag="set-application"):
 
     application: ApplicationRecord
     only_new: bool = False
+    # It calls the models that have its stages' names now, whoever owns them. Only from state
+    # machine version 7 on.
+    accept: bool = False
 
 
 class RemoveApplication(Record, frozen=True, tag="remove-application"):

@@ -7,6 +7,7 @@
 #         sets. Times are state machine time in ms since 1970.
 from __future__ import annotations
 
+import hashlib
 from typing import Final, TypeVar
 
 import msgspec
@@ -16,7 +17,7 @@ from idunno.base.ids import BlockId, NodeId
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
-STATE_MACHINE_VERSION: Final = 6
+STATE_MACHINE_VERSION: Final = 7
 """The newest state machine version that this release knows. Which log entries are allowed depends
 on the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes
 know the next one."""
@@ -101,6 +102,16 @@ class UserRecord(Record, frozen=True):
     certificate: bytes = b""
 
 
+def reserved_user(name: str, role: str, since_ms: int) -> UserRecord:
+    """Keeps a name for a user whose login or keys a restore has left out. No certificate has its
+    fingerprint, so the name is taken at every state machine version."""
+    return UserRecord(name, role, hashlib.sha256(f"reserved for {name}".encode()).digest(), since_ms)
+
+
+def is_reserved(user: UserRecord) -> bool:
+    return user == reserved_user(user.name, user.role, user.since_ms)
+
+
 class TokenRecord(Record, frozen=True):
     """A token lets a node or user in. If it has a `user`, it is a key for HTTP instead."""
 
@@ -113,6 +124,7 @@ class TokenRecord(Record, frozen=True):
     # These two are written from state machine version 5 on.
     user: str = ""  # the user that a key acts as, with that user's current role
     requests_per_s: int = 0  # a key's rate limit on each node; 0: no limit
+    name: str = ""  # the only user name that may log in with it; written from state machine version 7 on
 
 
 KEY_ROLE: Final = "http"
@@ -204,6 +216,12 @@ class ModelRecord(Record, frozen=True):
     replay: bytes = b""  # the result (features/replay/api.py)
     reference: bytes = b""  # the profile of its training table (features/drift/core/reference.py)
     is_upstream: bool = False  # an admin has deployed it as kind UPSTREAM, so its process may use the network
+    deployer: str = ""  # if that is not the owner; written from state machine version 7 on
+
+
+def deployer_of(record: ModelRecord) -> str:
+    """Whose code the version runs."""
+    return record.deployer or record.owner
 
 
 class Output(Record, frozen=True):

@@ -184,7 +184,7 @@ class Registry:
     def deploy(
         self,
         command: Deploy,
-        owner: str,
+        deployer: str,
         request: str,
         name_of: NameOf,
         namespace: Namespace,
@@ -206,6 +206,7 @@ class Registry:
             if len(self._models) >= MODELS_MAX:
                 self._evict_undeployed()
             entry = self._models[command.model] = Model(ModelState(command.model, self._evicted_version_max))
+        owner = entry.record.owner if command.keep_owner and entry.record is not None else deployer
         entry.last += 1
         _remember_request(entry, request, entry.last)
         record = with_derived_state(
@@ -227,6 +228,7 @@ class Registry:
                 before=NEVER_SERVED if machine_version >= 5 else 0,
                 strict=command.strict,
                 is_upstream=command.runtime == UPSTREAM and machine_version >= 6,
+                deployer="" if deployer == owner else deployer,
             ),
             name_of,
         )

@@ -24,6 +24,7 @@ from idunno.coordinator.state_machine.schema.records import (
     Record,
     TokenRecord,
     UserRecord,
+    is_reserved,
     may_work,
     not_after,
 )
@@ -49,6 +50,25 @@ _USER_RANKS: Final = {Role.READER.value: 1, Role.USER.value: 2, Role.ADMIN.value
 def is_promotion(old: str, new: str) -> bool:
     """Whether `new` is a role for users that may do more than `old`."""
     return _USER_RANKS.get(new, 0) > _USER_RANKS.get(old, 0)
+
+
+def why_taken(user: UserRecord) -> str:
+    """Why another key cannot log in under this user's name."""
+    name = user.name
+    if not user.fingerprint:
+        return (
+            f"{name} was revoked, and what {name} stored is still there under that name; log in under another "
+            f"one, or let an admin free it, with all it holds: `idunno users revoke {name}` a second time"
+        )
+    if is_reserved(user):
+        return (
+            f"the name {name} is reserved for its user from before a restore; if that is you, ask an admin "
+            f"for `idunno token new --role {user.role} --name {name}`"
+        )
+    return (
+        f"the name {name} is in use, with the role {user.role}; log in under another "
+        f"name, or ask an admin to free it: `idunno users revoke {name}`"
+    )
 
 
 class RosterState(Record, frozen=True):
@@ -306,26 +326,20 @@ class Roster:
     def add_user(self, user: UserRecord, token: str, now_ms: int) -> UserAdded:
         """Add a user. If the same key retries, it gets the same response as the first time. From
         state machine version 5 on it gets a new certificate if its role rises, because the key
-        proves that it is the same user. For every other key the name is taken."""
+        proves that it is the same user. For every other key the name is taken, unless nobody has
+        logged in under it, and the token is for this name."""
         old = self._users.get(user.name)
         is_same = old is not None and old.key != b"" and old.key == user.key
         if old is not None and is_same and not (self.machine_version >= 5 and is_promotion(old.role, user.role)):
             return UserAdded(old, changed=False)
         self._check_token(token, user.role, now_ms)
         _check_user(user)
-        if old is not None and not is_same and not old.fingerprint:
-            raise Conflict(
-                f"{user.name} was revoked, and what {user.name} stored is still there under that name; log in under another "
-                f"one, or let an admin free it, with all it holds: `idunno users revoke {user.name}` a second time"
-            )
-        if old is not None and not is_same:
-            raise Conflict(
-                f"the name {user.name} is in use, with the role {old.role}; log in under another "
-                f"name, or ask an admin to free it: `idunno users revoke {user.name}`"
-            )
+        for_name = self._tokens[token].name
+        if for_name not in ("", user.name):
+            raise Unauthenticated(f"token {token} is only for the user {for_name}: log in under that name")
+        if old is not None and not is_same and not (for_name and old.fingerprint and not old.key):
+            raise Conflict(why_taken(old))
         self._check_new_user(user)
-        if old is not None:
-            del self._by_fingerprint[old.fingerprint]
         new = msgspec.structs.replace(user, since_ms=now_ms)
         self._store_user(new)
         return UserAdded(new)
@@ -342,13 +356,15 @@ class Roster:
                 f"the cluster has {USERS_MAX} users, which is the limit; `idunno users revoke NAME` frees one"
             )
 
-    def revoke_user(self, name: str, now_ms: int) -> Done:
+    def revoke_user(self, name: str, now_ms: int, *, keep_name: bool = False) -> Done:
         """End the user's certificate. The name and all that it owns stay taken until it is revoked
-        a second time. Otherwise a user could log in under the free name and get the old user's
-        files."""
+        a second time, without `keep_name`. Otherwise a user could log in under the free name and
+        get the old user's files."""
         user = self._users.get(name)
         if user is None:
             raise NotFound(f"there is no user {name[:80]}; see `idunno users`")
+        if keep_name and not user.fingerprint:
+            return Done(changed=False)
         # A key that outlived its user would act for the next one of this name.
         for key in [token for token in self._tokens.values() if token.user == name]:
             self.revoke_token(key.token, now_ms)
@@ -361,6 +377,8 @@ class Roster:
         return Done()
 
     def _store_user(self, user: UserRecord) -> None:
+        if (old := self._users.get(user.name)) is not None:
+            del self._by_fingerprint[old.fingerprint]
         self._users[user.name] = user
         if user.fingerprint:
             self._by_fingerprint[user.fingerprint] = Peer(Actor(user.name, Role(user.role)))
@@ -371,6 +389,8 @@ class Roster:
         """Add a token. Tokens that expired before `before_ms` are forgotten."""
         if token.user:
             raise InvalidArgument(f"token {token.token[:40]} names a user, as only keys for HTTP do")
+        if token.name:
+            check_label("user", token.name)
         return self._add_token(token, by, before_ms)
 
     def add_key(self, key: TokenRecord, user: UserRecord, by: str, now_ms: int, before_ms: int) -> Done:
@@ -379,20 +399,21 @@ class Roster:
         existing = self._users.get(user.name)
         if key.token in self._tokens:
             return self._add_token(key, by, before_ms)
-        if key.role != KEY_ROLE or key.user != user.name or key.expires_ms or key.requests_per_s < 0:
+        if key.role != KEY_ROLE or key.user != user.name or key.name or key.expires_ms or key.requests_per_s < 0:
             raise InvalidArgument("a key for HTTP names its user, and holds until it is revoked")
         if existing is not None and not existing.fingerprint:
             raise Conflict(
                 f"{user.name} was revoked, and what {user.name} stored is still there under that name; name another "
                 f"user, or free this one, with all it holds: `idunno users revoke {user.name}` a second time"
             )
-        if existing is not None and existing.role != user.role:
+        is_new = existing is None or (self.machine_version >= 7 and is_reserved(existing))
+        if existing is not None and not is_new and existing.role != user.role:
             raise Conflict(f"{user.name} has the role {existing.role} here: leave out the role, or name another user")
-        if existing is None:
+        if is_new:
             _check_user(user)
             self._check_new_user(user)
         done = self._add_token(key, by, before_ms)
-        if existing is None:
+        if is_new:
             self._store_user(msgspec.structs.replace(user, since_ms=now_ms))
         return done
 

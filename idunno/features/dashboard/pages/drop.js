@@ -23,11 +23,11 @@ function Target({ members, may, you }) {
 }
 
 export const Drop = part((redraw, signal) => {
-  let over = 0, pending = null, name = '', sent = null, error = '', done = null, sending = null
+  let over = 0, pending = null, name = '', sent = null, error = '', done = null, sending = null, keepOwner = false
   const dialog = () => document.getElementById('deploy'), close = () => dialog().close()
 
   deployer.start = chosen => {
-    [pending, name, sent, done, error] = [chosen, nameOf(chosen), null, null, '']
+    [pending, name, sent, done, error, keepOwner] = [chosen, nameOf(chosen), null, null, '', false]
     redraw()
     if (!dialog().open) dialog().showModal()
   }
@@ -60,7 +60,7 @@ export const Drop = part((redraw, signal) => {
     if (error) return
     const progress = share => { if (mine === pending) { sent = share; redraw() } }
     sending = new AbortController()
-    const response = await upload(`/api/deploy/${encodeURIComponent(name)}`, pending.args, pending.body, progress, sending.signal).catch(problem => ({ error: problem.message }))
+    const response = await upload(`/api/deploy/${encodeURIComponent(name)}`, { ...pending.args, keep_owner: keepOwner }, pending.body, progress, sending.signal).catch(problem => ({ error: problem.message }))
     if (mine !== pending) return
     sent = null
     error = response.error || ''
@@ -75,11 +75,13 @@ export const Drop = part((redraw, signal) => {
     <p class="actions"><button type="button" .onclick=${close}>Close</button></p>`
 
   const Done = () => html`<h2 id="deploy-title">${done.model} is deployed</h2><p>${State('deployed', `version ${done.version}`)} on ${done.workers.join(', ')} after ${done.seconds.toFixed(1)} s.</p>
+    ${done.previous_owner && done.previous_owner !== done.owner && html`<p class="note">It has passed from ${done.previous_owner} to you. A rollback returns it.</p>`}
     <p class="actions"><button type="button" .onclick=${close}>Close</button><a class="main" href="#/models/${encodeURIComponent(done.model)}" .onclick=${close}>Try it</a></p>`
 
   const Form = (may, you, scheduler, old) => html`<form .onsubmit=${deploy}><h2 id="deploy-title">Deploy ${pending.name}</h2>
     <label class="field"><span>Name</span><input .value=${name} .oninput=${rename} required autocomplete="off" spellcheck="false"></label>
     <p class="note">${!you.name ? 'Sign in to deploy: idunno dashboard prints a link.' : !may ? 'You are signed in as a reader: ask an admin to deploy.' : !scheduler ? 'The cluster has no scheduler, so nothing can be deployed now.' : old ? `Replaces version ${old.version}${old.state === 'deployed' ? ', which serves until the new one is ready' : ''}.` : `A new model, ${pending.files ? `${many(pending.files, 'file')}, ` : ''}${bytes(pending.size)}.`}</p>
+    ${old && you.role === 'admin' && old.owner !== you.name && html`<p class="note"><label><input type="checkbox" .checked=${keepOwner} .onchange=${event => { keepOwner = event.target.checked }}> Leave it to its owner, ${old.owner}. Otherwise it becomes yours.</label></p>`}
     ${error && html`<p class="bad" role="alert">✕ ${error}</p>`}
     ${sent !== null && html`<p class="sent">${Bar({ value: sent, label: 'sent' })}</p>`}
     <p class="actions"><button type="button" .onclick=${close}>Cancel</button>

@@ -216,7 +216,9 @@ class Dashboard:
     async def _deploy(self, request: Request, model: str) -> None:
         """The body is a file, or a form with the files of a folder."""
         user, args = await self._viewers.user(request, Role.USER), query_of(request)
-        began_s = self._service.clock()
+        began_s, keep_owner = self._service.clock(), args.get("keep_owner", "false")
+        if keep_owner not in ("true", "false"):
+            raise InvalidArgument(f"keep_owner is {keep_owner[:40]!r}: write true or false")
         if name := args.get("folder"):
             form = fields(request.body, request.headers.get(b"content-type", b""))
             files = {f"{name}/{field.file_name}": field.content for field in form}
@@ -226,9 +228,11 @@ class Dashboard:
             name = args.get("file", "model.onnx")
             files = {name: request.body}
         async with self._clients.cluster_of(user.name) as cluster, folder_of(files) as folder:
-            info = await cluster.deploy(model, folder / name)
+            before = await cluster._owner(model)
+            info = await cluster.deploy(model, folder / name, keep_owner=keep_owner == "true")
         workers = [worker.node for worker in info.workers if worker.state == "ready"]
         body = {"model": info.model, "version": info.version, "state": info.state, "workers": workers}
+        body |= {"owner": info.owner, "previous_owner": before or None}
         respond_json(request, body | {"seconds": round(self._service.clock() - began_s, 3)})
 
 

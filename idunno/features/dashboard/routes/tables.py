@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import IO, TYPE_CHECKING, Any, Final
 
-from idunno.base.errors import Conflict, Exhausted, InvalidArgument, TooLarge
+from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, TooLarge
 from idunno.base.os_errors import reason
 from idunno.features.dashboard.routes.pages import PRIVATE, query_of, respond_json
 from idunno.features.dashboard.routes.viewers import Viewers
@@ -90,6 +90,8 @@ class Tables:
                     async with self._building.take(), self._clients.cluster_of(user.name) as cluster:
                         await _write(cluster, job, format, file)
                     await _send(request, file, format)
+            except IdunnoError:  # PermissionDenied is an OSError too
+                raise
             except OSError as error:
                 raise Exhausted(f"the node cannot write the file: {reason(error)}; use `idunno results`") from error
 

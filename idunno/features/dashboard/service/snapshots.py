@@ -125,6 +125,7 @@ class Snapshots:
             before, shown = shown, seen_by(viewer, await self.latest())
 
     async def _gathered(self) -> Snapshot:
+        await self._statuses.learn_releases()
         members = self._statuses.own_members().members
         status, members, vitals = await asyncio.gather(
             self._peers.to(self._me).call(STATUS, Status(), timeout_s=STATUS_S, actor=READER),

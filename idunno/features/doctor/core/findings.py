@@ -12,7 +12,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from idunno.base.disk import Space
+from idunno.base.text import some_of
 from idunno.features.doctor.api import Finding
+from idunno.features.doctor.core.versions import of_versions
 from idunno.membership.core.clocks import SKEW_TO_TELL_MS
 
 SYNC_SLOW_MS: Final = 50.0
@@ -21,7 +23,6 @@ WRITE_SLOW_MB_PER_S: Final = 20.0
 FILES_FEW: Final = 4_096
 """Each model takes 3 files, and each connection 1."""
 RENEW_DAYS: Final = 14
-NAMES_SHOWN: Final = 6
 
 
 class Facts(msgspec.Struct, kw_only=True):
@@ -78,7 +79,7 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
         *(each(_space) or _ok("disk space", f"at least {_gb(min(one.free_bytes for one in machines))} are free")),
         *(each(_speed) or _ok("disk speed", speed)),
         *(each(_files) or _ok("file limits", f"a node may open {min(one.files_max for one in machines):,} files")),
-        *(list(_versions(machines, machine_version)) or _ok("versions", f"idunno {machines[0].software}")),
+        of_versions({one.node: (one.software, one.machine_version) for one in machines}, machine_version),
         *(
             each(_certificates)
             or _ok("certificates", "they match their keys and the cluster's CA, and keys are private")
@@ -90,7 +91,7 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
 def _http(one: Facts) -> Iterator[Finding]:
     silent = {address: why for address, why in one.http.items() if why}
     if silent:
-        text = f"its gateway does not respond at {_names(list(silent))}: {next(iter(silent.values()))}"
+        text = f"its gateway does not respond at {some_of(list(silent))}: {next(iter(silent.values()))}"
         step = "check `idunno grep gateway --since 1h`; if that shows nothing, restart the node"
         yield Finding("http", "problem", text, step, one.node)
 
@@ -134,19 +135,6 @@ def _sandbox(one: Facts) -> Iterator[Finding]:
         yield Finding("sandbox", "warning", text, "if they need to, install Linux 5.19 or later", one.node)
 
 
-def _versions(machines: Sequence[Facts], machine_version: int) -> Iterator[Finding]:
-    releases = defaultdict[str, list[str]](list)
-    for one in machines:
-        releases[one.software].append(one.node)
-    known = min(one.machine_version for one in machines)
-    if len(releases) > 1:
-        text = "; ".join(f"{release} runs on {_names(nodes)}" for release, nodes in sorted(releases.items()))
-        yield Finding("versions", "warning", text, "install one release on all machines, and restart them one by one")
-    elif 0 < machine_version < known:
-        text = f"the cluster has state machine version {machine_version}, and new features need {known}"
-        yield Finding("versions", "warning", text, "run `idunno upgrade`")
-
-
 def _certificates(one: Facts) -> Iterator[Finding]:
     for text, step in one.key_faults:
         yield Finding("certificates", "problem", text, step, one.node)
@@ -187,7 +175,7 @@ def of_links(links: Sequence[Link]) -> list[Finding]:
         Finding(
             "links",
             "problem",
-            f"{_names(sources)} cannot reach it at {address} over {protocol}: {why}",
+            f"{some_of(sources)} cannot reach it at {address} over {protocol}: {why}",
             f"allow {protocol} to port {address.rpartition(':')[2]} in all firewalls between them; "
             "if the address is wrong, set `advertise` in its node.toml",
             target,
@@ -205,8 +193,3 @@ def _ok(check: str, text: str) -> list[Finding]:
 
 def _gb(count: int) -> str:
     return f"{count / 1e9:.1f} GB"
-
-
-def _names(names: Sequence[str]) -> str:
-    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    return ", ".join(names[:NAMES_SHOWN]) + more

@@ -17,7 +17,6 @@ import msgspec
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.times import iso_time
-from idunno.base.version import VERSION
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.permissions import check_read
 from idunno.features.training.api import (
@@ -53,6 +52,8 @@ REASON_S: Final = 0.5
 """The timeout for a worker to report why its training is slow."""
 NO_TEXT: Final = 1 << 62
 """An offset beyond all that a script prints."""
+CONVERTERS: Final = 2
+"""Raise this when a converter makes other files, so that earlier results are not used again."""
 WAITS_FOR: Final = (
     "it waits for a machine that runs no other {}, with a worker that is not paused, and has a sandbox "
     "unless the owner is an admin"
@@ -99,6 +100,7 @@ class TrainingService:
             script=request.script,
             files=request.files,
             limit_s=request.limit_s,
+            keep_owner=request.keep_owner,
             submitted_ms=self._cluster.now_ms(),
         )
         try:
@@ -119,7 +121,7 @@ class TrainingService:
             (file.path, [block.block for block in namespace.version(file.name, file.version).blocks])
             for file in one.files
         )
-        return hashlib.sha256(msgspec.json.encode([VERSION, one.owner, one.model, one.script, files])).hexdigest()
+        return hashlib.sha256(msgspec.json.encode([CONVERTERS, one.owner, one.model, one.script, files])).hexdigest()
 
     def _has_result(self, earlier: Training, wanted: Training) -> bool:
         """Whether it has made the files of the conversion `wanted`, and they are still stored."""

@@ -38,6 +38,7 @@ class Training(msgspec.Struct, frozen=True, kw_only=True):
     files: list[FileVersion]
     limit_s: float
     submitted_ms: int
+    keep_owner: bool = False
     state: str = "waiting"
     node: NodeId | None = None
     boot: int = 0

@@ -185,7 +185,9 @@ class Trainer:
     async def _deploy(self, training: Training) -> int:
         """Returns the version once it is serving. It inherits the previous version's settings."""
         machine = self._cluster.machine
-        request = DeployModel(training.model, training.kind, training.made, request=training.training)
+        request = DeployModel(
+            training.model, training.kind, training.made, request=training.training, keep_owner=training.keep_owner
+        )
         if (old := machine.registry.find(training.model)) is not None:
             request = msgspec.structs.replace(
                 request,

@@ -9,6 +9,8 @@
 #         no version, including those of applications.
 # Rule 6: a rollout with a rule also replays a request that was rejected, because only the other
 #         version can tell a bad request from a bad version (features/canary/core/pairs.py).
+# Rule 7: a model that the application awaits is never called, not even as a shadow: the name may
+#         be another user's now.
 from __future__ import annotations
 
 import re
@@ -200,6 +202,14 @@ class Run:
                     self.plan.pairs.ended(request.version, None, is_mishap=True)
                 request.cancel()
 
+    def awaits(self, model: str) -> bool:
+        """By the application as it is now, since a request may take minutes."""
+        application = self.plan.application
+        return (
+            not application.trial
+            and model in self.applications.plans.get(application.name, self.plan).application.awaited
+        )
+
     def input_for(self, state: VariantState, source: Body | PackedRows) -> Body | PackedRows:
         """Each model of an application gets the parameters that it declares. In a rollout, each
         version gets all, as if it were called directly."""
@@ -292,7 +302,7 @@ class Run:
 
     def _is_ready(self, state: VariantState) -> bool:
         route = self.applications.route(state.variant.model, state.variant.version)
-        if route is None or route.state != "deployed":
+        if route is None or route.state != "deployed" or self.awaits(state.variant.model):
             return False
         fits = isinstance(self._input, Body) or self._input.digest == route.digest
         if not fits and state.variant.version and self.plan.pairs is not None:
@@ -399,7 +409,8 @@ class Run:
             self.plan.stats.failed += 1
             self._parent.failed(outcome)
         for shadow in self._shadows:
-            shadow.submit()
+            if not self.awaits(shadow.model):
+                shadow.submit()
 
 
 def _renumber_row(cause: str, indices: Sequence[int]) -> str:
@@ -446,6 +457,12 @@ class _StageRequest(InferenceRequest):
 
     def submit(self, max_age_s: int) -> None:
         applications = self._run.applications
+        if self._run.awaits(self.model) and applications.route(self.model, 0) is not None:
+            self.finished = True
+            self.failed(
+                NotFound(f"{self.model} was undeployed, and another user has taken the name: see `idunno status`")
+            )
+            return
         rollout = None if self.version or self._run.plan.application.trial else applications.rollout(self.model)
         route = applications.route(self.model, self.version) if max_age_s else None
         if rollout is not None:

@@ -279,7 +279,7 @@ class _Call:
             await self._link(model, has_container=False)
         if UPLOADED in found.labels and all(one.labels[MODEL] != model for one in self._all_versions()):
             with suppress(NotFound, Conflict):  # it is gone already, or others need it
-                await self._cluster.undeploy(model)
+                await self._cluster.undeploy(model, if_unused=True)
         return f"Successfully deleted model with name '{model}' and version '{version}'"
 
     async def get_all_models(self) -> Any:

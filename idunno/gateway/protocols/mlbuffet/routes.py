@@ -16,6 +16,7 @@ import msgspec
 from idunno.base.aliases import ONNX
 from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.base.ids import check_label
+from idunno.client.serving import removals
 from idunno.client.serving.descriptions import describe, description
 from idunno.features.dashboard.api import Metric
 from idunno.gateway.access.clients import UserClients, folder_of
@@ -196,8 +197,7 @@ class Inferrer:
         respond(request)
 
     async def delete(self, request: Request, name: str) -> None:
-        await self._undeploy(request, name)
-        request.respond(b"", kind=TEXT)
+        request.respond(b"", kind=TEXT, headers=await self._undeploy(request, name))
 
     async def train(self, request: Request, name: str) -> None:
         script, requirements, dataset = training_files(request)
@@ -215,12 +215,14 @@ class Inferrer:
             info = await cluster.deploy(model, folder / name)
         await self._wait_for_route(model, info.version)
 
-    async def _undeploy(self, request: Request, name: str) -> None:
+    async def _undeploy(self, request: Request, name: str) -> bytes:
+        """Returns a header that says what is deleted and what breaks."""
         if name not in self._service.backend.routes:  # a name without its extension is another model
             raise self._missing(name)
         async with self._clients.cluster(request) as cluster:
-            await cluster.undeploy(name)
+            removal = await cluster.undeploy(name)
         await self._wait_for_route(name, None)
+        return b"idunno-note: %b\r\n" % removals.in_words(removal).encode()
 
     async def _train(
         self, request: Request, model: str, script: tuple[str, bytes], requirements: bytes, data: Mapping[str, bytes]
@@ -349,8 +351,8 @@ def file_name(file: Field) -> str:
     return file.file_name.replace("\\", "/").rpartition("/")[2] or file.name
 
 
-def respond(request: Request, text: str = "", /, status: int = 200, **more: Any) -> None:
-    request.respond(_envelope(status, text, **more), status)
+def respond(request: Request, text: str = "", /, status: int = 200, headers: bytes = b"", **more: Any) -> None:
+    request.respond(_envelope(status, text, **more), status, headers=headers)
 
 
 def _envelope(status: int, text: str, /, **more: Any) -> bytes:

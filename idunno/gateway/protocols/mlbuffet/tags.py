@@ -101,8 +101,7 @@ class Tags(Inferrer):
                 "a single version cannot be deleted: POST /api/v1/models/TAG/default makes another one serve, "
                 "and the oldest ones are removed automatically"
             )
-        await self._undeploy(request, name)
-        respond(request, f"Tag {name} removed successfully")
+        respond(request, f"Tag {name} removed successfully", headers=await self._undeploy(request, name))
 
     async def versions(self, request: Request, name: str) -> None:
         model, versions = self._found(name), {}

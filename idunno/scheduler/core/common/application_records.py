@@ -38,6 +38,7 @@ def application_of(record: ApplicationRecord) -> Application:
         cache_s=record.cache_s,
         durable=record.durable,
         owner=record.owner,
+        awaited=[model for model, _ in record.awaited],
     )
 
 

@@ -46,6 +46,7 @@ class Assignment(msgspec.Struct, frozen=True):
     owner: str = ""
     is_untried: bool = False  # it replaces another version, and is ready nowhere: load it before reporting
     is_upstream: bool = False  # as in ModelRecord
+    is_reported: bool = False  # the log has this worker as ready, so it need not say so again
 
 
 class AskFiles(msgspec.Struct, frozen=True):

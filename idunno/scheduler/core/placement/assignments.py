@@ -21,7 +21,7 @@ import msgspec
 from blake3 import blake3
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.scheduler.core.common.messages import Assignment
 
 ASSIGNMENTS_BYTES_MAX: Final = 512 * 1024
@@ -138,7 +138,7 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
         record.version,
         record.runtime,
         list(record.files),
-        owner=record.owner,
+        owner=deployer_of(record),
         is_untried=is_untried,
         is_upstream=record.is_upstream,
     )
@@ -149,14 +149,15 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
     def entry(since_ms: int) -> _Entry:
         return _Entry(assignment, bare, size, bare_size, (record.model, record.version, since_ms))
 
-    ready = entry(0)
+    reported, bare_reported = (msgspec.structs.replace(one, is_reported=True) for one in (assignment, bare))
+    ready = _Entry(reported, bare_reported, size, bare_size, (record.model, record.version, 0))
     entries: dict[NodeId, _Entry] = {}
     for worker in record.workers:
         if worker.state == "assigned":
             # The worker must report, so each new assignment gets a mark of its own (`since_ms`).
             # That also holds for a worker that still has the model from before: if it was
             # unassigned and assigned again between two polls, it must report again.
-            entries[worker.node] = entry(worker.since_ms)
+            entries[worker.node] = entry(worker.since_ms or 1)
             if worker.node not in may_load:
                 mark = record.model, record.version, -1 - worker.since_ms
                 entries[worker.node] = _Entry(later, bare_later, size, bare_size, mark)

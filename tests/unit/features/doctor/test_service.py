@@ -48,6 +48,6 @@ async def test_a_datagram_that_is_lost_in_one_direction_a_dead_node_and_an_older
     answer = await handlers["a", CHECK.name](None)
     assert [(one.node, one.text) for one in faults(answer.findings)] == [
         ("dead", "no node reaches it at dead:7400: Connection refused"),
-        ("old", "it runs an older release, and was not checked"),
+        ("old", "it runs idunno 0.1.0, which has no checks"),
         ("a", "b cannot reach it at a:7400 over UDP: no datagram arrives"),
     ]

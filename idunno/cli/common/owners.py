@@ -1,0 +1,38 @@
+"""Options and confirmation for commands by which an admin may become the owner of a model."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from idunno.base.errors import Incompatible, NotFound
+from idunno.cli.common.running import agree, can_ask, note, work
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+
+KEEP_OWNER: Final[Callable[[Any], Any]] = click.option(
+    "--keep-owner", is_flag=True, help="As an admin, leave another user's model to its owner."
+)
+YES: Final[Callable[[Any], Any]] = click.option(
+    "--yes", is_flag=True, help="Do not ask before taking over another user's model."
+)
+
+
+def ask_before_taking(model: str) -> None:
+    """On a terminal, ask whether a new version may change the model's owner. Raises Exit."""
+
+    async def owner(cluster: Cluster) -> str:
+        from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
+
+        try:
+            stored = await cluster._call(STORED_MODEL, ByVersion(model))
+        except (NotFound, Incompatible):  # the model is new, or the node runs release 0.1.0
+            return ""
+        return stored.owner if stored.changes_owner else ""
+
+    if can_ask() and (name := work(owner)):
+        note(f"{model} belongs to {name}, who could no longer change it; --keep-owner leaves it to {name}")
+        agree(f"Become the owner of {model}?")

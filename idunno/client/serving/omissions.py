@@ -1,0 +1,58 @@
+"""What an exported cluster file cannot declare, as comments for its end."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from idunno.base.text import some_of
+from idunno.client.serving import cluster_file
+from idunno.client.serving.cluster_file import ClusterFile
+from idunno.features.streams.api import StreamInfo
+from idunno.scheduler.api.applications import Application, StoredModel
+
+RENUMBERED: Final = "Left out, because they name versions by number, and the fetched ones will be version 1:"
+BROKEN: Final = "Left out, because one of their models was undeployed:"
+OMITTED: Final = "Not in this file, so `idunno apply` does not restore it:"
+NEVER_EXPORTED: Final = "users, HTTP keys, stored files, retention rules and jobs: `idunno snapshot` keeps these"
+
+
+def commented(title: str, lines: Iterable[str]) -> str:
+    return "\n" + "".join(f"# {line}".rstrip() + "\n" for line in (title, *lines))
+
+
+def commented_tables(title: str, file: ClusterFile) -> str:
+    return commented(title, cluster_file.write(file).split("\n")[:-1]) if file.applications else ""
+
+
+def of_model(stored: StoredModel, rollout: Application | None, *, may_see_tracking: bool) -> Iterator[str]:
+    name, serving = stored.settings.model, stored.settings.version
+    tried = rollout.variants()[-1] if rollout is not None else None
+    if not stored.versions:
+        yield f"model {name}: its other versions, drift reference and description, of which this node does not tell"
+    if others := [str(one) for one in stored.versions if one not in (serving, tried and tried.version)]:
+        yield f"model {name}: the other versions, {some_of(others, 12)}"
+    if tried is not None:
+        what = "a shadow" if tried.shadow else f"a canary with {tried.weight} % of the requests"
+        yield f"model {name}: version {tried.version}, {what}, and its rule if it has one"
+    if stored.is_tracked and may_see_tracking:
+        yield f"model {name}: the kept predictions, labels and accuracy"
+    elif not may_see_tracking and (stored.is_tracked or not stored.versions):
+        yield f"model {name}: its tracking, which only {stored.owner} and admins can export"
+    if serving in stored.with_reference:
+        yield f"model {name}: its drift reference; give it again with `idunno drift {name} --reference FILE`"
+    if stored.has_description:
+        yield f"model {name}: its description"
+    if stored.unloaded_by:
+        yield f"model {name}: that {stored.unloaded_by} has unloaded it"
+
+
+def of_owners(owners: Mapping[str, str]) -> Iterator[str]:
+    """`owners`: by what they own."""
+    for owner in sorted(set(owners.values())):
+        owned = ", ".join(what for what, its in owners.items() if its == owner)
+        yield f"the owner {owner} of {owned}; what is new belongs to whoever applies the file"
+
+
+def of_streams(streams: Iterable[StreamInfo]) -> Iterator[str]:
+    return (f"stream {one.name}: that it is paused" for one in streams if one.state == "paused")

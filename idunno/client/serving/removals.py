@@ -1,0 +1,39 @@
+"""What an undeploy deletes and breaks, and how that is told."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from idunno.base.text import some_of
+from idunno.features.streams.api import StreamSpec
+from idunno.scheduler.api.applications import Removal, StoredModel
+
+
+def removal_of(stored: StoredModel, applications: Sequence[str] = (), streams: Iterable[StreamSpec] = ()) -> Removal:
+    """`applications`: those that name the model. `streams`: all."""
+    model = stored.settings.model
+    parts = {
+        "accuracy": stored.is_tracked,
+        "drift references": stored.with_reference,
+        "description": stored.has_description,
+    }
+    callers = [one.name for one in streams if one.model == model or one.model in applications]
+    return Removal(model, stored.versions, [part for part, has in parts.items() if has], list(applications), callers)
+
+
+def deleted_in_words(removal: Removal) -> str:
+    numbers = list(map(str, removal.versions))
+    versions = f"version{'s' * (len(numbers) > 1)} {some_of(numbers, 12)}" if numbers else "all versions"
+    return versions + (f", with its {' and '.join(removal.also_deleted)}" if removal.also_deleted else "")
+
+
+def users_in_words(removal: Removal) -> str:
+    """Empty if nothing uses the model."""
+    users = (("application", removal.applications), ("stream", removal.streams))
+    return " and ".join(f"the {kind}{'s' * (len(names) > 1)} {some_of(names)}" for kind, names in users if names)
+
+
+def in_words(removal: Removal) -> str:
+    """What has happened."""
+    users = users_in_words(removal)
+    return f"deleted from {removal.model}: {deleted_in_words(removal)}" + (users and f"; this breaks {users}")

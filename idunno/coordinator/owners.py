@@ -1,0 +1,79 @@
+"""What user names own, and which of them a new cluster must keep from being taken."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+from idunno.coordinator.api import Owned
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.schema.records import UserRecord, reserved_user
+from idunno.wire.calls import Role
+
+FILES_PER_TURN: Final = 5_000
+"""Files counted in one turn of the loop: a few ms."""
+_NOT_A_LOGIN: Final = re.compile(r"|[0-9a-f]{16}|.*@local")
+"""Nobody, a node, or the user of a node's own socket."""
+
+
+async def owned_by(machine: ClusterStateMachine, user: str) -> Owned:
+    files, after, more = 0, "", True
+    while more:
+        names, more = machine.namespace.names("", after, FILES_PER_TURN)
+        files += sum(machine.namespace.latest(name).owner == user for name in names)
+        after = names[-1] if more else ""
+        await asyncio.sleep(0)
+    return Owned(
+        [record.model for record in machine.registry.models() if record.owner == user],
+        [record.name for record in machine.applications.each() if record.owner == user],
+        files,
+        sum(job.client == user for job in machine.ledger.jobs()),
+    )
+
+
+def revoked_users(machine: ClusterStateMachine) -> list[UserRecord]:
+    return [user for user in machine.roster.users() if not user.fingerprint]
+
+
+def reserved_owners(machine: ClusterStateMachine) -> list[UserRecord]:
+    """A reservation for each name that owns something, and is not revoked. A backup from before
+    release 0.4.0 has no roles."""
+    reserved = []
+    for name in sorted(set(_owners(machine))):
+        user = machine.roster.user(name)
+        if user is None and not _NOT_A_LOGIN.fullmatch(name):
+            reserved.append(reserved_user(name, Role.USER.value, machine.now_ms))
+        elif user is not None and user.fingerprint:
+            reserved.append(reserved_user(name, user.role, user.since_ms))
+    return reserved
+
+
+def left_out_access(machine: ClusterStateMachine) -> dict[str, list[Any]]:
+    """The logins and HTTP keys that a new cluster with a new CA lacks, as in JSON. An owner that
+    the roster does not list counts as a login."""
+    roster = machine.roster
+    keys = [
+        {"user": key.user, "role": user.role, "requests_per_s": key.requests_per_s}
+        for key in roster.tokens()
+        if not key.revoked and (user := roster.user(key.user)) is not None
+    ]
+    with_key = {key["user"] for key in keys}
+    users = {user.name: user for user in reserved_owners(machine) if user.name not in with_key}
+    users |= {user.name: user for user in roster.users() if user.key}
+    return {
+        "logins_missing": [{"name": name, "role": user.role} for name, user in sorted(users.items())],
+        "keys_missing": keys,
+    }
+
+
+def _owners(machine: ClusterStateMachine) -> Iterator[str]:
+    """Each name that gives its holder a right, with repeats."""
+    yield from (record.owner for _, record in machine.namespace.each())
+    yield from (entry.owner for entry in machine.namespace.trash.entries.values())
+    yield from (rule.owner for rule in machine.namespace.retention.rules())
+    yield from (record.owner for record in machine.registry.all_versions())
+    yield from (job.client for job in machine.ledger.jobs())
+    for application in machine.applications.each():
+        yield from (application.owner, *(owner for _, owner in application.awaited))
