@@ -80,10 +80,11 @@ def _counts(found: Feedback) -> Iterator[str]:
         (found.unknown, f"with an unknown or expired {'key' if found.job else 'id'}{examples}"),
         (found.empty, "without a label"),
         (found.repeated, "replaced by a later row"),
-        (found.unanswered, "for which the model had no prediction"),
     ):
         if count:
             yield f"  skipped {render.counted(count, 'row')} {why}"
+    if found.unanswered:
+        yield f"  the model had no prediction for {render.counted(found.unanswered, 'more row')}, which counts against it"
 
 
 async def if_allowed(cluster: Cluster, model: str) -> Accuracy | None:
@@ -113,7 +114,10 @@ def lines(accuracy: Accuracy | None) -> Iterator[str]:
 
 
 def _score(day: AccuracyDay, is_regression: bool) -> str:
-    return f"MAE {day.mae:.5g}, RMSE {day.rmse:.5g}" if is_regression else f"{day.accuracy:.2%} correct"
+    if not is_regression:
+        return f"{day.accuracy:.2%} correct"
+    errors = f"MAE {day.mae:.5g}, RMSE {day.rmse:.5g}" if day.rows else "no error to measure"
+    return errors + (f"; {day.unanswered:,} more had no prediction" if day.unanswered else "")
 
 
 COMMANDS = (track, feedback)

@@ -22,15 +22,15 @@ from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import JudgeRollout, Promote
+from idunno.coordinator.state_machine.schema.records import deployer_of
 from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.registry_state import Decision, Rollout
-from idunno.features.accuracy.api import ACCURACY
+from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.api import CANARY, CanaryCheck, CanaryReport, FoundCanary, GetCanary
 from idunno.features.canary.core import evidence, rules
 from idunno.features.canary.core.evidence import Evidence
 from idunno.features.canary.core.pairs import Sample, merged
 from idunno.features.canary.core.verdict import PROMOTED, UNDECIDED, verdict
-from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Actor, Call, Method, Peers, Registrar, Role, left_s
 
 log = logging.getLogger("idunno.node")
@@ -141,10 +141,16 @@ class CanaryService:
 
     async def _with_labels(self, known: Evidence, model: str, canary: int, stable: int) -> Evidence:
         try:
-            accuracy = await self._peers.to(self._me).call(ACCURACY, ByModel(model), timeout_s=READ_S)
+            accuracy = await self._peers.to(self._me).call(
+                ACCURACY, GetAccuracy(model, all_days=True), timeout_s=READ_S
+            )
         except IdunnoError as error:  # errors and latency can still roll it back
             return replace(known, missing=f"its accuracy cannot be read ({error.code})")
-        return replace(known, losses=evidence.losses_of(accuracy, canary, stable), missing="")
+        losses, unanswered = (
+            evidence.losses_of(accuracy, canary, stable),
+            evidence.unanswered_of(accuracy, canary, stable),
+        )
+        return replace(known, losses=losses, unanswered=unanswered, missing="")
 
     async def _gather(self, model: str, version: int) -> tuple[list[Sample], list[str]]:
         """The samples of the present nodes, and the names of those that sent none."""
@@ -180,9 +186,10 @@ def _decided(decision: Decision) -> CanaryReport:
 def _report(machine: ClusterStateMachine, model: str, rollout: Rollout, known: Evidence, now_ms: int) -> CanaryReport:
     record, rule = machine.registry.version(model, rollout.version), rules.decode(rollout.rule)
     assert record is not None, "the version of a rollout is kept"
+    deployer = deployer_of(record)
     try:  # the leader acts for the user who deployed the canary, perhaps days ago
-        permissions.check(Promote(model, 100), permissions.present_actor(machine.roster, record.owner), machine)
+        permissions.check(Promote(model, 100), permissions.present_actor(machine.roster, deployer), machine)
     except PermissionDenied:
-        known = replace(known, missing=f"{record.owner} deployed it, and may no longer promote it: decide by hand")
+        known = replace(known, missing=f"{deployer} deployed it, and may no longer promote it: decide by hand")
     found = verdict(rule, known, record.state, now_ms)
     return CanaryReport(model, rollout.version, machine.registry.get(model).version, rule, *found)

@@ -2,6 +2,8 @@
 #
 # Rule 1: of rows with the same id or key, the last one with a label counts.
 # Rule 2: a label is never given to a row by a guess.
+# Rule 3: a labelled row without a prediction is stored too. Otherwise a version would look better
+#         for each hard row on which it returns null.
 from __future__ import annotations
 
 import re
@@ -13,10 +15,11 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.accuracy.api import SCORES_MAX, Feedback, Tracking
+from idunno.features.accuracy.api import REGRESSION, SCORES_MAX, Feedback, Score, Tracking
 from idunno.features.accuracy.client import compare, tables
 from idunno.features.accuracy.core.segments import Entry, Segment
 from idunno.features.accuracy.core.sheets import JOB_ROWS, Errors
+from idunno.inputs.common.cells import is_missing
 from idunno.models import results
 from idunno.models.results import Block
 
@@ -53,11 +56,16 @@ class Matches(Generic[K]):
         self.unanswered = self.expired = 0
         self.matched: dict[Sheet, int] = {}
         self._rows: dict[tuple[int, bool], _Rows] = {}
+        self._unanswered: dict[Sheet, Errors] = {}  # each as a mistake
 
     def add(self, version: int, is_shadow: bool, sheet: Sheet, key: int, output: Any, label: Any) -> None:
         value = compare.predicted(output, self.tracking, self.classes[version])
+        if value is None and is_missing(label) and label not in self.classes[version]:
+            self.empty += not is_shadow
+            return
         if value is None:
             self.unanswered += not is_shadow
+            self._unanswered.setdefault(sheet, {}).setdefault(version, {})[key] = 1.0
             return
         if (rows := self._rows.get((version, is_shadow))) is None:
             rows = self._rows[version, is_shadow] = _Rows()
@@ -82,6 +90,22 @@ class Matches(Generic[K]):
                     self.matched[sheet] = self.matched.get(sheet, 0) + (not is_shadow)
             self.empty += 0 if is_shadow else errors.count(None)
         return found
+
+    def scores(self, model: str, job: str, new_classes: bool) -> list[tuple[Sheet, Score]]:
+        """The calls that store the labels. Raises InvalidArgument."""
+        errors, unanswered = self.errors(new_classes), self._unanswered
+        if self.tracking.task != REGRESSION:  # no class is a wrong class, but no number has no error
+            for sheet, by_version in unanswered.items():
+                for version, rows in by_version.items():
+                    errors.setdefault(sheet, {}).setdefault(version, {}).update(rows)
+            unanswered = {}
+        calls: list[tuple[Sheet, Errors, Errors]]
+        calls = [(sheet, some, {}) for sheet, rows in errors.items() for some in in_calls(rows)]
+        calls += [(sheet, {}, some) for sheet, rows in unanswered.items() for some in in_calls(rows)]
+        return [
+            (sheet, Score(model, some, "" if job else str(sheet), job, {at: list(rows) for at, rows in none.items()}))
+            for sheet, some, none in calls
+        ]
 
     def expire(self, sheet: Sheet) -> None:
         self.expired += self.matched.pop(sheet, 0)
@@ -113,8 +137,8 @@ class RequestMatches(Matches[tuple[str, int]]):
             if not is_shadow:
                 taken[number] = self._take(request, len(outputs))
             for row, label in taken.get(number, {}).items():
-                if row < len(outputs):
-                    self.add(version, is_shadow, name, segment.row_key(number, row), outputs[row], label)
+                output = outputs[row] if row < len(outputs) else None  # a shadow may return fewer
+                self.add(version, is_shadow, name, segment.row_key(number, row), output, label)
 
     def _take(self, request: str, rows: int) -> dict[int, Any]:
         wanted = self.wanted

@@ -17,14 +17,14 @@ from idunno.client.jobs.control import FINISHED, HasId, id_of
 from idunno.client.jobs.result_parts import blocks_of
 from idunno.client.jobs.results import JobResults
 from idunno.features.accuracy import api
-from idunno.features.accuracy.api import Accuracy, Feedback, GetSegment, ListSegments, Score, Segments, Track, Tracking
+from idunno.features.accuracy.api import Accuracy, Feedback, GetSegment, ListSegments, Segments, Track, Tracking
 from idunno.features.accuracy.client import tables
-from idunno.features.accuracy.client.matching import JobMatches, Matches, RequestMatches, in_calls
+from idunno.features.accuracy.client.matching import JobMatches, Matches, RequestMatches
 from idunno.features.accuracy.client.tables import Columns
 from idunno.features.accuracy.core.segments import entries_of, locate
 from idunno.models import options
 from idunno.models.columns import listed
-from idunno.scheduler.api.calls import JOBS, OUTPUTS, ByModel, JobRequest, ListJobs, Outputs
+from idunno.scheduler.api.calls import JOBS, OUTPUTS, JobRequest, ListJobs, Outputs
 from idunno.wire.attempts import Attempts, may_pass
 
 REQUEST_COLUMNS: Final = ("request", "request_id", "x-request-id")
@@ -69,7 +69,7 @@ class Labels(JobResults):
 
         >>> [(day.day, day.accuracy) for day in (await cluster.accuracy("digits")).days]
         """
-        return await self._call(api.ACCURACY, ByModel(model))
+        return await self._call(api.ACCURACY, api.GetAccuracy(model, all_days=True))
 
     async def feedback(
         self,
@@ -101,11 +101,9 @@ class Labels(JobResults):
             (job, matches), note = await self._match_job(model, kept.tracking, columns, column, keys, job, deadline), ""
         else:
             job, (matches, note) = "", await self._match_requests(model, kept, columns, column, request, deadline)
-        for sheet, errors in (await to_thread(matches.errors, new_classes)).items():
-            for some in in_calls(errors):
-                score = Score(model, some, "" if job else str(sheet), job)
-                if (await self._call(api.SCORE, score, deadline)).expired:
-                    matches.expire(sheet)
+        for sheet, score in await to_thread(matches.scores, model, job, new_classes):
+            if (await self._call(api.SCORE, score, deadline)).expired:
+                matches.expire(sheet)
         return matches.feedback(model, job, note)
 
     async def _match_requests(

@@ -36,6 +36,7 @@ class Sums(msgspec.Struct, frozen=True, array_like=True):
     correct: int
     absolute: float
     squared: float
+    unanswered: int = 0  # as in AccuracyDay
 
 
 class SheetSums(msgspec.Struct, frozen=True):
@@ -46,6 +47,7 @@ class SheetSums(msgspec.Struct, frozen=True):
 
 class Sheet(SheetSums, frozen=True):
     errors: Errors
+    unanswered: dict[int, list[int]] = {}  # as in Score
 
 
 class Expired(msgspec.Struct, frozen=True):
@@ -84,19 +86,30 @@ def time_of(name: str) -> int:
     return int(name.rpartition("/")[2].partition("-")[0])
 
 
-def with_errors(content: bytes, errors: Errors, at_ms: int) -> bytes:
-    """The sheet with these errors in place of earlier ones. Raises InvalidArgument."""
-    merged = msgspec.msgpack.decode(content, type=Sheet).errors if content else {}
+def with_errors(content: bytes, errors: Errors, at_ms: int, unanswered: Mapping[int, list[int]] | None = None) -> bytes:
+    """The sheet with these errors, and these rows without one, in place of what it had for the
+    rows. Raises InvalidArgument."""
+    old = msgspec.msgpack.decode(content, type=Sheet) if content else Sheet([], {})
+    merged, without = old.errors, {version: set(rows) for version, rows in old.unanswered.items()}
+    for version, keys in (unanswered or {}).items():
+        without.setdefault(version, set()).update(keys)
+        merged[version] = {key: error for key, error in merged.get(version, {}).items() if key not in without[version]}
     for version, rows in errors.items():
         if not all(0 <= error <= ERROR_MAX for error in rows.values()):
             raise InvalidArgument(f"an error is not a number from 0 to {ERROR_MAX:g}: check the labels")
         merged.setdefault(version, {}).update(rows)
-    sums = [_sums(at_ms // DAY_MS, version, list(rows.values())) for version, rows in merged.items() if rows]
-    return msgspec.msgpack.encode(Sheet(sums, merged))
+    left = {version: sorted(keys - merged[version].keys()) for version, keys in without.items()}
+    sums = [
+        _sums(at_ms // DAY_MS, version, list(rows.values()), len(left.get(version, ())))
+        for version, rows in merged.items()
+        if rows or left.get(version)
+    ]
+    return msgspec.msgpack.encode(Sheet(sums, merged, left))
 
 
-def _sums(day: int, version: int, errors: list[float]) -> Sums:
-    return Sums(day, version, len(errors), errors.count(0), math.fsum(errors), math.fsum(one * one for one in errors))
+def _sums(day: int, version: int, errors: list[float], unanswered: int) -> Sums:
+    squared = math.fsum(one * one for one in errors)
+    return Sums(day, version, len(errors), errors.count(0), math.fsum(errors), squared, unanswered)
 
 
 def added(sums: Iterable[Sums]) -> list[Sums]:
@@ -111,6 +124,7 @@ def added(sums: Iterable[Sums]) -> list[Sums]:
             sum(one.correct for one in group),
             math.fsum(one.absolute for one in group),
             math.fsum(one.squared for one in group),
+            sum(one.unanswered for one in group),
         )
         for key, group in sorted(groups.items(), reverse=True)
     ]

@@ -9,6 +9,7 @@ import logging
 import random
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import chain
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -135,8 +136,12 @@ class AccuracyService:
         await self._store.change_state(model, change)
         return Empty()
 
-    async def _accuracy(self, call: Call[ByModel]) -> Accuracy:
-        return await self.report(await self._check(call))
+    async def _accuracy(self, call: Call[api.GetAccuracy]) -> Accuracy:
+        report = await self.report(await self._check(call))
+        if call.request.all_days:
+            return report
+        days, online = ([day for day in some if day.rows] for some in (report.days, report.online))
+        return replace(report, days=days, online=online)
 
     async def _metrics(self, call: Call[Empty]) -> Metrics:
         records = filter(None, map(self._coordinator.machine.registry.find, self._store.models()))
@@ -178,18 +183,23 @@ class AccuracyService:
 
     async def _score(self, call: Call[api.Score]) -> Scored:
         (model, state), request, machine = await self._tracked(call), call.request, self._coordinator.machine
+        # Older nodes would fail on a day that has only such rows.
+        unanswered = request.unanswered if machine.roster.machine_version >= 7 else {}
         if request.job:
             job = machine.ledger.find(request.job)
             if job is None or job.model != model:
                 raise NotFound(f"model {model} has no job {request.job[:80]}: see `idunno jobs`")
-            part = min((min(rows, default=0) for rows in request.errors.values()), default=0) // JOB_ROWS
+            keys = chain(*request.errors.values(), *request.unanswered.values())
+            part = min(keys, default=0) // JOB_ROWS
             source, sheet = JOBS, f"{job.submitted_ms}-{job.job}-{part}"
         elif machine.namespace.find(folder(model, state, PREDICTIONS) + request.segment) is not None:
             source, sheet = REQUESTS, request.segment
         else:
             return Scored(expired=True)
         is_open = sheets.time_of(sheet) > self._closed_ms(state, source)
-        return Scored(expired=not (is_open and await self._store.score(model, state, source, sheet, request.errors)))
+        return Scored(
+            expired=not (is_open and await self._store.score(model, state, source, sheet, request.errors, unanswered))
+        )
 
     # -- expiry ------------------------------------------------------------------------------------
 
@@ -236,7 +246,15 @@ def _may_see(actor: Actor, owner: str) -> bool:
 
 def _days(sums: Iterable[Sums]) -> list[AccuracyDay]:
     return [
-        AccuracyDay(iso_time(one.day * DAY_MS)[:10], one.version, one.rows, one.correct, one.absolute, one.squared)
+        AccuracyDay(
+            iso_time(one.day * DAY_MS)[:10],
+            one.version,
+            one.rows,
+            one.correct,
+            one.absolute,
+            one.squared,
+            one.unanswered,
+        )
         for one in sheets.added(sums)
     ]
 
@@ -249,6 +267,7 @@ def _metrics(reports: Iterable[Accuracy]) -> Iterator[Metric]:
         shown += [(report, one) for one in report.days if one.day in days]
     for name, task, field, help_ in (
         ("labelled_rows", "", "rows", "Predictions of the day that have a label."),
+        ("unanswered_rows", api.REGRESSION, "unanswered", "Labelled rows of the day that have no prediction."),
         ("accuracy", api.CLASSIFICATION, "accuracy", "Share of the labelled predictions that are correct."),
         ("mean_absolute_error", api.REGRESSION, "mae", "MAE of the labelled predictions."),
         ("root_mean_squared_error", api.REGRESSION, "rmse", "RMSE of the labelled predictions."),

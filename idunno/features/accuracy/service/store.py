@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -91,7 +91,15 @@ class Store:
 
         return _state_of(await self._change(tracking_name(model), changed))
 
-    async def score(self, model: str, state: State, source: str, sheet: str, errors: Errors) -> bool:
+    async def score(
+        self,
+        model: str,
+        state: State,
+        source: str,
+        sheet: str,
+        errors: Errors,
+        unanswered: Mapping[int, list[int]] | None = None,
+    ) -> bool:
         """Returns False if the sheet is closed."""
 
         def is_open(now: State | None) -> bool:
@@ -101,7 +109,7 @@ class Store:
             return False
         await self._change(
             folder(model, state, source) + sheet,
-            lambda content: self._offload(partial(sheets.with_errors, content, errors, time_of(sheet))),
+            lambda content: self._offload(partial(sheets.with_errors, content, errors, time_of(sheet), unanswered)),
         )
         return is_open(await self.state(model))
 

@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.latency import Timing, merge, percentile_s, timing_of
-from idunno.features.accuracy.api import CLASSIFICATION, Accuracy
+from idunno.features.accuracy.api import CLASSIFICATION, Accuracy, AccuracyDay
 from idunno.features.canary.api import CanaryRule
 from idunno.features.canary.core.pairs import Sample
 from idunno.features.canary.core.sequential import Bets
@@ -35,6 +35,7 @@ class Losses(msgspec.Struct, frozen=True, array_like=True):
     stable: float = 0.0
     canary_variance: float = 0.0  # of these means
     stable_variance: float = 0.0
+    row_variance: float = 0.0  # of a single row's error
 
 
 class Evidence(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -52,6 +53,7 @@ class Evidence(msgspec.Struct, frozen=True, omit_defaults=True):
     slowdown: float | None = None  # the rule's limit for `latency`
     losses: Losses | None = None  # None: they were not read yet
     missing: str = ""  # what the last round could not read
+    unanswered: Losses | None = None  # the shares of labelled rows without a prediction; None: there are none
 
 
 def encode(evidence: Evidence) -> bytes:
@@ -115,4 +117,17 @@ def losses_of(accuracy: Accuracy, canary: int, stable: int) -> Losses:
         )
     # A small sample misses the rare large errors, so both get the larger variance.
     variance = max(variances)
-    return Losses(accuracy.task, rows[0], rows[1], means[0], means[1], variance * scales[0], variance * scales[1])
+    return Losses(
+        accuracy.task, rows[0], rows[1], means[0], means[1], variance * scales[0], variance * scales[1], variance
+    )
+
+
+def unanswered_of(accuracy: Accuracy, canary: int, stable: int) -> Losses | None:
+    """As if it were the task to return a number, and each row without one a mistake."""
+    if not any(day.unanswered for day in accuracy.online):
+        return None
+    days = [
+        AccuracyDay(day.day, day.version, day.rows + day.unanswered, day.rows, day.unanswered, day.unanswered)
+        for day in accuracy.online
+    ]
+    return losses_of(Accuracy(accuracy.model, CLASSIFICATION, online=days), canary, stable)

@@ -3,6 +3,8 @@
 # Rule 1: one failed check rolls back. A promotion needs all checks passed, a canary that is ready,
 #         and a last round with nothing missing.
 # Rule 2: a reason has no numbers about accuracy, because everybody may read it.
+# Rule 3: a canary gains nothing by failing, or returning null, on hard rows. It passes only if it
+#         would even if the extra rows that it leaves out were the hardest.
 from __future__ import annotations
 
 import math
@@ -11,7 +13,7 @@ from typing import Final, NamedTuple
 from idunno.base.latency import percentile_s
 from idunno.features.accuracy.api import CLASSIFICATION
 from idunno.features.canary.api import CanaryCheck, CanaryRule
-from idunno.features.canary.core.evidence import PERMILLE, Evidence
+from idunno.features.canary.core.evidence import PERMILLE, Evidence, Losses
 from idunno.features.canary.core.rules import duration
 from idunno.features.canary.core.sequential import FAILED, OPEN, PASSED, compare
 
@@ -31,7 +33,7 @@ def verdict(rule: CanaryRule, evidence: Evidence, version_state: str, now_ms: in
     """`version_state`: that of the canary's record."""
     checks = [_errors(evidence)]
     checks += [_latency(evidence)] if rule.latency is not None else []
-    checks += [_accuracy(evidence, rule.accuracy)] if rule.accuracy is not None else []
+    checks += [_accuracy(evidence, rule.accuracy, rule.errors)] if rule.accuracy is not None else []
     checks += [_time(evidence, rule.time_s, now_ms)]
     if faults := [FAULTS[check.name] for check in checks if check.result == FAILED]:
         return Verdict(ROLLED_BACK, f"{' and '.join(faults)} than the rule allows", checks)
@@ -72,8 +74,15 @@ def _latency(evidence: Evidence) -> CanaryCheck:
     return CanaryCheck("latency", evidence.latency.result, text, count, canary, stable)
 
 
-def _accuracy(evidence: Evidence, limit: float) -> CanaryCheck:
-    losses = evidence.losses
+def _accuracy(evidence: Evidence, limit: float, errors_limit: float) -> CanaryCheck:
+    losses, nulls = evidence.losses, evidence.unanswered or Losses()
+    more_nulls = nulls.canary - nulls.stable
+    if _compare(evidence, nulls, more_nulls - errors_limit, nulls.canary_variance + nulls.stable_variance) == FAILED:
+        text = (
+            f"no prediction for {nulls.canary * 100:.1f} % of {nulls.rows:,} labelled rows, "
+            f"the stable version for {nulls.stable * 100:.1f} % of {nulls.stable_rows:,}"
+        )
+        return CanaryCheck("accuracy", FAILED, text, nulls.rows)
     if losses is not None and not losses.task:
         return CanaryCheck("accuracy", OPEN, "the model keeps no predictions: see `idunno track --help`")
     if losses is None or not losses.rows:
@@ -88,13 +97,29 @@ def _accuracy(evidence: Evidence, limit: float) -> CanaryCheck:
         variance = losses.canary_variance + (1 + limit) ** 2 * losses.stable_variance
         new, old = f"MAE {canary:.4g}", f"{stable:.4g}"
     text = f"{new} of {losses.rows:,} labelled rows, the stable version {old} of {losses.stable_rows:,}"
-    # The rows of a request all go to one version, and may be all alike.
-    share = min(1.0, evidence.requests / losses.rows)
-    rows = share * min(losses.rows, losses.stable_rows)
-    result = compare(excess, variance / share, rows) if rows >= LABELS_MIN else OPEN
-    if result == OPEN and share < 0.5:
+    result = _compare(evidence, losses, excess, variance)
+    left_out = more_nulls + (evidence.canary_failed - evidence.stable_failed) / max(1, evidence.pairs)
+    if result == PASSED and _compare(evidence, losses, excess + _gain(losses, left_out), variance) != PASSED:
+        result = OPEN
+        text += f"; but it has no prediction for {left_out * 100:.2g} % more of the rows, which may be the hardest"
+    elif result == OPEN and evidence.requests < losses.rows / 2:
         text += f"; its rows count only as {evidence.requests:,}, one for each request"
     return CanaryCheck("accuracy", result, text, losses.rows, canary, stable)
+
+
+def _compare(evidence: Evidence, losses: Losses, excess: float, variance: float) -> str:
+    # The rows of a request all go to one version, and may be all alike.
+    share = min(1.0, evidence.requests / max(1, losses.rows))
+    rows = share * min(losses.rows, losses.stable_rows)
+    return compare(excess, variance / share, rows) if rows >= LABELS_MIN else OPEN
+
+
+def _gain(losses: Losses, left_out: float) -> float:
+    """The most by which a mean error can fall when this share of the rows is left out."""
+    share = min(max(left_out, 0.0), 0.99)
+    if losses.task == CLASSIFICATION:
+        return share * (1 - losses.canary)
+    return math.sqrt(losses.row_variance * share / (1 - share))  # by the Cauchy-Schwarz inequality
 
 
 def _time(evidence: Evidence, time_s: float, now_ms: int) -> CanaryCheck:

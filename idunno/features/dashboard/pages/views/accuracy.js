@@ -3,10 +3,10 @@ import { html } from '../dom.js'
 import { Command, count, many } from '../ui.js'
 
 const DAYS_SHOWN = 14
-const rounded = x => Number(x.toPrecision(4))
+const rounded = x => x === null ? '–' : Number(x.toPrecision(4))
 const SCORES = {
   classification: [['Correct', day => `${(100 * day.accuracy).toFixed(1)} %`]],
-  regression: [['MAE', day => rounded(day.mae)], ['RMSE', day => rounded(day.rmse)]],
+  regression: [['MAE', day => rounded(day.mae)], ['RMSE', day => rounded(day.rmse)], ['No prediction', day => count(day.unanswered)]],
 }
 
 export function Accuracy({ model, task, days, tracking }) {
