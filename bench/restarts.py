@@ -4,6 +4,7 @@
 
 tasks      after a job of 50,000 tasks
 requests   after 49,000 durable requests, which is nearly as many as a cluster keeps
+models     with 500, 1,000 and 2,000 small models, stopped cleanly, and until the node is idle again
 
 The cluster has one node, so that no other can answer for it. It is killed once at nine tenths of
 the work and once at the end, and then stopped cleanly. The CPU time is that of the node, its
@@ -22,6 +23,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from idle_models import save
 from job_clusters import cluster_of, run
 from jobs import DIGITS, cpu_s, digits
 
@@ -101,5 +103,21 @@ def requests(port: int) -> None:
     measure(port, REQUESTS, "durable requests", work)
 
 
+def models(port: int) -> None:
+    def is_idle() -> bool:
+        before_s = cpu_s(directory)
+        time.sleep(2)
+        return cpu_s(directory) - before_s < 0.15
+
+    with cluster_of(1, port) as (cluster, directory):
+        cluster.deploy("digits", DIGITS)
+        for numbers in (range(1, 500), range(500, 1_000), range(1_000, 2_000)):
+            for number in numbers:
+                cluster.deploy(f"m{number}", save("onnx", number, directory.parent))
+            restart(directory, port + 1, signal.SIGTERM, f"{numbers.stop:,} models")
+            wait_until(is_idle)
+            print(f"  idle after {cpu_s(directory):.1f} CPU s; {cluster.status().models}", flush=True)
+
+
 if __name__ == "__main__":
-    run(__doc__, [tasks, requests])
+    run(__doc__, [tasks, requests, models])

@@ -9,6 +9,7 @@ from typing import Final
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, Unavailable
+from idunno.base.ids import Index
 from idunno.consensus.core.config import RaftConfig
 from idunno.consensus.core.log_claims import Run
 from idunno.consensus.driver import RaftDriver
@@ -23,7 +24,7 @@ from idunno.coordinator.leader.voter_changes import Elector
 from idunno.coordinator.machine_snapshots import Keeper
 from idunno.coordinator.service import CoordinatorService
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.effects import ApplicationChanged
+from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, Effect, ModelChanged
 from idunno.features.accuracy.service.service import AccuracyService
 from idunno.features.batches.service import BatchService
 from idunno.features.canary.service import CanaryService
@@ -63,7 +64,7 @@ from idunno.sandbox.host.memory_guard import reserve_of
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.handlers.conversions import ResultConverter
 from idunno.scheduler.service import SchedulerService
-from idunno.scheduler.state.on_call import models_on_call
+from idunno.scheduler.state.on_call import ModelsOnCall
 from idunno.sdfs.client.file_client import FileClient
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.node.block_transfer import DataNode
@@ -255,7 +256,7 @@ class Parts:
             rng=rng,
             mismatched=platform.channels.mismatched,
             may_end=platform.channels.may_end,
-            on_call=lambda: models_on_call(self.machine),
+            on_call=lambda: ModelsOnCall(self.machine),
             config=WorkerConfig(
                 slots=self._cores.slots,
                 threads=self._cores.threads,
@@ -274,7 +275,12 @@ class Parts:
             code=self.user_code.of_models,
             prepare_replay=replays.prepare,
         )
-        applier.subscribe(lambda index, effect: self.agent.on_call_changed(), ApplicationChanged)
+
+        def follow_on_call(index: Index, effect: Effect) -> None:
+            if not isinstance(effect, ModelChanged) or effect.model in ModelsOnCall(self.machine):
+                self.agent.on_call_changed()
+
+        applier.subscribe(follow_on_call, ApplicationChanged, ModelChanged)
         ModelSetups(config.name, self.machine, self.peers, self.server, self.agent.progress)
         self.requests: DurableRequests | None = None
         self.batches: BatchService | None = None

@@ -15,6 +15,8 @@
 #         them.
 # Rule 6: an open poll that offers no slots is cancelled when one becomes free. Leases that are lost
 #         with its response are returned by rule 2.
+# Rule 7: a poll lists all models, and so may its response. When thousands change one after another,
+#         as at a restart, such polls are spaced out, or the time would grow with their square.
 from __future__ import annotations
 
 import asyncio
@@ -22,7 +24,7 @@ import logging
 import math
 import random
 from collections import deque
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Callable, Container, Sequence
 from itertools import takewhile
 from typing import Final, Protocol, TypeVar
 
@@ -96,6 +98,10 @@ short, however many attempts failed during the election."""
 FILE_LISTS_MAX: Final = 4
 """Concurrent requests for a model's file list: a response may be 1 MiB, and the scheduler has many
 workers."""
+REPORTS_MAX: Final = 64
+"""Concurrent reports of models: a connection takes only 1,024 calls, and tasks need it too."""
+SPACING_S: Final = 0.01
+"""The least time between two polls about changed models, for each full hundred of models."""
 TEMPORARY: Final = "tmp"
 UNLIMITED: Final = 1 << 62
 """The memory limit in bytes when none is configured."""
@@ -146,7 +152,7 @@ class Agent:
         code: ModelCode | None = None,
         mismatched: Callable[[], list[str]] = list,
         may_end: Callable[[tuple[str, int]], bool] = lambda key: True,
-        on_call: Callable[[], Set[str]] = frozenset,
+        on_call: Callable[[], Container[str]] = frozenset,
         prepare_replay: PrepareReplay | None = None,
     ) -> None:
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
@@ -180,6 +186,8 @@ class Agent:
         self._unloader = Unloader(self._hosts, self._loader, self._warm_runners, may_end)
         self._demand = DemandSender(lambda demands: self._call(DEMAND, Demands(me, demands), timeout_s=DEMAND_S))
         self._file_lists = asyncio.Semaphore(FILE_LISTS_MAX)
+        self._reporting = asyncio.Semaphore(REPORTS_MAX)
+        self._models_changed, self._spaced_until_s = False, 0.0
         self._running: dict[tuple[str, int], RunningTask] = {}
         self._history: deque[TaskTimes] = deque(maxlen=TASKS_KEPT)
         self._prefetch = TaskPrefetch(self._config.slots)
@@ -252,7 +260,7 @@ class Agent:
 
     def on_call_changed(self) -> None:
         """`on_call` may name other models now."""
-        self._loader.idle_changed.set()
+        self._unloader.on_call_changed()
 
     async def wake(self, model: str, version: int, timeout_s: float = ROOM_S) -> None:
         """Load the model if it is asleep, for online requests. Raises NotReady."""
@@ -298,6 +306,7 @@ class Agent:
         tries = 0
         while True:
             try:
+                await self._space_out()
                 response = await self._poll()
                 if response is not None:
                     self._apply(response)
@@ -307,6 +316,13 @@ class Agent:
                 tries += 1
                 continue
             tries = 0
+
+    async def _space_out(self) -> None:
+        if self._models_changed:
+            clock = asyncio.get_running_loop().time
+            if clock() < self._spaced_until_s:
+                await asyncio.sleep(self._spaced_until_s - clock())
+            self._models_changed, self._spaced_until_s = False, clock() + len(self._hosts) // 100 * SPACING_S
 
     @property
     def _accepts_tasks(self) -> bool:
@@ -387,7 +403,7 @@ class Agent:
         if response.term > self._term:
             self._term, self._assignments_mark = Term(response.term), 0
         if response.assignments is not None:
-            self._assignments_mark = response.assignments_mark
+            self._assignments_mark, self._models_changed = response.assignments_mark, True
             self._assign(response.assignments)
         self._keeper.keep(response.keep)
         for held in response.drop:
@@ -455,7 +471,8 @@ class Agent:
                 if assignment.load:
                     existing.allow_load(must_test_load=assignment.is_untried)
                 # The scheduler may have missed the report, or assigned the model again.
-                self._report(existing)
+                if not (assignment.is_reported and existing.is_serving):
+                    self._report(existing)
 
     def _add_host(self, assignment: Assignment) -> None:
         host = ModelHost(
@@ -484,6 +501,7 @@ class Agent:
 
     def _on_host_change(self, host: ModelHost) -> None:
         if self._hosts.get(host.key) is host:
+            self._models_changed = True
             self._poll_again.set()
             self._report(host)
 
@@ -516,7 +534,8 @@ class Agent:
         model, version = host.key
         report = WorkerReport(self._me, model, version, error, host.displaced_ms, host.error_is_final, host.replay)
         try:
-            await self.call_with_retries(WORKER_REPORT, report)
+            async with self._reporting:
+                await self.call_with_retries(WORKER_REPORT, report)
         except IdunnoError as refusal:
             log.info("model report rejected", extra={"model": model, "error": str(refusal)})
             return

@@ -10,6 +10,7 @@
 #         kept.
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from idunno.base.aliases import aliases_of, hidden_by
@@ -46,17 +47,23 @@ def check_aliases(command: c.Command, actor: Actor, machine: ClusterStateMachine
             raise Conflict(f"{text}, and would get requests for {name}: choose another name, or remove it")
 
 
-def clashes(machine: ClusterStateMachine) -> list[tuple[str, str]]:
-    """Each alias that would get the requests for a name of another owner, with that name."""
-    owners = {one.model: one.owner for one in machine.registry.models()}
-    owners |= {one.name: one.owner for one in machine.applications.each()}
-    return [
-        (alias, name)
-        for name, owner in owners.items()
-        for alias in aliases_of(name)
-        if owners.get(alias, owner) != owner and not _is_admin(owners[alias], machine)
-        if all(kept.owner != owners[alias] for kept in machine.registry.versions(name))
-    ]
+def clashes(machine: ClusterStateMachine, names: Iterable[str] | None = None) -> list[tuple[str, str]]:
+    """Each alias that would get the requests for a name of another owner, with that name. `names`:
+    only the pairs that have one of these."""
+    if names is None:
+        names = [*(one.model for one in machine.registry.models()), *(one.name for one in machine.applications.each())]
+    pairs = set[tuple[str, str]]()
+    for name in names:
+        pairs.update((alias, name) for alias in aliases_of(name))
+        pairs.update((name, hidden) for hidden in hidden_by(name))
+    return sorted(pair for pair in pairs if _is_clash(*pair, machine))
+
+
+def _is_clash(alias: str, name: str, machine: ClusterStateMachine) -> bool:
+    owner = _owner(alias, machine)
+    if owner is None or _owner(name, machine) in (None, owner) or _is_admin(owner, machine):
+        return False
+    return all(kept.owner != owner for kept in machine.registry.versions(name))
 
 
 def _owner(name: str, machine: ClusterStateMachine) -> str | None:

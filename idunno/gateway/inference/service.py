@@ -12,7 +12,7 @@ import logging
 import random
 import time
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -89,6 +89,13 @@ class _Codecs(dict[Callable[[ModelRoute], Any], Any]):
     def __missing__(self, make: Callable[[ModelRoute], Any]) -> Any:
         made = self[make] = make(self._route)
         return made
+
+
+def _drop_stale(endpoints: dict[str, ModelEndpoint], current: Mapping[str, object]) -> None:
+    """Only once there must be some, since this is called for each new endpoint of thousands."""
+    if len(endpoints) > len(current):
+        for name in endpoints.keys() - current.keys():
+            del endpoints[name]
 
 
 def _later(seconds: float, call: Callable[[], None]) -> Timer:
@@ -176,8 +183,7 @@ class InferenceService:
         if found is None or found.plan is not plan:
             route, stats = ModelRoute(model=name, version=0, state="deployed"), found.stats if found else RequestStats()
             found = self._applications[name] = ModelEndpoint(route, stats, Breaker(), plan)
-            for gone in self._applications.keys() - self.applications.plans.keys():
-                del self._applications[gone]
+            _drop_stale(self._applications, self.applications.plans)
         # Its models may have changed, although the plan has not.
         found.deadline_s = deadline_s(self.backend.routes.get(one.model) for one in plan.application.variants())
         return found
@@ -205,8 +211,7 @@ class InferenceService:
         breaker = old.breaker if old is not None and is_same else Breaker()
         stats = RequestStats() if old is None else old.stats
         new = self._models[model] = ModelEndpoint(route, stats, breaker, self.applications.rollout(model))
-        for name in self._models.keys() - self.backend.routes.keys():
-            del self._models[name]
+        _drop_stale(self._models, self.backend.routes)
         return new
 
     def counts(self) -> list[Counts]:

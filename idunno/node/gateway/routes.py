@@ -121,13 +121,23 @@ class GatewayRoutes:
 
     async def _fetch(self, store: Store, version: _VersionState) -> None:
         record = version.record
+
+        def stop_waiting() -> None:
+            if not version.was_tried:
+                version.was_tried = True
+                self._on_change(record.model)
+
         while version.signature is None:
+            # The read keeps its place behind thousands of others, but requests do not wait for it.
+            late = asyncio.get_running_loop().call_later(READ_S, stop_waiting)
             try:
-                async with asyncio.timeout(READ_S), self._reads:
+                async with self._reads, asyncio.timeout(READ_S):
                     found = await StoredSignature(store, record.model, record.version, record.files).read(READ_S)
                 version.signature = version.signature or found
             except (IdunnoError, TimeoutError) as error:
                 log.debug("signature not read", extra={"model": record.model, "error": str(error)})
+            finally:
+                late.cancel()
             if version.signature is not None or not version.was_tried:
                 version.was_tried = True
                 self._on_change(record.model)

@@ -123,6 +123,7 @@ class GatewaySupervisor:
         self._tasks = Tasks()
         self._unsent_models: dict[str, None] = {}
         self._unsent_applications: dict[str, None] = {}
+        self._clashes: list[tuple[str, str]] | None = None  # as last computed; None: roles may have changed
         self._routes_due = False  # send Routes even if no model has changed
         self._unsent_channels: dict[int, ProcessChannel] = {}
         self._draining: set[int] = set()  # channel numbers, until their processes have ended
@@ -195,6 +196,7 @@ class GatewaySupervisor:
             self._sync_soon()
         elif isinstance(effect, RosterChanged):
             self._keys_due, self._routes_due = self._user_calls is not None, True
+            self._clashes = None
             self._sync_soon()
 
     def has_process(self, model: str, version: int, *, or_draining: bool = False) -> bool:
@@ -332,7 +334,7 @@ class GatewaySupervisor:
             self._unsent_channels = {channel.number: channel for channel in self._channels}
             self._unsent_models = dict.fromkeys(record.model for record in self._machine.registry.models())
             self._unsent_applications = dict.fromkeys(record.name for record in self._machine.applications.each())
-            self._routes_due = True
+            self._routes_due, self._clashes = True, None
             self.sync()
             return await process.ended()
         finally:
@@ -396,7 +398,16 @@ class GatewaySupervisor:
         found = {name: self._machine.applications.find(name) for name in self._unsent_applications}
         applications = [application_of(record) for record in found.values() if record is not None]
         removed = [name for name, record in found.items() if record is None]
-        return Routes(changed, gone, self._is_caught_up, nodes, applications, removed, clashes(self._machine))
+        return Routes(changed, gone, self._is_caught_up, nodes, applications, removed, self._current_clashes())
+
+    def _current_clashes(self) -> list[tuple[str, str]]:
+        """Only changed names are looked at, since a start sends routes again for each signature."""
+        if self._clashes is None:
+            self._clashes = clashes(self._machine)
+        else:
+            changed = {*self._unsent_models, *self._unsent_applications}
+            self._clashes = [*filter(changed.isdisjoint, self._clashes), *clashes(self._machine, changed)]
+        return self._clashes
 
     def route_changed(self, model: str) -> None:
         self._unsent_models[model] = None

@@ -2,12 +2,18 @@
 from __future__ import annotations
 
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.applications import variants
 
 
-def models_on_call(machine: ClusterStateMachine) -> set[str]:
+class ModelsOnCall:
     """Those with a minimum of workers, and those for which a load costs more than its time: an
     application may return its default instead, and a canary is judged by its latency."""
-    registry = machine.registry
-    models = {variant.model for application in machine.applications.each() for variant in variants(application)}
-    return models | {one.model for one in registry.each() if one.workers_min or registry.rollout(one.model)}
+
+    def __init__(self, machine: ClusterStateMachine) -> None:
+        self._machine = machine
+
+    def __contains__(self, model: object) -> bool:
+        registry, name = self._machine.registry, str(model)
+        record = registry.find(name)
+        return record is not None and bool(
+            record.workers_min or registry.rollout(name) or self._machine.applications.is_called(name)
+        )

@@ -7,10 +7,11 @@
 #         any, so that no unloaded model loses its spare.
 # Rule 3: A model is idle after IDLE_MIN_MS without a call, or twice its longest pause between two
 #         calls, up to IDLE_MAX_MS. So regular calls do not load it again and again.
+# Rule 4: Only `missing` looks at all models. The rest is called for each model at a restart.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Set
+from collections.abc import Callable, Container
 from typing import Final, NamedTuple
 
 from idunno.worker.core.model_memory import Key, Model, ModelMemory
@@ -47,48 +48,56 @@ class IdleModels:
     """`budget`: how many stay. Times are those of `memory`. `on_call` names the models that never
     count as idle."""
 
-    def __init__(self, memory: ModelMemory, budget: int, on_call: Callable[[], Set[str]]) -> None:
+    def __init__(self, memory: ModelMemory, budget: int, on_call: Callable[[], Container[str]]) -> None:
         self._memory, self._budget, self._on_call = memory, budget, on_call
         self._spare_of: dict[Key, Spare] = {}
+        self._counts = Counter[Spare]()  # of the models in `_spare_of`
         self._granted: set[Spare] = set()
 
     def set_spare(self, key: Key, spare: Spare | None) -> None:
         """The spare in which the model loads quickly; None: there is none."""
-        self._spare_of.pop(key, None)
+        if (old := self._spare_of.pop(key, None)) is not None:
+            self._counts[old] -= 1
         if spare is not None:
             self._spare_of[key] = spare
-        counts = Counter(one for one in self._spare_of.values() if one != PLAIN)
-        self._granted &= counts.keys()
-        for one, count in counts.most_common():
-            if count >= SPARE_MODELS_MIN and len(self._granted) < SPARES_MAX:
+            self._counts[spare] += 1
+        if old is not None and not self._counts[old]:
+            del self._counts[old]
+            self._granted.discard(old)
+        for one, count in self._counts.most_common() if len(self._granted) < SPARES_MAX else ():
+            if one != PLAIN and count >= SPARE_MODELS_MIN and len(self._granted) < SPARES_MAX:
                 self._granted.add(one)
 
     def surplus(self, now_ms: int) -> list[Key]:
         """The models that may be unloaded, in that order; empty while the budget holds."""
         idle = self._idle(now_ms)
-        if sum(one.processes > 0 for one in idle.values()) <= self._budget:
+        if len(idle) <= self._budget:
             return []
         return sorted((key for key, one in idle.items() if one.is_loaded), key=lambda key: idle[key].used_ms)
 
     def may_preload(self, key: Key, now_ms: int) -> bool:
-        idle = self._idle(now_ms)
-        return key not in idle or sum(one.processes > 0 for one in idle.values()) < self._budget
+        return not self._is_quick_and_idle(key, now_ms) or len(self._idle(now_ms)) < self._budget
 
     def missing(self) -> list[Key]:
         """The quick models that are on call, but not loaded."""
-        on_call = self._on_call()
-        return [key for key in self._quick() if key[0] in on_call and not self._memory.models[key].processes]
+        on_call, resident = self._on_call(), self._memory.resident
+        return [key for key in self._spare_of if key[0] in on_call and self._is_quick(key) and key not in resident]
 
     def spares_needed(self) -> set[Spare]:
         """Those of the quick models that are not loaded."""
-        return {spare for key, spare in self._quick().items() if not self._memory.models[key].processes}
+        loaded = Counter(self._spare_of.get(key) for key in self._memory.resident)
+        return {spare for spare in (PLAIN, *self._granted) if self._counts[spare] > loaded[spare]}
 
-    def _quick(self) -> dict[Key, Spare]:
-        return {key: spare for key, spare in self._spare_of.items() if spare == PLAIN or spare in self._granted}
+    def _is_quick(self, key: Key) -> bool:
+        spare = self._spare_of.get(key)
+        return spare == PLAIN or spare in self._granted
+
+    def _is_quick_and_idle(self, key: Key, now_ms: int) -> bool:
+        return self._is_quick(key) and key[0] not in self._on_call() and _is_idle(self._memory.models[key], now_ms)
 
     def _idle(self, now_ms: int) -> dict[Key, Model]:
-        on_call, models = self._on_call(), self._memory.models
-        return {key: models[key] for key in self._quick() if key[0] not in on_call and _is_idle(models[key], now_ms)}
+        """Those that have processes."""
+        return {key: one for key, one in self._memory.resident.items() if self._is_quick_and_idle(key, now_ms)}
 
 
 def _is_idle(model: Model, now_ms: int) -> bool:

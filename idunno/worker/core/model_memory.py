@@ -89,6 +89,8 @@ class ModelMemory:
     def __init__(self, limit: int, *, strict: bool) -> None:
         self.limit, self._strict = limit, strict
         self.models: dict[Key, Model] = {}
+        self.resident: dict[Key, Model] = {}  # those with processes: few, of perhaps thousands
+        self.versions: dict[str, list[Key]] = {}  # the keys of `models`, by name
         self._measured_needs: dict[Key, int] = {}  # also of models that are no longer assigned
 
     # -- what is held here -------------------------------------------------------------------------
@@ -97,14 +99,20 @@ class ModelMemory:
         """This worker may load the model from now on."""
         known = self._measured_needs.get(key)
         model = Model(known or estimate_memory(file_bytes), is_measured=known is not None)
-        for other, one in self.models.items():
-            if other[0] == key[0] and one.asked_ms is not None and one.asked_ms >= (model.asked_ms or 0):
+        for one in map(self.models.__getitem__, self.versions.get(key[0], ())):
+            if one.asked_ms is not None and one.asked_ms >= (model.asked_ms or 0):
                 model.asked_ms, model.pause_ms = one.asked_ms, one.pause_ms
+        self.drop(key)
         self.models[key] = model
+        self.versions.setdefault(key[0], []).append(key)
 
     def drop(self, key: Key) -> None:
         """The model is not held any more, and has no process."""
-        self.models.pop(key, None)
+        self.resident.pop(key, None)
+        if self.models.pop(key, None) is not None:
+            self.versions[key[0]].remove(key)
+            if not self.versions[key[0]]:
+                del self.versions[key[0]]
 
     def begin(self, key: Key, now_ms: int) -> bool:
         """A task needs the model. Returns False if it must be loaded first; then call this
@@ -153,7 +161,7 @@ class ModelMemory:
         model = self.models[key]
         step = self._plan_eviction(key, self._free_bytes(available) - model.need, now_ms)
         # Without a step there is room, or nothing else can be unloaded.
-        return step or self._reserve(model)
+        return step or self._reserve(key)
 
     def idle_victims(self, key: Key, now_ms: int, available: int) -> tuple[Key, ...]:
         """The unused models to evict so that a kept one can have another process. Empty if it fits
@@ -170,7 +178,7 @@ class ModelMemory:
     @property
     def is_over_limit(self) -> bool:
         """Whether several models are loaded, and together exceed the limit."""
-        loaded = [one.reserved for one in self.models.values() if one.processes]
+        loaded = [one.reserved for one in self.resident.values()]
         return len(loaded) > 1 and sum(loaded) > self.limit
 
     def shrink(self, key: Key, now_ms: int) -> Step | None:
@@ -208,7 +216,7 @@ class ModelMemory:
         return Step() if any(one.is_starting for other, one in self.models.items() if other != key) else None
 
     def cancel_draining(self) -> None:
-        for model in self.models.values():
+        for model in self.resident.values():
             model.draining = False
 
     def fits(self, key: Key, available: int) -> bool:
@@ -223,7 +231,7 @@ class ModelMemory:
 
     def reserve(self, key: Key) -> None:
         """Reserve memory for one more process of the model."""
-        self._reserve(self.models[key])
+        self._reserve(key)
 
     def on_loaded(self, key: Key, now_ms: int, load_ms: int, *, is_stepwise: bool = False) -> None:
         model = self.models[key]
@@ -256,6 +264,7 @@ class ModelMemory:
         model.processes = max(0, model.processes - processes)
         if not model.processes:
             model.loading = model.draining = False
+            self.resident.pop(key, None)
 
     def check_limit(self, key: Key) -> None:
         """Raises ModelFailed if the model is known to need more than the user allows."""
@@ -286,14 +295,15 @@ class ModelMemory:
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _reserve(self, model: Model) -> Step:
+    def _reserve(self, key: Key) -> Step:
+        model = self.resident[key] = self.models[key]
         model.loading |= not model.processes
         model.processes += 1
         return Step(can_load=True)
 
     def _free_bytes(self, available: int) -> int:
-        used = sum(one.reserved for one in self.models.values())
-        loading_bytes = sum(one.need for one in self.models.values() if one.loading)
+        used = sum(one.reserved for one in self.resident.values())
+        loading_bytes = sum(one.need for one in self.resident.values() if one.loading)
         return min(self.limit - used, available - loading_bytes)
 
     def _is_busy(self, key: Key, now_ms: int) -> bool:

@@ -313,7 +313,8 @@ class ModelHost:
         model = self.assignment.model
         try:
             self._signature_file = await self._register()
-            self.signature = await self._signature_file.read()
+            async with self._loader.signature_reads:
+                self.signature = await self._signature_file.read()
             if self.signature is None or self._must_test_load:
                 await self._set_up()
             else:
@@ -402,7 +403,8 @@ class ModelHost:
                 await self._ensure_loaded()
 
         try:
-            await self._files.prefetch()
+            async with self._loader.prefetches:
+                await self._files.prefetch()
             await self._loader.run_when_idle(self.key, load)
         except IdunnoError as error:  # the first task will retry
             log.info("model not prepared", extra={"model": self.assignment.model, "error": str(error)})

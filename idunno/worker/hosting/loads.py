@@ -23,6 +23,8 @@ ROOM_S: Final = 30.0
 """Timeout for getting memory: three times as long as a model with tasks may stay loaded."""
 QUIET_MS: Final = 1_000
 """A new model often gets requests right after its deploy. Leave the CPU to those."""
+READS_MAX: Final = 32
+"""A worker that starts may have thousands of models, and a connection takes only 1,024 calls."""
 FREE_AGE_MAX_MS: Final = 1_000
 """Maximum age of the free memory that a poll reports: a busy worker polls 100 times a second."""
 
@@ -62,6 +64,7 @@ class ModelLoader:
         self._load_lock = asyncio.Lock()  # held by the model that is loaded next
         self._preload_lock = asyncio.Lock()
         self._changed = asyncio.Event()
+        self.signature_reads, self.prefetches = asyncio.Semaphore(READS_MAX), asyncio.Semaphore(READS_MAX)
 
     def now_ms(self) -> int:
         return int(asyncio.get_running_loop().time() * 1000)
@@ -170,8 +173,8 @@ class ModelLoader:
     def collect_request_times(self, model: str = "") -> None:
         """Online requests bypass the agent, so their times are collected only when needed. `model`:
         only for its versions."""
-        for key, host in self._hosts.items():
-            if model in ("", key[0]) and (at_ms := host.last_request_ms()):
+        for key in self.memory.versions.get(model, ()) if model else self.memory.resident:
+            if at_ms := self._hosts[key].last_request_ms():
                 self.memory.on_request_served(key, at_ms)
                 self.memory.on_asked(key, at_ms)
 
@@ -242,7 +245,7 @@ class ModelLoader:
         async with self._preload_lock:
             while (left_ms := self._last_task_ms + QUIET_MS - self.now_ms()) > 0:
                 await asyncio.sleep(left_ms / 1000)
-                if any(one.tasks for one in self.memory.models.values()):
+                if any(one.tasks for one in self.memory.resident.values()):
                     self._last_task_ms = self.now_ms()
             if not self.memory.models[key].is_measured:  # a copy of it may have been timed meanwhile
                 self._recall(key)

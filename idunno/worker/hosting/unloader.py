@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from typing import Final
 
 from idunno.base.tasks import Tasks
@@ -28,6 +27,7 @@ class Unloader:
     ) -> None:
         self._hosts, self._loader, self._runners, self._may_end = hosts, loads, runners, may_end
         self._tasks, self._is_closed = Tasks(), False
+        self._check_s = 0.0  # when all models are next looked at
 
     def start(self) -> None:
         if self._runners.is_on:
@@ -39,17 +39,26 @@ class Unloader:
         self._loader.idle_changed.set()
         await self._tasks.ended()
 
+    def on_call_changed(self) -> None:
+        self._check_s = 0.0
+        self._loader.idle_changed.set()
+
     async def _check_for_ever(self) -> None:
+        clock = asyncio.get_running_loop().time
         while not self._is_closed:
             self._loader.idle_changed.clear()
             await self._runners.keep(self._loader.idle.spares_needed())
             if not await self._unload_one():
-                for key in self._loader.idle.missing():
-                    if key in self._hosts:
-                        self._hosts[key].preload()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_S):
+                if clock() >= self._check_s:
+                    self._check_s = clock() + CHECK_S
+                    for key in self._loader.idle.missing():
+                        if key in self._hosts:
+                            self._hosts[key].preload()
+                try:
+                    async with asyncio.timeout_at(self._check_s):
                         await self._loader.idle_changed.wait()
+                except TimeoutError:
+                    self._check_s = 0.0  # a timer may fire a moment early
 
     async def _unload_one(self) -> bool:
         self._loader.collect_request_times()

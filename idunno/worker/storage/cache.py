@@ -108,6 +108,7 @@ class Cache:
         self._wanted = Counter[str]()
         self._sweep_timer: asyncio.TimerHandle | None = None
         self.bytes_used = 0
+        self._bytes_listed = 0  # of all entries, also those that wait for room
 
     async def open(self) -> None:
         """Remove what an earlier process left. Raises DiskFailed."""
@@ -180,6 +181,7 @@ class Cache:
         if entry is None:
             entry = new_entry(f"{FOLDER}/{self._next_folder_number()}")
             entry.fetch = asyncio.create_task(self._fetch(entry), name=f"fetch {entry.parts[0].name}")
+            self._bytes_listed += entry.size
         self._entries[key] = entry
         entry.pins += 1
         try:
@@ -193,7 +195,7 @@ class Cache:
 
     async def prefetch(self, parts: Sequence[Part]) -> None:
         """Fetch the files if they fit without evicting others, and leave them unpinned."""
-        if sum(entry.size for entry in self._entries.values()) + sum(part.size for part in parts) > self._bytes_max:
+        if self._bytes_listed + sum(part.size for part in parts) > self._bytes_max:
             return
         (await self.pin(parts)).release()
 
@@ -204,7 +206,9 @@ class Cache:
         self._wanted[key] += 1
 
         def give_up() -> None:
-            self._wanted -= Counter([key])
+            self._wanted[key] -= 1
+            if self._wanted[key] <= 0:
+                del self._wanted[key]
             if key in self._entries:
                 self._expire_later(self._entries[key])
 
@@ -218,9 +222,9 @@ class Cache:
         entry.pins -= 1
         if entry.pins == 0 and entry.fetch is not None and not entry.fetch.done():
             entry.fetch.cancel()  # nobody waits for it any longer; it cleans up after itself
-            self._entries.pop(entry.key, None)
+            self._unlist(entry)
         elif entry.pins == 0 and entry.is_transient and self._entries.get(entry.key) is entry:
-            del self._entries[entry.key]
+            self._unlist(entry)
             self._start_cleanup(self._discard(entry))
         self._space_freed.set()
         self._expire_later(entry)
@@ -248,8 +252,7 @@ class Cache:
                 for part in entry.parts:
                     await self._fetch_part(entry, part)
         except BaseException as error:
-            if self._entries.get(entry.key) is entry:
-                del self._entries[entry.key]
+            self._unlist(entry)
             self._unreserve(entry)
             self._start_cleanup(self._discard(entry))
             if isinstance(error, TimeoutError):
@@ -304,6 +307,8 @@ class Cache:
             ) from None
 
     def _evict_for(self, size: int) -> bool:
+        if self.bytes_used + size <= self._bytes_max:
+            return True
         for entry in sorted(self._entries.values(), key=lambda one: one.key in self._wanted):
             if self.bytes_used + size <= self._bytes_max:
                 break
@@ -312,9 +317,14 @@ class Cache:
         return self.bytes_used + size <= self._bytes_max
 
     def _evict(self, entry: _Entry) -> None:
-        del self._entries[entry.key]
+        self._unlist(entry)
         self._unreserve(entry)
         self._start_cleanup(self._discard(entry))
+
+    def _unlist(self, entry: _Entry) -> None:
+        if self._entries.get(entry.key) is entry:
+            del self._entries[entry.key]
+            self._bytes_listed -= entry.size
 
     def _unreserve(self, entry: _Entry) -> None:
         if entry.reserved:

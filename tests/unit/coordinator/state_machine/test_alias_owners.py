@@ -70,3 +70,11 @@ def test_an_admins_new_version_does_not_cut_off_the_former_owners_alias() -> Non
     world.deployed("shop", ROOT)
     assert world.machine.registry.get("shop").owner == ROOT.name
     assert clashes(world.machine) == []
+
+
+def test_the_clashes_of_a_changed_name_are_found_without_the_other_models(monkeypatch) -> None:
+    world = World.newest()
+    world.deployed("iris")
+    world.deployed("iris.onnx", BOB)
+    monkeypatch.delattr(type(world.machine.registry), "models")
+    assert clashes(world.machine, ["iris"]) == clashes(world.machine, ["iris.onnx"]) == [("iris.onnx", "iris")]
