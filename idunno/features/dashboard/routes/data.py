@@ -44,7 +44,6 @@ LOG_LINES_MAX: Final = 1_000
 """The limit on matching log lines per node. The newest are shown."""
 _OWN_PATHS: Final = (b"/dashboard/", b"/api/")
 _ONLY_OLLAMA: Final = ("options", "format", "keep_alive", "think")
-_OF_BOTH: Final = frozenset(("model", "messages", "stream", "tools", "logprobs", "top_logprobs"))
 
 
 class Dashboard:
@@ -237,13 +236,14 @@ class Dashboard:
 
 
 def _is_for_ollama(request: Request) -> bool:
-    """Ollama has the same path. A body is in its form if it has a field that only Ollama knows, or
-    none that only OpenAI does. The dashboard's pages always send `stream_options`."""
+    """Ollama has the same path. A plain body is valid for both, so the client's name counts."""
+    if b"ollama" in request.headers.get(b"user-agent", b"").lower():
+        return True
     try:
         names = msgspec.json.decode(request.body, type=dict[str, msgspec.Raw]).keys()
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # the OpenAI route says why
         return False
-    return not names.isdisjoint(_ONLY_OLLAMA) or names <= _OF_BOTH
+    return not names.isdisjoint(_ONLY_OLLAMA)
 
 
 def _cancel(task: asyncio.Task[Any]) -> None:

@@ -111,10 +111,10 @@ async def test_a_request_for_ollama_is_pointed_to_the_openai_api():
     async with serving() as site:
         ada, chat = await site.sign_in(), {"model": "absent", "messages": [], "stream": True}
         await site.ask("GET /api/snapshot", ada)
-        for body in (chat, chat | {"tools": []}, chat | {"options": {"num_predict": 4}, "temperature": 0}):
-            status, said = await site.ask("POST /api/chat", ada, json.dumps(body).encode())
+        for body, agent in ((chat, "ollama-python/0.6"), (chat | {"options": {"num_predict": 4}}, "curl")):
+            status, said = await site.ask("POST /api/chat", f"{ada}User-Agent: {agent}\r\n", json.dumps(body).encode())
             assert (status, "/v1/chat/completions" in said) == (400, True)
-        for body in (chat | {"stream_options": {"include_usage": True}}, chat | {"max_tokens": 4}):
+        for body in (chat, chat | {"stream_options": {"include_usage": True}}):
             assert "there is no model" in (await site.ask("POST /api/chat", ada, json.dumps(body).encode()))[1]
 
 
