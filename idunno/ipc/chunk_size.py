@@ -4,6 +4,9 @@
 #         time that rows have taken so far.
 # Rule 2: a chunk may take twice a call's fixed overhead. A smaller one would end hardly sooner, and
 #         process far fewer rows.
+# Rule 3: a wide table's work for each column is such an overhead, but does not show in the times:
+#         a chunk of one row often finds it parsed already. So there only the model's own time can
+#         make a chunk shorter than WIDE_ROWS.
 from __future__ import annotations
 
 from typing import Final
@@ -14,6 +17,10 @@ GROWTH_MAX: Final = 4.0
 """The limit on a chunk's growth: slow rows may follow quick ones, such as unreadable rows."""
 PROBE_AFTER: Final = 8
 """After this many chunks of one row, a chunk of two measures the call's fixed overhead."""
+WIDE_COLUMNS: Final = 200
+"""Reading and storing a chunk of so many columns takes 5 ms, however few rows it has."""
+WIDE_ROWS: Final = 400
+"""The cells of so many rows take about as long as the work for their columns."""
 
 
 class ChunkSize:
@@ -38,3 +45,21 @@ class ChunkSize:
         else:
             self._single_s = min(self._single_s, seconds)
             self._overhead_s = (rows * self._single_s - seconds) / (rows - 1)
+
+
+class TaskChunkSize:
+    """For the rows of a job, which are also read and stored."""
+
+    def __init__(self) -> None:
+        self._whole, self._model = ChunkSize(), ChunkSize()
+        self._is_wide = False
+
+    def rows(self, seconds: float) -> int:
+        least = min(WIDE_ROWS, self._model.rows(seconds)) if self._is_wide else 1
+        return max(least, self._whole.rows(seconds))
+
+    def took(self, rows: int, seconds: float, *, model_s: float, columns: int) -> None:
+        """`model_s`: the model's part of the time. `columns`: those read or kept, of a table."""
+        self._whole.took(rows, seconds)
+        self._model.took(rows, model_s)
+        self._is_wide = columns >= WIDE_COLUMNS

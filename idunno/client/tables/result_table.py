@@ -3,6 +3,7 @@
 # Rule 1: the columns and their types are known only after the last row. So blocks are first put
 #         into a temporary file, and converted one by one afterwards. Memory does not grow.
 # Rule 2: a model's process wrote the kept columns, so they are validated before any use.
+# Rule 3: in `in_thread`, all work ends soon after a cancellation.
 from __future__ import annotations
 
 import tempfile
@@ -14,8 +15,10 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import Corrupt, InvalidArgument
+from idunno.client.files.local_files import stop_if_cancelled
 from idunno.client.tables import cells, outputs, writers
 from idunno.models import results
+from idunno.models.block_joiner import BlockJoiner
 from idunno.models.columns import listed
 from idunno.models.results import UNTYPED, Block
 from idunno.models.signature import Signature
@@ -48,6 +51,8 @@ class ResultTable:
         self._has_errors = self._has_names = False
         self._spool = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 - closed by __exit__
         self._spool.write(results.MAGIC)
+        self._joiner = BlockJoiner()
+        self._last_schema: Any = None  # of the kept columns
 
     def __enter__(self) -> ResultTable:
         return self
@@ -58,18 +63,32 @@ class ResultTable:
     def extend(self, blocks: Iterable[Block]) -> None:
         """Raises Corrupt."""
         for block in blocks:
+            stop_if_cancelled()
             self._form = outputs.merge(self._form, outputs.form_of(outputs.values_of(block)))
-            for name, (field, _) in kept_columns(block).items():
-                kind = None if UNTYPED in (field.metadata or {}) else field.type
-                self._kept[name] = _common_type(self._kept.get(name, pa.null()), kind)
-                self.kept_metadata[name] = field.metadata or {}
+            if (kept := _kept_table(block)) is not None:
+                self._note_kept(kept.schema)
             self.rows_without_kept += 0 if block.kept else block.count
             self.has_outputs |= bool(block.outputs)
             self._has_errors |= bool(block.errors)
             self.first_error = self.first_error or next(iter(block.errors.values()), "")
             self._has_names |= any(isinstance(one, str) or not 0 <= one < 2**63 for one in block.ids)
             self.rows += block.count
-            self._spool.write(results.encode(block))
+            self._spool.writelines(map(results.encode, self._joiner.add(block, kept)))
+
+    def _note_kept(self, schema: Any) -> None:
+        if self._last_schema is not None and schema.equals(self._last_schema, check_metadata=True):
+            return
+        self._last_schema = schema
+        for name, field in zip(_unique_names(schema), schema, strict=True):
+            kind = None if UNTYPED in (field.metadata or {}) else field.type
+            self._kept[name] = _common_type(self._kept.get(name, pa.null()), kind)
+            self.kept_metadata[name] = field.metadata or {}
+
+    def _blocks(self) -> Iterator[Block]:
+        self._spool.writelines(map(results.encode, self._joiner.flush()))
+        for block in results.blocks(self._spool):
+            stop_if_cancelled()
+            yield block
 
     def extend_values(self, values: Sequence[bytes]) -> None:
         """Add outputs that are JSON."""
@@ -123,6 +142,7 @@ class ResultTable:
     def write(self, file: IO[bytes], format: str, *, escape_formulas: bool = True) -> None:
         """Raises TooLarge for a sheet, InvalidArgument, OSError."""
         schema, batches = self.batches(typed=format != "csv")
+        file = writers.stoppable(file)
         if format == "parquet":
             writers.write_parquet(file, schema, batches)
         elif format == "xlsx":
@@ -154,15 +174,16 @@ class ResultTable:
         types = [array.type for array in outputs.arrays(self._form, [])] if self.has_outputs else []
         last = [(self.error_column, pa.string())] if self._has_errors else []
         schema = pa.schema([*first.items(), *zip(names, types, strict=True), *last])
-        return schema, (self._batch(block, kept, schema) for block in results.blocks(self._spool))
+        return schema, (self._batch(block, kept, schema) for block in self._blocks())
 
     def _numbers(self, names: list[str]) -> dict[str, Any]:
         """The numeric types of those text columns that have one."""
         possible = {name: [pa.int64(), pa.float64()] for name in names}
         has_values = set[str]()
-        for block in results.blocks(self._spool) if names else ():
+        for block in self._blocks() if names else ():
             for name, (_, column) in kept_columns(block).items():
                 if possible.get(name):
+                    stop_if_cancelled()
                     text = cells.to_text(column)
                     possible[name] = cells.numeric_types(text, possible[name])
                     if name not in has_values and cells.without_blanks(text).null_count < len(text):
@@ -193,8 +214,16 @@ class ResultTable:
 
 def kept_columns(block: Block) -> dict[str, tuple[Any, Any]]:
     """Each field with its array, by a unique name. Raises Corrupt."""
-    if not block.kept:
+    if (table := _kept_table(block)) is None:
         return {}
+    arrays = (column.chunk(0) if column.num_chunks == 1 else column.combine_chunks() for column in table.columns)
+    return dict(zip(_unique_names(table.schema), zip(table.schema, arrays, strict=True), strict=True))
+
+
+def _kept_table(block: Block) -> Any:
+    """None if the block has no kept columns. Raises Corrupt."""
+    if not block.kept:
+        return None
     try:
         table = pa.ipc.open_stream(block.kept).read_all()
         table.validate(full=True)
@@ -203,12 +232,16 @@ def kept_columns(block: Block) -> dict[str, tuple[Any, Any]]:
         raise Corrupt(f"the kept columns from row {block.first} on cannot be read: {error}") from error
     if names and table.num_rows != block.count:
         raise Corrupt(f"the kept columns from row {block.first} on have {table.num_rows} rows, not {block.count}")
-    found: dict[str, tuple[Any, Any]] = {}
-    for name, field, column in zip(names, table.schema, table.columns, strict=True):
-        while name in found:
+    return table
+
+
+def _unique_names(schema: Any) -> list[str]:
+    names: dict[str, None] = {}
+    for name in schema.names:
+        while name in names:
             name += "_"
-        found[name] = field, column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
-    return found
+        names[name] = None
+    return list(names)
 
 
 def _common_type(one: Any, other: Any) -> Any:
@@ -219,6 +252,7 @@ def _common_type(one: Any, other: Any) -> Any:
 
 
 def _converted(column: Any, kind: Any) -> Any:
+    stop_if_cancelled()
     if column.type == kind:
         return column
     if column.null_count == len(column):

@@ -5,24 +5,54 @@ from __future__ import annotations
 
 import math
 import tempfile
+import traceback
 from collections.abc import Iterable, Iterator
 from datetime import date, datetime
 from decimal import Decimal
-from typing import IO, Any, Final
+from typing import IO, Any, Final, cast
 
 import numpy as np
 import pyarrow as pa
 
-from idunno.base.errors import InvalidArgument, TooLarge
+from idunno.base.errors import Cancelled, InvalidArgument, TooLarge
+from idunno.client.files.local_files import stop_if_cancelled
 from idunno.client.tables import cells
 
 GROUP_BYTES: Final = 16 * 1024 * 1024
 """Of a row group in Parquet, before compression."""
 SHEET_ROWS_MAX: Final = 1_048_576
 SHEET_COLUMNS_MAX: Final = 16_384
+SHEET_CELLS_AT_ONCE: Final = 500_000
+"""Each is a Python object meanwhile."""
 CELL_CHARACTERS_MAX: Final = 32_767
 _FORMULA: Final = r"(?s)^(\s*[-=+@＝＋－＠].|[\t\r])"
 _PLAIN_NUMBER: Final = r"^\s*[-+](\d[\d.,]*|[.,]\d+)([eE][-+]?\d+)?%?\s*$"
+
+
+class _Stoppable:
+    """After a cancellation nothing more arrives, so a writer cannot complete a file that lacks
+    rows, as Parquet's would."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file, self._is_stopped = file, False
+
+    def write(self, content: bytes) -> int:
+        if self._is_stopped:
+            return len(content)
+        try:
+            stop_if_cancelled()
+        except Cancelled:
+            self._is_stopped = True
+            raise
+        return self._file.write(content)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._file, name)
+
+
+def stoppable(file: IO[bytes]) -> IO[bytes]:
+    """For the work of `in_thread`."""
+    return cast(IO[bytes], _Stoppable(file))
 
 
 def write_csv(file: IO[bytes], schema: Any, batches: Iterable[Any], *, escape_formulas: bool) -> int:
@@ -37,6 +67,7 @@ def _write_rows(file: IO[bytes], batch: Any, escape_formulas: bool) -> int:
     columns, escaped = list(batch.columns), 0
     for at, column in enumerate(columns):
         if not cells.is_number(column.type):
+            stop_if_cancelled()
             columns[at], count = _escaped(cells.to_text(column)) if escape_formulas else (cells.to_text(column), 0)
             escaped += count
     table, sink = pa.record_batch(columns, names=batch.schema.names), pa.BufferOutputStream()
@@ -127,15 +158,20 @@ def write_xlsx(file: IO[bytes], schema: Any, batches: Iterable[Any], rows: int) 
             sheet.set_column(at, at, min(40, max(len(field.name) + 2, 20 if pa.types.is_temporal(field.type) else 12)))
         with sheet.row_data_fh:
             _write_cells(sheet, row, schema.names, dates)
+            step = max(1, min(1024, SHEET_CELLS_AT_ONCE // len(schema)))
             for batch in batches:
-                for start in range(0, len(batch), 1024):
-                    for values in zip(*map(_sheet_values, batch.slice(start, 1024).columns), strict=True):
+                for start in range(0, len(batch), step):
+                    for values in zip(*map(_sheet_values, batch.slice(start, step).columns), strict=True):
+                        stop_if_cancelled()
                         row += 1
                         _write_cells(sheet, row, values, dates)
             try:
                 book.close()
             except xlsxwriter.exceptions.FileCreateError as error:
                 raise error.args[0] from None  # the OSError
+            except Cancelled as error:
+                traceback.clear_frames(error.__traceback__)  # its ZipFile must close before `file` does
+                raise
 
 
 def _sheet_values(column: Any) -> list[Any]:

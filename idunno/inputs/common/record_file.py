@@ -37,7 +37,7 @@ class RecordFile:
         self._offset = first
         self._next = (0, first)  # the record after the last one that was read, and its offset
         self._window = (first, b"")  # the bytes that were read last as a block, and their offset
-        self._parsed: tuple[int, Any] | None = None  # pyarrow's last table, and its first row
+        self._parsed: tuple[int, Any] | None = None  # the unread rest of pyarrow's last table, and its first row
         self._run_parts = PARTS_MAX  # how many parts pyarrow gets at once
         # A record's end was found only by reading on, so a part cannot be read without the others.
         self._has_looked_ahead = False
@@ -79,7 +79,12 @@ class RecordFile:
             table = more if table is None else pyarrow.concat_tables([table, more])
         if table is None:
             return self.read(first, min(last, index.rows[index.parts(first, last).start + 1]), budget)
-        self._parsed, table = (start, table), table.slice(first - start, last - first)
+        # Only later rows are kept. The probes that size a job's tasks all begin at its first row,
+        # and must pay for the parser's cost per call, which is large for a wide table.
+        self._parsed, table = (
+            (last, table.slice(min(len(table), last - start))),
+            table.slice(first - start, last - first),
+        )
         return self._chunk_of(range(first, first + len(table)), table)
 
     def _parse_parts(self, parts: range, keep: int) -> Any:

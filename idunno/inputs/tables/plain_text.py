@@ -93,14 +93,17 @@ def with_numbers(table: Any, positions: Collection[int]) -> Any:
     import pyarrow
     import pyarrow.compute as pc
 
+    if not positions:
+        return table
+    # All at once, since each call costs as much as many cells, and `append_column` is quadratic.
+    cells = pyarrow.concat_arrays([chunk for position in positions for chunk in table[str(position)].chunks])
     try:
-        for position in positions:
-            cells = table[str(position)]
-            cells = pc.if_else(pc.is_in(cells, pyarrow.array(NULLS)), None, cells)
-            table = table.append_column(f"number {position}", cells.cast(pyarrow.float64()))
+        numbers = pc.if_else(pc.is_in(cells, pyarrow.array(NULLS)), None, cells).cast(pyarrow.float64())
     except pyarrow.ArrowInvalid:
         return None
-    return table
+    added = [numbers.slice(at * len(table), len(table)) for at in range(len(positions))]
+    names = [*table.column_names, *(f"number {position}" for position in positions)]
+    return pyarrow.table([*table.columns, *added], names=names)
 
 
 def parse_objects(block: bytes, types: Mapping[str, str], others: Collection[str]) -> Any:

@@ -1,7 +1,8 @@
-# Encodes the results of a chunk, as JSON Lines or as columns (models/results.py).
+# Encodes the results of a task, as JSON Lines or as columns (models/results.py).
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
 
 import msgspec
@@ -10,6 +11,7 @@ import numpy as np
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import RowId
 from idunno.models import results
+from idunno.models.block_joiner import BlockJoiner
 from idunno.models.results import Block, OutputColumn
 from idunno.models.signature import JSON
 from idunno.runner.interface.model import Results
@@ -19,25 +21,41 @@ LINES_AT_ONCE: Final = 1024
 """Each output is briefly a Python value. More of them overflow the CPU cache."""
 
 
-def encode(first: int, ids: Sequence[RowId], found: Results, kept: Any, *, columnar: bool) -> Iterator[bytes]:
-    """`first`: the number of the first row. `kept`: an Arrow table, or None. Raises ModelFailed."""
-    step, good = results.BLOCK_ROWS_MAX if columnar else LINES_AT_ONCE, 0
-    for at in range(0, len(ids), step):
-        some = ids[at : at + step]
-        errors = {row - at: one.error for row, one in found.errors.items() if at <= row < at + step}
-        count = len(some) - len(errors)
-        columns = {name: column[good : good + count] for name, column in found.columns.items()} if count else {}
-        good += count
-        try:
-            if not columnar:
-                yield results.json_lines(some, json_rows(columns), errors)
-                continue
-            outputs = [_output(name, column) for name, column in columns.items()]
-            names = [] if isinstance(some, range) else list(some)
-            table = b"" if kept is None else _stream(kept.slice(at, step))
-            yield results.encode(Block(first + at, len(some), outputs, errors, names, table))
-        except (TypeError, ValueError, UnicodeEncodeError, RecursionError) as error:
-            raise ModelFailed(f"an output cannot be written as JSON: {error}") from error
+class Encoder:
+    """For the chunks of one task, in order. Its methods yield the bytes to store."""
+
+    def __init__(self, *, columnar: bool) -> None:
+        self._columnar, self._joiner = columnar, BlockJoiner()
+
+    def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any) -> Iterator[bytes]:
+        """`first`: the first row's number. `kept`: an Arrow table, or None. Raises ModelFailed."""
+        step, good = results.BLOCK_ROWS_MAX if self._columnar else LINES_AT_ONCE, 0
+        for at in range(0, len(ids), step):
+            some = ids[at : at + step]
+            errors = {row - at: one.error for row, one in found.errors.items() if at <= row < at + step}
+            count = len(some) - len(errors)
+            columns = {name: column[good : good + count] for name, column in found.columns.items()} if count else {}
+            good += count
+            with _model_errors():
+                if not self._columnar:
+                    yield results.json_lines(some, json_rows(columns), errors)
+                    continue
+                outputs = [_output(name, column) for name, column in columns.items()]
+                block = Block(first + at, len(some), outputs, errors, [] if isinstance(some, range) else list(some))
+                yield from map(results.encode, self._joiner.add(block, None if kept is None else kept.slice(at, step)))
+
+    def finish(self) -> Iterator[bytes]:
+        """Raises ModelFailed."""
+        with _model_errors():
+            yield from map(results.encode, self._joiner.flush())
+
+
+@contextmanager
+def _model_errors() -> Iterator[None]:
+    try:
+        yield
+    except (TypeError, ValueError, UnicodeEncodeError, RecursionError) as error:
+        raise ModelFailed(f"an output cannot be written as JSON: {error}") from error
 
 
 def _output(name: str, column: Column) -> OutputColumn:
@@ -45,12 +63,3 @@ def _output(name: str, column: Column) -> OutputColumn:
         data = column.astype(column.dtype.newbyteorder("<"), copy=False).tobytes()
         return OutputColumn(name, column.dtype.name, list(column.shape[1:]), data)
     return OutputColumn(name, JSON, [], msgspec.json.encode(column, enc_hook=to_json))
-
-
-def _stream(table: Any) -> bytes:
-    import pyarrow.ipc
-
-    sink = pyarrow.BufferOutputStream()
-    with pyarrow.ipc.new_stream(sink, table.schema) as writer:
-        writer.write_table(table)
-    return bytes(sink.getvalue())

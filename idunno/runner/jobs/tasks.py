@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from idunno.base.errors import Cancelled, IdunnoError, InvalidArgument
 from idunno.base.latency import TimingTotal
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import HEAD_ROWS, Budget, Chunk, Planned, Reader
+from idunno.inputs.common.rows import HEAD_ROWS, Budget, Chunk, Converted, Planned, Reader
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
-from idunno.ipc.chunk_size import ChunkSize
+from idunno.ipc.chunk_size import TaskChunkSize
 from idunno.ipc.control import SOURCES_MAX, Count, Counted, Ran, Run
 from idunno.models import options, parameters, plans, results
 from idunno.models.openai import GENERATING, Handler
@@ -51,7 +51,8 @@ class Tasks:
         in_thread: Callable[[Callable[[], Any]], Any],
     ) -> None:
         self._model, self._pause, self._slicer, self._in_thread = model, pause, slicer, in_thread
-        self._chunk_size = ChunkSize()
+        self._chunk_size = TaskChunkSize()
+        self._model_s = 0.0  # of the last chunk
         self._sources: dict[tuple[str, str, str, bytes], Reader] = {}
         self._verdict: tuple[str, Signature] | None = None  # an input, and what its tasks have found
 
@@ -119,7 +120,7 @@ class Tasks:
             if options.decode(request.options).keeps_columns:
                 raise InvalidArgument(f"{apart}: keep the index in its code, or keep no columns")
         note = one_line("; ".join(filter(None, (source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX)
-        width = len(plan.schema) if plan.schema else sum(row_size(spec) or 1 for spec in stored.inputs)
+        width = _width(plan, stored)
         whole_rows = verdicts.one_call_rows(count, width, os.path.getsize(request.path)) if plan.one_call else 0
         new = None if model.signature is stored else model.signature
         return Counted(count, rules, note, plans.encode(plan), whole_rows, new)
@@ -153,6 +154,7 @@ class Tasks:
         source = self._open(task, task.rules, plan)
         tally, budget, timing, first = Tally(), Budget(), TimingTotal(), task.first
         params, may_succeed = parameters.bind(stored.parameters, chosen.params), False
+        encoder = encoding.Encoder(columnar=chosen.columnar)
         with TaskOutput(task.out_path, task.inline) as out:
             if chosen.columnar:
                 out.write(results.MAGIC)
@@ -165,12 +167,12 @@ class Tasks:
                     count, chunk, found = predict(source, first, task, budget)
                 tally.add(first, count, found.errors)
                 timing.measure((time.perf_counter_ns() - started) // 1000 // count, count)
-                for block in encoding.encode(first, chunk.ids, found, chunk.kept, columnar=chosen.columnar):
+                for block in encoder.add(first, chunk.ids, found, chunk.kept):
                     out.write(block)
                 took_s = (time.perf_counter_ns() - started) / 1e9
                 self._slicer.on_chunk(SLICE_S if stored.stepwise else took_s, time.monotonic())
                 if first not in task.bad and not plan.one_call:
-                    self._chunk_size.took(count, took_s)
+                    self._chunk_size.took(count, took_s, model_s=self._model_s, columns=_columns(chunk, plan, stored))
                 first += count
                 if (
                     tally.is_hopeless
@@ -178,6 +180,8 @@ class Tasks:
                     and not (may_succeed := self._takes_any(source, first, task, plan, params))
                 ):
                     break
+            for block in encoder.finish():
+                out.write(block)
         tally.check(() if stored.inputs[0].columns else chosen.keep)
         new = None if self._model.signature is stored else self._model.signature
         return Ran(tally.done, tally.errors, out.size, timing.record(), new, tally.out_of_memory, out.content)
@@ -227,9 +231,13 @@ class Tasks:
         chunk = _read(source, first, last if known_error is None else first + 1, budget)
         if known_error is not None:
             return 1, chunk, Results({}, {0: Rejected(known_error, known_error)})
+        began_s = time.perf_counter()
         if isinstance(self._model, PredictorModel) and self._model.signature.stepwise:
-            return len(chunk.ids), chunk, self._predict_in_steps(self._model, chunk)
-        return len(chunk.ids), chunk, self._model.predict_columns(chunk, task.rules)
+            found = self._predict_in_steps(self._model, chunk)
+        else:
+            found = self._model.predict_columns(chunk, task.rules)
+        self._model_s = time.perf_counter() - began_s
+        return len(chunk.ids), chunk, found
 
     def _predict_in_steps(self, model: PredictorModel, chunk: Chunk) -> Results:
         def between() -> None:
@@ -276,6 +284,17 @@ class Tasks:
             return len(rows), Chunk(range(resized.count), ()), Results(resized.columns, {})
         except BatchRejected as error:  # another attempt would end alike, unless memory was short
             raise error if is_oom(error.reason) else InvalidArgument(str(error)) from error.__cause__
+
+
+def _width(plan: Plan, signature: Signature) -> int:
+    """The values that the model gets for each row."""
+    return len(plan.schema) if plan.schema else sum(row_size(spec) or 1 for spec in signature.inputs)
+
+
+def _columns(chunk: Chunk, plan: Plan, signature: Signature) -> int:
+    """How many were read or kept one by one."""
+    read = _width(plan, signature) if isinstance(chunk.rows, Converted) else 0
+    return max(read, 0 if chunk.kept is None else int(chunk.kept.num_columns))
 
 
 def _count_truncated(
