@@ -91,6 +91,7 @@ from idunno.scheduler.api.calls import (
     Rates,
     TaskCounts,
     Times,
+    Turns,
     WorkerRow,
 )
 from idunno.sdfs.core.api import (
@@ -257,6 +258,7 @@ __all__ = [
     "Training",
     "TrainingInfo",
     "TrashRow",
+    "Turns",
     "Unauthenticated",
     "Unavailable",
     "Unconfirmed",

@@ -50,6 +50,7 @@ class World:
     outputs: dict[str, list[scheduler.OutputInfo]] = field(default_factory=dict)
     submitted: list[scheduler.Submit] = field(default_factory=list)
     requests: list[tuple[str, str, Any]] = field(default_factory=list)  # (node, method, request)
+    turns: scheduler.Turns | None = None
     trouble: Callable[[str, str], IdunnoError | None] = lambda node, method: None
     after: Callable[[str], None] = lambda method: None  # runs when a request was served, before its answer
     hold: Callable[[str], Awaitable[None]] | None = None  # the same, and the answer waits for it
@@ -437,7 +438,10 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (scheduler.CANCEL, _cancel),
     (scheduler.FORGET, lambda world, call: Empty()),
     (scheduler.OUTPUTS, _outputs),
-    (scheduler.RATES, lambda world, call: scheduler.Rates([scheduler.ModelRate("digits", 12.5, 100, 2, 7)], 0.1)),
+    (
+        scheduler.RATES,
+        lambda world, call: scheduler.Rates([scheduler.ModelRate("digits", 12.5, 100, 2, 7)], 0.1, turns=world.turns),
+    ),
     (scheduler.TIMES, lambda world, call: scheduler.Times("digits", 10, 0.1, 0.01, 0.1, 0.12, 0.13, 0.14)),
     (scheduler.ASSIGNMENTS, _assignments),
     (

@@ -18,10 +18,11 @@ if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.models.signature import Signature
     from idunno.scheduler.api.applications import ModelSettings
-    from idunno.scheduler.api.calls import Explanation, ModelInfo, WorkerRow
+    from idunno.scheduler.api.calls import Explanation, ModelInfo, Turns, WorkerRow
 
 SLOW_S: Final = 10.0
 """After this long, a deploy reports each worker's failure as soon as it happens."""
+NAMES_SHOWN: Final = 8
 
 
 def _options(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
@@ -381,10 +382,21 @@ def _model_json(info: ModelInfo) -> dict[str, Any]:
     }
 
 
+def _describe_turns(turns: Turns, window_s: float) -> str:
+    names = ", ".join(turns.models) if len(turns.models) <= NAMES_SHOWN else f"{len(turns.models)} models"
+    text = f"{names} take turns in memory; these rates are over the last {window_s:.0f} s"
+    if turns.fair_window_s <= 60:
+        return text
+    return (
+        f"{text}\nwith {len(turns.models)} models that take {turns.load_s:.1f} s to load together, rates are within 20% "
+        f"only over {turns.fair_window_s:.0f} s, not over every minute; more memory (model_memory in node.toml) would help"
+    )
+
+
 @command("rates", section=Section.MODELS, brief="queries per second", example="idunno rates")
 def rates() -> None:
     """Show each model's queries per second over the last 10 s, its rows done, and the spread
-    between the rates."""
+    between the rates. While models take turns in memory, they are compared over up to a minute."""
     response = work(lambda cluster: cluster.rates())
 
     def show() -> None:
@@ -393,6 +405,8 @@ def rates() -> None:
             [(row.model, row.rate, row.queries_done, row.workers, row.waiting) for row in response.models],
         )
         click.echo(f"spread {response.spread:.1%}")
+        if response.turns is not None:
+            click.echo(_describe_turns(response.turns, response.window_s))
 
     result(response, show)
 

@@ -424,6 +424,8 @@ class Models(Conversions):
     async def rates(self) -> Rates:
         """Return each model's queries per second over the last 10 s.
 
+        While models take turns in memory, their rates are over `window_s`, up to a minute.
+
         >>> {row.model: row.rate for row in (await cluster.rates()).models}
         """
         return await self._call(RATES, Empty())

@@ -287,15 +287,25 @@ OUTPUTS: Final = Method("job.outputs", JobRequest, Outputs, Role.READER)
 
 class ModelRate(msgspec.Struct, AsDataclass, frozen=True):
     model: str
-    rate: float  # queries/s over the last 10 s
+    rate: float  # queries/s over the last 10 s, or over `Rates.window_s`
     queries_done: int
     workers: int
     waiting: int  # rows not yet processed
 
 
+class Turns(msgspec.Struct, AsDataclass, frozen=True):
+    """Models with jobs that do not fit into a worker's memory together."""
+
+    models: list[str]
+    load_s: float  # the sum of their load times
+    fair_window_s: float  # over which their rates are within 20 %: 60, or more if they are many or load slowly
+
+
 class Rates(msgspec.Struct, AsDataclass, frozen=True):
     models: list[ModelRate]
     spread: float
+    window_s: float = 10.0  # of `spread`, and of the rates that it compares: up to 60 while models take turns
+    turns: Turns | None = None
 
 
 class Times(msgspec.Struct, AsDataclass, frozen=True):

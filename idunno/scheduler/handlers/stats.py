@@ -27,12 +27,14 @@ from idunno.scheduler.api.calls import (
     ModelRate,
     Rates,
     Times,
+    Turns,
     WorkerRow,
 )
 from idunno.scheduler.core.common.paging import page
-from idunno.scheduler.core.common.rates import RateWindow
+from idunno.scheduler.core.common.rates import Comparison, RateWindow
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.queues import PLAN
+from idunno.scheduler.core.dispatch.turn_length import fair_window_ms
 from idunno.scheduler.handlers.jobs import job_ids, visible
 from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.state.loaded_models import loaded_on, waits_for_memory
@@ -60,7 +62,8 @@ class StatsCalls:
         async def here(timeout_s: float) -> Rates:
             machine = await self._cluster.read(timeout_s)
             leading, now_ms = self._require_leader(), self._clock_ms()
-            of_jobs, demand = self._window.rates(now_ms), leading.autoscaler.demand
+            compared, demand = self._compare(machine, leading), leading.autoscaler.demand
+            of_jobs = self._window.rates(now_ms) | compared.rates
             of_requests, queued = demand.rates(now_ms), demand.waiting(now_ms)
             rows = [
                 ModelRate(
@@ -72,13 +75,15 @@ class StatsCalls:
                 )
                 for record in machine.registry.models()
             ]
-            return Rates(rows, self._spread(machine))
+            return Rates(rows, compared.spread, compared.window_ms / 1000, _turns(leading.dispatch))
 
         return await at_leader(self._cluster, self._leading() is not None, RATES, call, here)
 
-    def _spread(self, machine: ClusterStateMachine) -> float:
+    def _compare(self, machine: ClusterStateMachine, leading: SchedulerLeader) -> Comparison:
         weights = {record.model: record.weight for record in machine.registry.models()}
-        return self._window.spread(weights, self._clock_ms())
+        return self._window.compare(
+            weights, self._clock_ms(), take_turns=bool(leading.dispatch.switching.taking_turns())
+        )
 
     async def times(self, call: Call[ByModel]) -> Times:
         async def here(timeout_s: float) -> Times:
@@ -136,7 +141,7 @@ class StatsCalls:
         async def here(timeout_s: float) -> Explanation:
             machine = await self._cluster.read(timeout_s)
             leading = self._require_leader()
-            key, waits_for = subject(machine, leading.dispatch, what, actor, self._spread(machine))
+            key, waits_for = subject(machine, leading.dispatch, what, actor, self._compare(machine, leading).spread)
             # Errors about a node or model may hold other users' data; those of one's job do not.
             errors = actor.may(Role.ADMIN) or machine.ledger.find(key) is not None
             rows = [
@@ -157,6 +162,14 @@ class StatsCalls:
         if leading is None:
             raise NotLeader("this node is not the scheduler")
         return leading
+
+
+def _turns(dispatch: Dispatch) -> Turns | None:
+    loads_ms = dispatch.switching.taking_turns()
+    if not loads_ms:
+        return None
+    total_ms = sum(loads_ms.values())
+    return Turns(sorted(loads_ms), total_ms / 1000, fair_window_ms(total_ms, len(loads_ms)) / 1000)
 
 
 def _name(machine: ClusterStateMachine, key: str) -> str:

@@ -50,6 +50,8 @@ class Work:
 class Worker:
     def __init__(self, world: Sharing, name: str, memory: int, slots: int, *, tells: bool) -> None:
         self.world, self.node, self.slots, self.tells = world, NodeId(name), slots, tells
+        self.processes = slots  # tasks that compute at once: memory may allow fewer than it asks for
+        self.slowness = 1.0  # how many times as long as declared its tasks take
         self.memory = ModelMemory(memory, strict=False)
         self.works: dict[tuple[str, int], Work] = {}
         self.loads: deque[tuple[Key, bool]] = deque()  # that wait for memory; True: it is loaded, and needs more
@@ -73,7 +75,7 @@ class Worker:
                 *key,
                 one.need,
                 one.load_ms,
-                round(self.world.models[key[0]].query_ms * 1000),
+                round(self.world.models[key[0]].query_ms * self.slowness * 1000),
                 is_gone=not one.is_loaded,
             )
             for key, one in self.memory.take_report()
@@ -137,25 +139,27 @@ class Worker:
                     self.world.later(step.again_ms - self.world.now_ms, self.look)
                 break
         for work in self.works.values():
-            if work.state == "slot" and sum(one.state == "computing" for one in self.works.values()) < self.slots:
+            if work.state == "slot" and sum(one.state == "computing" for one in self.works.values()) < self.processes:
                 work.state = "computing"
                 self._compute(work)
 
     def _load(self, key: Key) -> None:
         model = self.world.models[key[0]]
         self.loaded += 1
-        self.loading_ms += model.load_ms
+        load_ms = round(model.load_ms * self.world.noise())
+        self.loading_ms += load_ms
 
         def loaded() -> None:
             self.memory.record_memory(key, model.memory)
-            self.memory.on_loaded(key, int(self.world.now_ms), model.load_ms)
+            self.memory.on_loaded(key, int(self.world.now_ms), load_ms)
             self.loads.append((key, True))
             self.look()
 
-        self.world.later(model.load_ms, loaded)
+        self.world.later(load_ms, loaded)
 
     def _compute(self, work: Work) -> None:
-        took_ms = self.world.models[work.lease.head.model].query_ms * work.lease.queries
+        query_ms = self.world.models[work.lease.head.model].query_ms
+        took_ms = query_ms * work.lease.queries * self.slowness * self.world.noise()
         self.busy_ms += took_ms
 
         def done() -> None:
@@ -177,6 +181,7 @@ class Sharing:
     """`answered`: how many queries of each model were answered in each tenth of a second."""
 
     models: dict[str, Model]
+    noise: Callable[[], float] = lambda: 1.0  # the factor by which the next task or load is off
     now_ms: float = 0.0
     answered: dict[str, Counter[int]] = field(default_factory=dict)
     times_answered: Counter[tuple[str, int]] = field(default_factory=Counter)

@@ -44,6 +44,7 @@ from idunno.scheduler.api.calls import (
     ListJobs,
     ListModels,
     ModelInfo,
+    Turns,
     UndeployModel,
 )
 from idunno.scheduler.core.common.messages import PLAN_DONE, WORKER_REPORT, PlanDone, WorkerReport
@@ -274,6 +275,17 @@ async def test_outputs_look_only_at_tasks_that_have_ended(monkeypatch: pytest.Mo
         page = await world.call(OUTPUTS, JobRequest("j1", first=2_001))
         assert [output.task for output in page.outputs] == [4_998]
         assert made == []  # a record for each task that nothing happened to: half a second for a million
+
+
+@pytest.mark.parametrize(("load_ms", "fair_window_s"), [(1_000, 60.0), (1_500, 90.0), (4_000, 240.0)])
+async def test_rates_name_the_window_in_which_turns_are_fair(load_ms, fair_window_s, monkeypatch) -> None:
+    async with World() as world:
+        world.lead(1)
+        await deployed(world)
+        assert (await world.call(RATES, Empty())).turns is None
+        switching = world.leader.service.leading().dispatch.switching
+        monkeypatch.setattr(switching, "taking_turns", lambda: {"words": load_ms, "digits": load_ms})
+        assert (await world.call(RATES, Empty())).turns == Turns(["digits", "words"], load_ms / 500, fair_window_s)
 
 
 async def test_rates_walk_over_no_jobs(monkeypatch: pytest.MonkeyPatch) -> None:

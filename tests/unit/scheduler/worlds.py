@@ -4,6 +4,8 @@
 
 changes   models that fit together: jobs arrive, first estimates of costs are wrong, a worker dies
 turns     models that take turns in memory
+minutes   two models that load within a second, on workers with memory for one: every minute is fair
+slow      the same with loads of up to 10 s, and the longer window that the manual gives
 requests  processes and workers follow requests whose load changes
 """
 
@@ -14,11 +16,12 @@ import sys
 
 from idunno.scheduler.core.dispatch.task_size import Cost, best_queries
 from tests.unit.scheduler import asking
-from tests.unit.scheduler.sharing import MB, Sharing, some_models, task_queries
+from tests.unit.scheduler.sharing import MB, Model, Sharing, some_models, task_queries
 
 WINDOW_MS = 10_000
 SPREAD = 0.2
 TASK_MS = 60.0
+LOST_MAX = 1 / 3
 
 
 def unfair(world: Sharing, sizes: dict[str, int], from_ms: int, to_ms: int, allowed: float = SPREAD) -> list[str]:
@@ -83,8 +86,56 @@ def turns(seed: int) -> list[str]:
     return found
 
 
+def two_models(seed: int, loads_ms: tuple[int, int]) -> Sharing:
+    """Workers with memory for one of two models, whose load times are in this range. Both have a
+    long job. A row of one costs up to 50 times as much as one of the other."""
+    rng = random.Random(seed)
+    query_ms = 0.05 * 20 ** rng.random()
+    costs_ms = rng.sample([query_ms, query_ms * 50 ** rng.random()], 2)
+    models = {name: Model(name, cost_ms, rng.randint(*loads_ms)) for name, cost_ms in zip("ab", costs_ms, strict=True)}
+    world = Sharing(models, noise=lambda: rng.uniform(0.7, 1.3))
+    for number in range(rng.choice((1, 1, 2, 3, 4, 8))):
+        worker = world.add_worker(f"n{number}", 150 * MB, slots=rng.choice((1, 1, 2, 4)))
+        worker.processes, worker.slowness = 1, rng.uniform(0.7, 1.5)
+    for model in models.values():
+        world.run(world.now_ms + rng.choice((0, rng.randint(0, 15_000))))
+        world.submit(f"plan-{model.name}", model.name, 1, 1)
+        while world.left[f"plan-{model.name}"]:
+            world.run(world.now_ms + 10)
+        world.submit(f"job-{model.name}", model.name, 100_000, best_queries(Cost(round(model.query_ms * 1000))))
+    world.run(world.now_ms + 3_000)  # tasks that were leased before the second job still complete
+    return world
+
+
+def worst_spread(world: Sharing, window_ms: int) -> float:
+    """Run for the length of two windows, and return the largest spread of any in that time."""
+    began_ms = int(world.now_ms)
+    world.run(began_ms + 2 * window_ms)
+    starts_ms = range(began_ms, int(world.now_ms) - window_ms, window_ms // 200)
+    rates = (world.rates(at_ms, at_ms + window_ms).values() for at_ms in starts_ms)
+    return max(1 - min(both) / max(both) for both in rates)
+
+
+def two_take_turns(world: Sharing, window_ms: int) -> list[str]:
+    workers, began_ms = world.workers.values(), world.now_ms
+    before_ms = sum(worker.busy_ms for worker in workers)
+    spread = worst_spread(world, window_ms)
+    found = [f"rates are {spread:.0%} apart over {window_ms} ms"] if spread > SPREAD else []
+    lost = 1 - (sum(worker.busy_ms for worker in workers) - before_ms) / len(workers) / (world.now_ms - began_ms)
+    return found + ([f"workers computed nothing for {lost:.0%} of the time"] if lost > LOST_MAX else [])
+
+
+def minutes(seed: int) -> list[str]:
+    return two_take_turns(two_models(seed, (20, 1_000)), 60_000)
+
+
+def slow(seed: int) -> list[str]:
+    world = two_models(seed, (1_000, 10_000))
+    return two_take_turns(world, 30 * sum(model.load_ms for model in world.models.values()))
+
+
 def main(count: str = "500", *asked: str) -> int:
-    kinds = {"changes": changes, "turns": turns, "requests": asking.complaints}
+    kinds = {"changes": changes, "turns": turns, "minutes": minutes, "slow": slow, "requests": asking.complaints}
     first, _, last = count.rpartition("-")
     failed, seeds = 0, range(int(first), int(last) + 1) if first else range(int(last))
     for kind in asked or kinds:

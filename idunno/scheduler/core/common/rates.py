@@ -7,17 +7,29 @@
 #         this node's own clock.
 # Rule 3: The spread includes only models that had work waiting during the whole window. A model
 #         without work is slow only because it gets no requests.
+# Rule 4: A turn in memory may fill most of 10 s. So while models take turns, those that have had
+#         work all the time are compared over up to a minute.
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from typing import Final
+from itertools import takewhile
+from typing import Final, NamedTuple
 
 WINDOW_MS: Final = 10_000
+LONG_WINDOW_MS: Final = 60_000
 BUCKET_MS: Final = 100
-"""Completions within a tenth of a second are kept as one sum: at most 101 pairs for each model, and
+"""Completions within a tenth of a second are kept as one sum: at most 601 pairs for each model, and
 1 % of the window."""
 WEIGHT_ONE: Final = 1_000
+
+
+class Comparison(NamedTuple):
+    """Of the models that had work during the whole window."""
+
+    window_ms: int
+    rates: dict[str, float]
+    spread: float  # 1 - min/max of rate / weight; 0 for fewer than two models
 
 
 class RateWindow:
@@ -58,29 +70,29 @@ class RateWindow:
             self._waiting_since.pop(model, None)
 
     def rates(self, clock_ms: int) -> dict[str, float]:
-        """Queries/s of every model that completed any rows in the window."""
+        """Queries/s of every model that completed any rows in the last 10 s."""
         now_ms = self.machine_ms(clock_ms)
-        found: dict[str, float] = {}
-        for model in sorted(self._sums):
-            sums = self._sums[model]
+        for model, sums in list(self._sums.items()):
             self._drop_old(sums, now_ms)
-            if sums:
-                found[model] = sum(queries for _, queries in sums) * 1000 / WINDOW_MS
-            else:
+            if not sums:
                 del self._sums[model]
-        return found
+        return {model: rate for model in sorted(self._sums) if (rate := self._rate(model, WINDOW_MS, now_ms))}
 
-    def spread(self, weights: Mapping[str, int], clock_ms: int) -> float:
-        """1 - min/max of rate / weight, over the models of `weights` that had work during the whole
-        window. 0 if these are fewer than two."""
-        now_ms, rates = self.machine_ms(clock_ms), self.rates(clock_ms)
-        whole = [m for m, since in self._waiting_since.items() if now_ms - since >= WINDOW_MS and m in weights]
-        if len(whole) < 2:
-            return 0.0
-        weighted = [rates.get(m, 0.0) * WEIGHT_ONE / max(1, weights[m]) for m in whole]
-        return 1 - min(weighted) / max(weighted) if max(weighted) > 0 else 0.0
+    def compare(self, weights: Mapping[str, int], clock_ms: int, *, take_turns: bool = False) -> Comparison:
+        """Compare the models of `weights` that have had work for 10 s."""
+        now_ms = self.machine_ms(clock_ms)
+        waited = {m: now_ms - at for m, at in self._waiting_since.items() if now_ms - at >= WINDOW_MS and m in weights}
+        window_ms = min(LONG_WINDOW_MS, *waited.values()) if take_turns and len(waited) > 1 else WINDOW_MS
+        rates = {model: self._rate(model, window_ms, now_ms) for model in waited}
+        weighted = [rate * WEIGHT_ONE / max(1, weights[model]) for model, rate in rates.items()]
+        return Comparison(window_ms, rates, 1 - min(weighted) / max(weighted) if any(weighted) else 0.0)
+
+    def _rate(self, model: str, window_ms: int, now_ms: int) -> float:
+        first = (now_ms - window_ms) // BUCKET_MS
+        recent = takewhile(lambda pair: pair[0] > first, reversed(self._sums.get(model, ())))
+        return sum(queries for _, queries in recent) * 1000 / window_ms
 
     def _drop_old(self, sums: deque[list[int]], now_ms: int) -> None:
-        first = (now_ms - WINDOW_MS) // BUCKET_MS
+        first = (now_ms - LONG_WINDOW_MS) // BUCKET_MS
         while sums and sums[0][0] <= first:
             sums.popleft()

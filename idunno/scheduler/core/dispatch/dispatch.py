@@ -104,6 +104,7 @@ class Dispatch:
         copy = self._end_backup(job, task)
         node, revoked = lease.node, [] if lease.reporting else self._revoke(lease)
         self._end_lease(lease)
+        self.switching.on_done(node, self._key(lease.head), lease.queries)
         worker = self.workers.get(node)
         # The worker's poll may be waiting because the worker had enough tasks. Now it has one less.
         return copy + (revoked or (self._fill_poll(worker, now_ms) if worker is not None else []))

@@ -2,18 +2,19 @@
 #
 # Rule 1: A worker runs the models that it has loaded, and those that fit beside them. These are
 #         ordered by virtual time, as if all models were loaded everywhere.
-# Rule 2: It *switches* (evicts a model in use for another) only if it gets no other task, or the
-#         other model is loaded nowhere or is clearly behind its share. The model that has waited
-#         longest goes first.
-# Rule 3: A cooldown limits switches to a tenth of a worker's time, so slow loaders switch less
-#         often. A switch from a cheap model to a far costlier one defers the cooldown.
-# Rule 4: A switching worker gets the new model's tasks first, so that the old one can be unloaded.
-# Rule 5: A task that has failed goes to any worker that serves its model, loaded or not.
-# Rule 6: A worker of a release that does not report what it has loaded counts as having loaded all.
+# Rule 2: It *switches* (evicts a model in use for another) if it gets no other task, or when its
+#         turn is over: its models lead a waiting one by what turn_length.py allows. Nothing delays
+#         that, because a cheap model gains in one second what others need many to make up.
+# Rule 3: A model's workers count as service that it has had already. So the further it lags, the
+#         more workers switch to it, and not all at once.
+# Rule 4: A model that is loaded nowhere, and has just got work or is starved, need not lag for a
+#         switch, as long as the worker's cooldown keeps its loads below a tenth of its time.
+# Rule 5: A switching worker gets only the new model's tasks, so that the old one can be unloaded.
+# Rule 6: A task that has failed goes to any worker that serves its model, loaded or not.
+# Rule 7: A worker of a release that does not report what it has loaded counts as having loaded all.
 from __future__ import annotations
 
-import math
-from collections import defaultdict, deque
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Set
 from typing import Final, NamedTuple, TypeAlias
 
@@ -23,33 +24,28 @@ from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import LoadedModel
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE, FairClock
 from idunno.scheduler.core.dispatch.late_models import StarvedModels
-from idunno.scheduler.core.placement.load_costs import RESIDENCY_LOADS_MIN, estimate_memory, residency_ms
+from idunno.scheduler.core.dispatch.turn_length import WorkerSpeed, lead_max_ms
+from idunno.scheduler.core.placement.load_costs import estimate_memory, residency_ms
 
 DEFAULT_LOAD_MS: Final = 200
 """The assumed load time of a model that no worker has loaded yet."""
 CREDIT_MAX_MS: Final = 10_000
 """The cap on cooldown credit that a worker saves up, which allows several switches in a row."""
-BEHIND_MS: Final = 500
-"""A model is clearly behind when it lacks what each model gets in this time: a twentieth of the
-window in which rates are compared."""
-FAR_BEHIND_MS: Final = 5_000
-"""A model that lags by what each model gets in this time does not wait for a worker's cooldown."""
-COST_FACTOR: Final = 4
-"""A model is far costlier from this ratio of cost per weight. Below it, one round of tasks makes up
-any lead."""
-SETTLE_MS: Final = 2_000
-"""The time that it takes to see whether one more worker was enough for a model."""
+WORKERS_WORTH: Final = 2
+"""Rule 3: all workers together count as this many times the lead that ends a turn."""
+CREDIT_LEADS: Final = 6
+"""A waiting model keeps what it is owed up to this many times the lead that ends a turn: more than
+rule 3 and a load add to it."""
 CHECK_MS: Final = 20
-"""Minimum interval between checks for a switch: a worker may get a thousand tasks a second."""
+"""Minimum interval between checks whether all models still fit: a worker may get a thousand tasks a
+second."""
+ROUND_KEPT_MS: Final = 3_000
+"""Until its next poll, a worker that has switched seems to have both models loaded. So turns are
+over only when all models have fitted for this long."""
 DEFER_MS: Final = 500
 """How long tasks are left to workers that have the model loaded. These poll within 0.25 s, unless
 their tasks are long."""
-WINDOW_MS: Final = 10_000
-WARM_UP_MS: Final = 1_000
-"""How long a new scheduler observes the models' rates before it relies on them."""
 LONG_AGO_MS: Final = 1_000_000
-SLOW_LOAD_MS: Final = 1_000
-"""A model with a longer load cannot be switched within a window, so it gets dedicated workers."""
 
 Key: TypeAlias = tuple[str, int]  # model, version
 
@@ -71,10 +67,17 @@ class Loaded(NamedTuple):
     memory: int  # bytes for models
 
 
+class _Round(NamedTuple):
+    """The models with work that take turns on a worker."""
+
+    loads_ms: dict[str, int]
+    lead_max: float  # in rows per weight
+    workers: float  # that run these models
+
+
 class _Worker(msgspec.Struct):
     cooldown_ms: int  # when its cooldown ends
-    switched_ms: int = 0
-    checked_ms: int = 0  # when a switch was last considered
+    checked_ms: int = 0  # when it was last checked whether all models with work fit
     memory: int = 0  # bytes for models
     room: int = 0  # free bytes
     used: int = 0  # bytes of all its model processes
@@ -84,6 +87,9 @@ class _Worker(msgspec.Struct):
     time until which it was seen to have tasks."""
     held: set[Key] = msgspec.field(default_factory=set)  # the models of its tasks
     incoming: set[Key] = msgspec.field(default_factory=set)  # the models that it is switching to
+    running: frozenset[str] = frozenset()  # the models of `incoming`, or else those of `used_ms`
+    round: _Round | None = None  # None: all models with work fit
+    round_ms: int = 0  # when that was found
     idle_ms: int | None = None  # since when it has no task
 
 
@@ -100,14 +106,12 @@ class ModelSwitching:
         self._workers: dict[NodeId, _Worker] = {}
         self._loaded_on: defaultdict[str, set[NodeId]] = defaultdict(set)  # which workers have a model in `used_ms`
         self._measured: dict[Key, LoadedModel] = {}  # as some worker has measured it
-        self._served_ms: dict[str, int] = {}  # when a task of the model was handed out last
-        # The lag that a model needs before one more worker switches to it, and when that expires.
-        self._raised_lags: dict[str, tuple[float, int]] = {}
+        self._running_on: Counter[str] = Counter()  # how many workers have a model in `running`
+        self._task_rows: dict[str, float] = {}  # per weight, of the last task of each model that has more
         self._deferred_ms: dict[str, int] = {}  # since when tasks are left to those that have the model loaded
         self.again_ms: int | None = None  # when `choices` may have more for an idle worker
-        self._is_scarce = False  # whether a worker has lately not had room for all models with work
-        self._rows_leased = 0.0  # rows per weight, of all models
-        self._samples: deque[tuple[int, float]] = deque()  # times, and `_rows_leased` then
+        self._speed = WorkerSpeed()
+        self._tick_ms: int | None = None
 
     # -- inputs ------------------------------------------------------------------------------------
 
@@ -131,10 +135,10 @@ class ModelSwitching:
         reported = {(one.model, one.version) for one in loaded if not one.is_gone}
         now_used = dict.fromkeys(worker.held.union(held), now_ms)
         used_ms = {key: now_used.get(key) or worker.used_ms.get(key, 0) for key in reported.union(held)}
-        self._set_models(node, worker, used_ms)
         worker.held, worker.reported, worker.memory, worker.room = set(held), reported, memory, room
         worker.used = sum(one.memory * one.processes for one in loaded if not one.is_gone)
         worker.incoming = (worker.incoming & worker.held) - reported
+        self._set_models(node, worker, used_ms)
         if held:
             worker.idle_ms = None
         elif worker.idle_ms is None:
@@ -143,21 +147,21 @@ class ModelSwitching:
     def lost(self, node: NodeId) -> None:
         worker = self._workers.pop(node, None)
         if worker is not None:
+            worker.incoming.clear()
             self._set_models(node, worker, {})
 
     def drop_model(self, model: str) -> None:
         for key in [key for key in self._measured if key[0] == model]:
             del self._measured[key]
         self.starved.drop_model(model)
-        self._served_ms.pop(model, None)
         self._deferred_ms.pop(model, None)
-        self._raised_lags.pop(model, None)
 
     def on_lease(self, node: NodeId, key: Key, queries: float, now_ms: int) -> None:
         """The worker was handed a task of the model. `queries`: of the task, per weight."""
-        self._served_ms[key[0]] = now_ms
         self._deferred_ms.pop(key[0], None)
-        self._rows_leased += queries
+        self._task_rows[key[0]] = queries
+        if not self._clock.is_active(key[0]):
+            del self._task_rows[key[0]]
         worker = self._workers.get(node)
         if worker is None:
             return
@@ -165,28 +169,35 @@ class ModelSwitching:
         if key not in worker.used_ms:
             load_ms = self._load_ms(key[0], key[1:])
             cost_ms = load_ms + residency_ms(load_ms)
-            worker.cooldown_ms = max(worker.cooldown_ms, now_ms - max(CREDIT_MAX_MS, 2 * cost_ms)) + cost_ms
+            since_ms = max(worker.cooldown_ms, now_ms - max(CREDIT_MAX_MS, 2 * cost_ms))
+            worker.cooldown_ms = min(since_ms, now_ms + CREDIT_MAX_MS) + cost_ms
             if self.need(key) <= self._spare_bytes(worker, now_ms):
                 worker.room -= self.need(key)
             else:
-                worker.switched_ms = now_ms
                 worker.incoming.add(key)
-                least = self._min_time(worker)
-                if least is not None:
-                    before = self._clock.time(key[0]) - queries  # the task has been charged already
-                    self._raise_lag(key[0], before, least - before, load_ms, now_ms)
+            self._set_models(node, worker, worker.used_ms | {key: now_ms})
         worker.held.add(key)
         worker.used_ms[key] = now_ms
-        self._loaded_on[key[0]].add(node)
+
+    def on_done(self, node: NodeId, key: Key, queries: int) -> None:
+        """The worker has completed a task of the model, with this many rows."""
+        worker = self._workers.get(node)
+        if worker is None:
+            return
+        if worker.incoming:
+            worker.incoming.discard(key)
+        else:
+            self._speed.on_work(queries * self.query_us(*key) / 1000)
 
     def tick(self, now_ms: int) -> None:
         """Call this about once a second."""
-        self._samples.append((now_ms, self._rows_leased))
-        while now_ms - self._samples[0][0] > WINDOW_MS:
-            self._samples.popleft()
+        workers = self._workers.values()
+        if self._tick_ms is not None:
+            self._speed.on_busy(now_ms - self._tick_ms, sum(bool(one.held) and not one.incoming for one in workers))
+        self._tick_ms = now_ms
+        self._task_rows = {model: rows for model, rows in self._task_rows.items() if self._clock.is_active(model)}
         # A model that waits for its turn must not lose what it is owed meanwhile.
-        self._clock.credit = self._rows_per_model(WINDOW_MS) if self._is_scarce else 0.0
-        self._is_scarce = False
+        self._clock.credit = CREDIT_LEADS * max((one.round.lead_max for one in workers if one.round), default=0.0)
 
     # -- decisions ---------------------------------------------------------------------------------
 
@@ -223,6 +234,13 @@ class ModelSwitching:
         known = self._measured.get((model, version))
         return known.load_ms if known is not None else None
 
+    def taking_turns(self) -> dict[str, int]:
+        """The load times of the models with work that take turns, on the worker where their sum is
+        largest. Empty if all fit."""
+        rounds = (one.round.loads_ms for one in self._workers.values() if one.round is not None)
+        active = ({model: ms for model, ms in loads_ms.items() if self._clock.is_active(model)} for loads_ms in rounds)
+        return max((one for one in active if len(one) > 1), key=lambda one: sum(one.values()), default={})
+
     def has(self, node: NodeId, model: str) -> bool:
         """Whether the worker has some version of the model loaded."""
         return node not in self._workers or node in self.loaded_on(model)
@@ -237,9 +255,9 @@ class ModelSwitching:
     ) -> Iterator[Choice]:
         """As `choices`, but only what the worker has loaded."""
         worker = self._workers.get(node)
-        for model in order if worker is None or worker.used_ms else ():
+        for model in order if worker is None or (worker.used_ms and not worker.incoming) else ():
             versions = [one for one in ready.get(model, ()) if worker is None or (model, one) in worker.used_ms]
-            if versions:
+            if versions and not self._turn_is_over(worker.round if worker else None, model):
                 yield Choice(model, versions)
 
     def choices(
@@ -256,19 +274,22 @@ class ModelSwitching:
         def fits(model: str, version: int) -> bool:
             return (model, version) in worker.used_ms or self.need((model, version)) <= spare
 
-        def without_room() -> dict[str, list[int]]:
-            """The versions that do not fit now, the model that has waited longest first."""
-            found = {model: [one for one in ready.get(model, ()) if not fits(model, one)] for model in order}
-            waiting = sorted((model for model in found if found[model]), key=lambda one: self._served_ms.get(one, 0))
-            return {model: found[model] for model in waiting}
-
-        yield from (Choice(model, (version,)) for model, version in sorted(worker.incoming))
-        if now_ms >= worker.checked_ms + CHECK_MS:
+        waiting: dict[str, Collection[int]] = {}
+        if worker.round is not None or worker.idle_ms is not None or now_ms >= worker.checked_ms + CHECK_MS:
             worker.checked_ms = now_ms
-            waiting = without_room()
-            self._is_scarce |= bool(waiting)
-            if not worker.incoming:
-                yield from self._due_switches(worker, waiting, now_ms)
+            for model in order:
+                if without_room := [one for one in ready.get(model, ()) if not fits(model, one)]:
+                    waiting[model] = without_room
+        turns = self._round(worker, waiting)
+        if turns is not None or now_ms >= worker.round_ms + ROUND_KEPT_MS:
+            worker.round, worker.round_ms = turns, now_ms
+        if worker.incoming:
+            for model, version in sorted(worker.incoming):
+                if not self._turn_is_over(turns, model):
+                    yield Choice(model, (version,))
+            return
+        if turns is not None:
+            yield from self._due_switches(worker, turns, waiting, now_ms)
         for model in order:
             versions = ready.get(model, ())
             near = [version for version in versions if fits(model, version)]
@@ -277,7 +298,7 @@ class ModelSwitching:
             if len(near) < len(versions):
                 yield Choice(model, versions, only_failed=True)
         if worker.idle_ms is not None:
-            for model, versions in without_room().items():
+            for model, versions in waiting.items():
                 # More tasks of the models that are loaded may come in a moment.
                 from_ms = worker.idle_ms + self._load_ms(model, versions)
                 if now_ms >= from_ms:
@@ -297,88 +318,54 @@ class ModelSwitching:
             self.again_ms = min(self.again_ms or until_ms, until_ms)
         return now_ms < until_ms
 
-    def _due_switches(self, worker: _Worker, waiting: Mapping[str, Collection[int]], now_ms: int) -> Iterator[Choice]:
-        """The models to which the worker should switch, although it has other work."""
-        least, is_last = self._min_time(worker), self._is_sole_host(worker)
-        if least is None:
-            return
-        if not is_last:
-            yield from self._costlier_switches(worker, waiting, least, now_ms)
-        for model, versions in waiting.items():
-            behind, load_ms = least - self._clock.time(model), self._load_ms(model, versions)
-            if self.loaded_on(model):
-                if is_last or behind <= self._lag_needed(model, load_ms, now_ms):
-                    continue
-            elif behind < 0 and model not in self.starved:
-                continue
-            # A model with cheap rows catches up soon. By then the cooldown must allow another
-            # switch, or this model gets far ahead.
-            query_us = max(self.query_us(model, version) for version in versions)
-            catch_up_ms = max(0.0, behind) * self._clock.weight(model) / WEIGHT_ONE * query_us / 1000
-            cooled_ms = worker.cooldown_ms + max(0, load_ms + residency_ms(load_ms) - catch_up_ms)
-            has_stayed = now_ms >= worker.switched_ms + (1 + RESIDENCY_LOADS_MIN) * load_ms
-            if now_ms < cooled_ms and not (has_stayed and behind > self._rows_per_model(FAR_BEHIND_MS)):
-                return  # nobody overtakes the one that has waited longest
-            yield Choice(model, versions)
+    def _round(self, worker: _Worker, waiting: Mapping[str, Collection[int]]) -> _Round | None:
+        """`waiting`: the versions with work for which the worker has no room."""
+        if not waiting and not worker.incoming:
+            return None
+        models: dict[str, Collection[int]] = {m: (v,) for m, v in worker.used_ms if self._clock.is_active(m)}
+        models.update(waiting)
+        if len(models) < 2:
+            return None
+        loads_ms = {model: self._load_ms(model, versions) for model, versions in models.items()}
+        workers = max(1.0, sum(self._running_on[model] for model in models) / max(1, len(worker.running)))
+        costs_us = {model: max(self.query_us(model, one) for one in versions) for model, versions in models.items()}
+        unknown_us = max(1, *costs_us.values())
+        # What it costs to advance all models by one row per weight.
+        row_ms = sum(self._clock.weight(m) * (cost or unknown_us) for m, cost in costs_us.items()) / WEIGHT_ONE / 1000
+        lead_ms = lead_max_ms(sum(loads_ms.values()), len(models), workers)
+        return _Round(loads_ms, lead_ms * workers * self._speed.speed / row_ms, workers)
 
-    def _costlier_switches(
-        self, worker: _Worker, waiting: Mapping[str, Collection[int]], least: float, now_ms: int
+    def _due_switches(
+        self, worker: _Worker, turns: _Round, waiting: Mapping[str, Collection[int]], now_ms: int
     ) -> Iterator[Choice]:
-        """The models that are clearly behind and far costlier than the worker's own, costliest
-        first. The cooldown comes after the switch: before it, the cheap model would gain a lead
-        that takes the others many times as long to make up."""
-
-        def cost(model: str, versions: Iterable[int]) -> int:
-            return max(self.query_us(model, version) for version in versions) * self._clock.weight(model)
-
-        own = max(cost(model, (version,)) for model, version in worker.used_ms if self._clock.is_active(model))
-        costlier = [one for one in waiting.items() if 0 < COST_FACTOR * own <= cost(*one)]
-        for model, versions in sorted(costlier, key=lambda one: -cost(*one)):
-            if least - self._clock.time(model) > self._lag_needed(model, self._load_ms(model, versions), now_ms):
+        """The models to which the worker should switch, although it has other work."""
+        own = [model for model, _ in worker.used_ms if self._clock.is_active(model)]
+        if not own:
+            return
+        least = min(map(self._clock.time, own))
+        for model, versions in waiting.items():
+            if all(self._is_due(turns, model, one) for one in own):
                 yield Choice(model, versions)
+        if now_ms >= worker.cooldown_ms:
+            for model, versions in waiting.items():
+                is_new = model not in self._task_rows and self._clock.time(model) <= least
+                if not self.loaded_on(model) and (is_new or model in self.starved):
+                    yield Choice(model, versions)
 
-    def _lag_needed(self, model: str, load_ms: int, now_ms: int) -> float:
-        """How far the model must be behind before another worker changes to it."""
-        lag, until_ms = self._raised_lags.get(model, (0.0, 0))
-        return lag if now_ms < until_ms else self._clear_lag(load_ms)
-
-    def _raise_lag(self, model: str, time: float, behind: float, load_ms: int, now_ms: int) -> None:
-        """A worker switches to the model, whose virtual time was `time`. Raise the lag that the
-        next switch needs, so that it happens only if one worker was not enough."""
-        for other in [one for one in self._raised_lags if self._clock.time(one) >= time]:
-            incoming = (key[0] for node in self.loaded_on(other) for key in self._workers[node].incoming)
-            if other not in incoming:  # else its last switch has had no effect yet
-                del self._raised_lags[other]  # it has caught up
-        clear_lag = self._clear_lag(load_ms)
-        if clear_lag < math.inf:
-            self._raised_lags[model] = behind + clear_lag, now_ms + SETTLE_MS
-
-    def _min_time(self, worker: _Worker) -> float | None:
-        """The virtual time of the model that is furthest behind, of those with work that the worker
-        has loaded. None: there is none."""
-        times = [self._clock.time(model) for model, _ in worker.used_ms if self._clock.is_active(model)]
-        return min(times, default=None)
-
-    def _is_sole_host(self, worker: _Worker) -> bool:
-        """Whether a model has work, is loaded on this worker only, and would take long to load
-        again."""
-        return any(
-            self._load_ms(model, (version,)) > SLOW_LOAD_MS
-            and self._clock.is_active(model)
-            and len(self.loaded_on(model)) == 1
-            for model, version in worker.used_ms
+    def _turn_is_over(self, turns: _Round | None, running: str) -> bool:
+        return turns is not None and any(
+            self._clock.is_active(model) and self._is_due(turns, model, running) for model in turns.loads_ms
         )
 
-    def _clear_lag(self, load_ms: int) -> float:
-        """How far behind a model must be to justify such a load."""
-        return self._rows_per_model(max(BEHIND_MS, 2 * load_ms))
-
-    def _rows_per_model(self, in_ms: int) -> float:
-        """The rows per weight that each model gets in `in_ms`, at the recent rate."""
-        if not self._samples or self._samples[-1][0] - self._samples[0][0] < WARM_UP_MS:
-            return math.inf
-        at_ms, given = self._samples[0]
-        return (self._rows_leased - given) / max(1, len(self._clock)) * in_ms / (self._samples[-1][0] - at_ms)
+    def _is_due(self, turns: _Round, model: str, running: str) -> bool:
+        """Whether a worker should leave `running` for `model`."""
+        lead = self._clock.time(running) - self._clock.time(model)
+        if lead <= 0:
+            return False
+        more_workers = self._running_on[running] - 1 - self._running_on[model]
+        lead += WORKERS_WORTH * turns.lead_max * more_workers / turns.workers
+        # The turn ends with the task that brings the lead closest to its limit.
+        return lead + self._task_rows.get(running, 0.0) / 2 > turns.lead_max
 
     def _spare_bytes(self, worker: _Worker, now_ms: int) -> int:
         """The memory that another model can have without unloading one that has work, or had some a
@@ -405,3 +392,8 @@ class ModelSwitching:
         for model in now - before:
             self._loaded_on[model].add(node)
         worker.used_ms = used_ms
+        running = frozenset(key[0] for key in worker.incoming or used_ms)
+        if running != worker.running:
+            self._running_on -= Counter(worker.running)
+            self._running_on += Counter(running)
+            worker.running = running

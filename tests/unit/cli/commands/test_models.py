@@ -8,7 +8,7 @@ import pytest
 
 from idunno.client.api import Cluster
 from idunno.scheduler.api.applications import ModelSettings
-from idunno.scheduler.api.calls import ModelWorker
+from idunno.scheduler.api.calls import ModelWorker, Turns
 from tests.support import fake_cluster
 from tests.support.fake_cluster import model
 from tests.unit.cli.support import Terminal
@@ -72,6 +72,15 @@ def test_a_rollback_says_which_version_serves(idunno: Terminal) -> None:
     assert idunno("rollback", "digits", "--to", "0").status == 2
 
 
+@pytest.mark.parametrize(("load_s", "fair_window_s"), [(1.8, 60.0), (8.0, 240.0)])
+def test_rates_says_when_models_take_turns_and_when_they_load_too_slowly(idunno, load_s, fair_window_s):
+    idunno.fake.world.turns = Turns(["digits", "words"], load_s, fair_window_s)
+    text = idunno.ok("rates").out
+    assert "digits, words take turns" in text
+    assert (f"only over {fair_window_s:.0f} s" in text) == (fair_window_s > 60)
+    assert idunno.ok("rates", "--json").json["turns"]["fair_window_s"] == fair_window_s
+
+
 def test_models_and_the_operators_requests(idunno: Terminal) -> None:
     idunno.fake.world.models["digits"] = model("digits")
     (row,) = idunno.ok("models", "--json").json
@@ -80,6 +89,8 @@ def test_models_and_the_operators_requests(idunno: Terminal) -> None:
     assert idunno.ok("rates", "--json").json == {
         "models": [{"model": "digits", "rate": 12.5, "queries_done": 100, "workers": 2, "waiting": 7}],
         "spread": 0.1,
+        "window_s": 10.0,
+        "turns": None,
     }
     times = idunno.ok("times", "digits", "--json").json
     assert {"count", "mean", "std", "median", "p90", "p95", "p99"} <= set(times)

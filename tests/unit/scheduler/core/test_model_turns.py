@@ -15,7 +15,7 @@ from idunno.scheduler.core.dispatch.fairness import FairClock
 from idunno.scheduler.core.dispatch.model_turns import ModelSwitching
 from tests.support.seeds import seeds
 from tests.unit.scheduler.sharing import MB, Model, Sharing, some_models, task_queries
-from tests.unit.scheduler.worlds import changes, turns
+from tests.unit.scheduler.worlds import changes, minutes, slow, turns, worst_spread
 
 
 @pytest.mark.parametrize("seed", seeds(20))
@@ -26,6 +26,18 @@ def test_models_that_fit_have_equal_rates_whatever_their_queries_cost_and_whatev
 @pytest.mark.parametrize("seed", [*seeds(25), 363, 472, 487])  # the last ones: a model got far ahead
 def test_models_that_do_not_fit_take_turns_without_losing_much_time(seed: int) -> None:
     assert turns(seed) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [*seeds(10), 25, 59, 472])  # the last ones: a cheap model gains far in a turn
+def test_two_models_that_load_within_a_second_have_equal_rates_over_every_minute(seed: int) -> None:
+    assert minutes(seed) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(10))
+def test_two_models_that_load_slowly_have_equal_rates_over_thirty_times_their_loads(seed: int) -> None:
+    assert slow(seed) == []
 
 
 @pytest.mark.parametrize("seed", seeds(40))
@@ -61,7 +73,7 @@ def test_a_model_that_loses_what_it_is_owed_while_it_waits_is_noticed(monkeypatc
 
 def test_workers_that_change_models_all_the_time_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(model_turns, "residency_ms", lambda load_ms: 0)
-    monkeypatch.setattr(ModelSwitching, "_clear_lag", lambda *_: 0.0)
+    monkeypatch.setattr(model_turns, "lead_max_ms", lambda *_: 0.0)
     assert any(" loads" in one for one in complaints_of_some())
 
 
@@ -149,6 +161,29 @@ def test_five_models_take_turns_where_there_is_room_for_one() -> None:
     world.run(60_000)
     rates = world.rates(10_000, 60_000)
     assert min(rates.values()) > 0.9 * max(rates.values())
+
+
+def test_weights_hold_over_every_minute_of_turns_and_the_turns_are_reported() -> None:
+    world = Sharing({"a": Model("a", 1.0, load_ms=900, weight=3.0), "b": Model("b", 4.0, load_ms=400)})
+    world.add_worker("n", 110 * MB)
+    for name, model in world.models.items():
+        world.submit(f"job-{name}", name, 10_000, task_queries(model))
+    assert worst_spread(world, 60_000) <= 0.2
+    for _ in range(20_000):  # also between the steps of a switch
+        world.run(world.now_ms + 0.5)
+        assert world.dispatch.switching.taking_turns() == {"a": 900, "b": 400}
+    world.carry_out(world.dispatch.close("job-b"))
+    assert world.dispatch.switching.taking_turns() == {}
+
+
+def test_a_single_task_does_not_wait_for_the_residency_of_the_model_that_it_evicts() -> None:
+    world = Sharing({name: Model(name, load_ms=900) for name in "ab"})
+    world.add_worker("n", 110 * MB)
+    world.submit("long", "a", 10_000, 100)
+    world.run(2_000)
+    world.submit("short", "b", 1, 1)
+    world.run(4_000)
+    assert world.left["short"] == 0
 
 
 def test_a_task_that_failed_goes_to_a_busy_worker_that_has_not_loaded_its_model() -> None:

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.scheduler.core.common.decisions import ABOUT_MAX, DECISIONS_KEPT, Decisions
-from idunno.scheduler.core.common.rates import BUCKET_MS, WINDOW_MS, RateWindow
+from idunno.scheduler.core.common.rates import BUCKET_MS, LONG_WINDOW_MS, WINDOW_MS, RateWindow
 from idunno.scheduler.core.dispatch.task_size import QUERIES_MAX, QUERIES_UNMEASURED, Cost, task_queries
 
 
@@ -40,7 +40,7 @@ def test_what_is_kept_is_bounded() -> None:
     window = RateWindow()
     for ms in range(60_000):
         window.completed("m", 1, ms, ms)
-    assert len(window._sums["m"]) <= WINDOW_MS // BUCKET_MS + 1
+    assert len(window._sums["m"]) <= LONG_WINDOW_MS // BUCKET_MS + 1
     assert window.rates(59_999)["m"] == pytest.approx(1_000, rel=0.01)
 
 
@@ -55,11 +55,11 @@ def test_the_spread_is_over_models_that_had_work_all_the_time_by_weight() -> Non
         window.completed("late", 1, ms, ms)
         window.completed("idle", 1, ms, ms)
     weights = {"a": 1_000, "b": 2_000, "late": 1_000, "idle": 1_000}
-    assert window.spread(weights, 20_000) == pytest.approx(0.2, abs=0.01)
+    assert window.compare(weights, 20_000).spread == pytest.approx(0.2, abs=0.01)
     window.waiting("b", False, 20_000)
-    assert window.spread(weights, 20_000) == 0.0  # a model alone is fair
+    assert window.compare(weights, 20_000).spread == 0.0  # a model alone is fair
     window.waiting("b", True, 20_100)
-    assert window.spread(weights, 20_100) == 0.0  # not yet a whole window
+    assert window.compare(weights, 20_100).spread == 0.0  # not yet a whole window
 
 
 @pytest.mark.parametrize(
@@ -94,3 +94,18 @@ def test_decisions_about_many_things_are_bounded_and_those_that_are_alike_counte
         decisions.record(n, f"task {n} went to n{n}, 7 wait", "model")
     assert len(decisions.about("model")) == DECISIONS_KEPT
     assert decisions.about("model")[0].why == "task 39 went to n39, 7 wait"
+
+
+def test_models_that_take_turns_are_compared_since_both_have_had_work_and_for_a_minute_at_most() -> None:
+    window, weights = RateWindow(), {"a": 1_000, "b": 1_000}
+    window.waiting("a", True, 0)
+    window.waiting("b", True, 0)
+    compared = {}
+    for second in range(1, 91):  # turns of 15 s
+        window.completed("ab"[(second - 1) // 15 % 2], 100, second * 1_000, second * 1_000)
+        compared[second] = window.compare(weights, second * 1_000, take_turns=True)
+    assert compared[5] == (10_000, {}, 0.0)
+    assert compared[30] == (30_000, {"a": 50.0, "b": 50.0}, 0.0)
+    assert compared[90] == (60_000, {"a": 50.0, "b": 50.0}, 0.0)
+    assert window.compare(weights, 90_000) == (10_000, {"a": 0.0, "b": 100.0}, 1.0)
+    assert window.rates(90_000) == {"b": 100.0}
