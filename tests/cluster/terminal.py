@@ -70,6 +70,8 @@ class Process:
         return screen_of(self._output.decode(errors="replace"))
 
     def type(self, keys: str) -> None:
+        if "\x03" in keys:
+            self._wait_until_blocked()
         os.write(self._master, keys.encode())
 
     def expect(self, pattern: str) -> None:
@@ -84,6 +86,13 @@ class Process:
         self._server.send(json.dumps(self.pid).encode())
         self.status = int(self._server.recv(100))
         return self.status
+
+    def _wait_until_blocked(self) -> None:
+        """Python misses a signal that arrives after it has printed a prompt and before it reads."""
+        end_s, stat = time.monotonic() + TIMEOUT_S, Path(f"/proc/{self.pid}/stat")
+        while stat.exists() and stat.read_text().rpartition(")")[2].split()[0] in "RD":
+            assert time.monotonic() < end_s, f"it never waits:\n{self.screen}"
+            time.sleep(0.005)
 
     def _read(self, end_s: float) -> bool:
         """False when no process has the terminal open any more."""
