@@ -21,6 +21,7 @@ from idunno.inputs.common.detection import HEAD_BYTES, framing_fault, is_text, k
 from idunno.inputs.common.origins import WithOrigin
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import Origin, Reader
+from idunno.inputs.common.values import as_read
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
 from idunno.inputs.images.members import RECORDINGS
 from idunno.inputs.legacy import readers
@@ -86,6 +87,7 @@ def open_source(
     """
     try:
         if rules and signature is not None:
+            signature = as_read(signature)
             return _open_by_content(path, kind, signature, column_spec(signature, options), plan or Plan())
         make = _LEGACY_READERS.get(kind)
         if make is None:

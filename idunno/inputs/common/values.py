@@ -15,6 +15,7 @@ from types import NoneType
 from typing import Any, Final
 
 import numpy as np
+from msgspec.structs import replace
 
 from idunno.inputs.common.cells import number
 from idunno.inputs.common.rows import Array
@@ -35,6 +36,18 @@ class RowError(Exception):
 def type_of(spec: TensorSpec) -> np.dtype[Any]:
     """The type of the arrays for an input."""
     return np.dtype(object if spec.type in (TEXT, JSON, BYTES) else spec.type)
+
+
+def as_read(signature: Signature) -> Signature:
+    """With text in place of the numeric inputs that may hold categories after all: LightGBM does
+    not record which columns had them."""
+    names = frozenset(() if signature.training is None else signature.training.categories)
+    if not names or not any(spec.type == "float64" and spec.name in names for spec in signature.inputs):
+        return signature
+    inputs = (
+        replace(one, type=TEXT) if one.type == "float64" and one.name in names else one for one in signature.inputs
+    )
+    return replace(signature, inputs=tuple(inputs))
 
 
 def text_cells(spec: TensorSpec, signature: Signature) -> Set[type]:

@@ -46,6 +46,18 @@ class Group:
 
 def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     """The rows of `chunk` as arrays, and the invalid rows by position."""
+    read_as = values.as_read(signature)
+    groups, bad = _feeds(chunk, read_as)
+    for spec, as_read in zip(signature.inputs, read_as.inputs, strict=True) if read_as is not signature else ():
+        for group in groups if as_read is not spec else ():
+            with suppress(RowError):  # then it does hold categories
+                numbers = values.read(group.rows[spec.name].tolist(), spec)
+                if np.array_equal(numbers, numbers.round(), equal_nan=True):  # 1.10 may be a category too
+                    group.rows[spec.name] = numbers
+    return groups, bad
+
+
+def _feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     rows = chunk.rows
     assert not isinstance(rows, ArrowRows), "readers convert them"
     if takes_frame(signature) and not isinstance(rows, Converted):

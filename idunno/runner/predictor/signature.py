@@ -93,6 +93,8 @@ def with_reading(signature: Signature, predictor: Predictor) -> Signature:
     """With what the input readers must preserve for this predictor. That is no part of `inputs`, so
     versions that an earlier release deployed get it too, and its nodes still share their jobs."""
     training = predictor.restore.training if isinstance(predictor, RestoringPredictor) else None
+    if training is not None and takes_frame(signature) and not (signature.schema or predictor.mlflow_version):
+        signature = replace(signature, schema=tuple(predictor.schema))
     return replace(signature, nulls=predictor.form == "frame", training=training)
 
 

@@ -204,8 +204,8 @@ def _ordinal_encoder(step: Any, features: Sequence[Feature]) -> Transform:
 
 def booster_categories(booster: Booster, given: Transform) -> Transform:
     """`given`, and then the codes of the booster's pandas categoricals. Raises Unsupported."""
-    if booster.doubt or len(given.features) != booster.width:
-        raise Unsupported("the categories of its columns are not known")
+    if len(given.features) != booster.width:
+        raise Unsupported("its inputs are not the columns that it was trained with")
     lookups = {}
     for at, known in booster.categories.items():
         is_guess = booster.is_guess(at)  # then only a known number shows that the column is the right one

@@ -100,8 +100,10 @@ def _with_training(predictor: Predictor, model: Any, inner: Any, walk: Walk) -> 
     if "sklearn" in model.metadata.flavors and not _parameters(model):
         found = of_model(inner, walk, model.predict)
         return replace(found, labels=(), samples={**predictor.samples, **found.samples})
-    table = TensorSpec("table", JSON, (None,), 0, "columns", tuple(walk.names))
-    return with_columns(replace(predictor, inputs=[table] if walk.names else ()), walk)
+    # LightGBM itself ignores names, so they may not be those of the caller's columns.
+    is_positional = "lightgbm" in model.metadata.flavors and not any(one.categories for one in walk.columns.values())
+    table = TensorSpec("table", JSON, (None,), 0, "columns", () if is_positional else tuple(walk.names))
+    return with_columns(replace(predictor, inputs=[table] if table.columns else ()), walk)
 
 
 def _samples(model: Any) -> dict[str, Any]:

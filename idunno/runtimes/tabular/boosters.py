@@ -11,7 +11,7 @@ import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import cached_property, wraps
+from functools import wraps
 from itertools import pairwise, repeat
 from typing import Any, Final
 
@@ -20,12 +20,12 @@ import numpy as np
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.columns import listed
-from idunno.runtimes.common.tables import library_of
 from idunno.runtimes.tabular.columns import NUMBER, UNKNOWN, TrainedColumn, Use, categorical
-from idunno.runtimes.tabular.pairing import Pairing, features_of
+from idunno.runtimes.tabular.pairing import Pairing, features_of, value_of
 
 _XGBOOST_INTEGERS: Final = dict(enumerate(("i1", "u1", "i2", "u2", "i4", "u4", "i8", "u8"), start=9))
 """By XGBoost's number for the type of an array. It rejects categories of another integer type."""
+_PROBED_CELLS: Final = 200_000
 
 
 class Booster:
@@ -61,8 +61,7 @@ class Booster:
 
         if not isinstance(table, pandas.DataFrame) or table.shape[1] != self.width:
             return table
-        given = [at for at, dtype in enumerate(table.dtypes) if dtype.name == "category"]
-        if self._takes(given):
+        if self._takes(list(table.dtypes)):
             return table
         if self.doubt:
             raise ValueError(self.doubt)
@@ -75,11 +74,12 @@ class Booster:
             table[name] = pandas.Categorical.from_codes(codes, known)
         return table
 
-    def _takes(self, categoricals: Sequence[int]) -> bool:
-        """Whether a table with categoricals at these positions is left to the library."""
+    def _takes(self, types: Sequence[Any]) -> bool:
+        """Whether a table with these types is left to the library."""
         raise NotImplementedError
 
     def _categories_for(self, table: Any) -> Mapping[int, Sequence[Any]]:
+        """It may also convert the table's other columns."""
         return self.categories
 
 
@@ -117,8 +117,9 @@ class XGBoost(Booster):
         if self._places and hasattr(self._model, "get_booster"):  # a Booster gets a DMatrix
             _wrap(self._model, ("predict", "predict_proba", "apply"), self.with_categoricals)
 
-    def _takes(self, categoricals: Sequence[int]) -> bool:
-        return not self._places or (bool(self.doubt) and categoricals == self._places)
+    def _takes(self, types: Sequence[Any]) -> bool:
+        are_codes = all(types[at].name == "category" or types[at].kind in "biuf" for at in self._places)
+        return not self._places or (bool(self.doubt) and are_codes)
 
     def _categories_for(self, table: Any) -> Mapping[int, Sequence[Any]]:
         return self._arrays
@@ -142,10 +143,10 @@ class LightGBM(Booster):
             )
         self.categories = dict(zip(self.pairing.preferred, lists, strict=False))
         if lists and self.pairing.is_ambiguous:
-            guess = json.dumps([names[at] for at in self.categories] or names[: len(lists)], ensure_ascii=False)
+            fitting = sorted({at for columns in self.pairing.candidates for at in columns}) or range(self.width)
             self.doubt = (
-                f"LightGBM does not record which columns were pandas categoricals{self._shown()}, and several fit: name "
-                f"them in {model_toml.NAME}, as in categories = {guess}"
+                f"LightGBM does not record which of the columns {listed([names[at] for at in fitting], 9)} were pandas "
+                f"categoricals{self._shown()}: name these in {model_toml.NAME}, as in categories = [...]"
             )
 
     def _shown(self) -> str:
@@ -154,34 +155,30 @@ class LightGBM(Booster):
 
     def columns(self) -> list[TrainedColumn]:
         found, pairing = super().columns(), self.pairing
-        for at in (
-            set() if self.doubt else {at for columns in pairing.candidates for at in columns if self.is_guess(at)}
-        ):
-            possible = [
-                one
-                for known, columns in zip(pairing.lists, pairing.candidates, strict=True)
-                if at in columns
-                for one in known
-            ]
+        for at, lists in () if self.doubt else pairing.doubtful.items():
+            possible = dict.fromkeys(category for number in lists for category in pairing.lists[number])
             is_complete = pairing.features[at].is_categorical  # else any number may be meant
             column = categorical(possible, takes_null=True, plain=pairing.plain(at), is_complete=is_complete)
             if is_complete or column.needs_cells or at in self.categories:  # other numbers need no conversion
-                found[at] = column if at in self.categories else column | NUMBER
+                found[at] = column if found[at].holds_text else column | NUMBER  # the type of the preferred pairing
         narrow = {at for at, feature in enumerate(pairing.features) if feature.is_float32}
         return [replace(column, is_float32=True) if at in narrow else column for at, column in enumerate(found)]
 
     def is_guess(self, column: int) -> bool:
-        return [column] not in self.pairing.candidates
+        return column in self.pairing.doubtful
 
     def adapt(self, threads: int) -> None:
         if self.pairing.lists:
             _wrap(self._booster, ("predict",), self.with_categoricals)
 
-    def _takes(self, categoricals: Sequence[int]) -> bool:
-        return len(categoricals) == len(self.pairing.lists)
+    def _takes(self, types: Sequence[Any]) -> bool:
+        return sum(one.name == "category" for one in types) == len(self.pairing.lists)
 
     def _categories_for(self, table: Any) -> Mapping[int, Sequence[Any]]:
         columns = self.pairing.choose(lambda at: set(table.iloc[:, at].tolist()))
+        for at in self.pairing.doubtful.keys() - set(columns):
+            if (cells := table.iloc[:, at]).dtype.kind == "O":  # its 2 has been taken for the category "2"
+                table[table.columns[at]] = np.array(list(map(value_of, cells.tolist())), float)
         return dict(zip(columns, self.pairing.lists, strict=True))
 
 
@@ -198,24 +195,27 @@ class CatBoost(Booster):
         for at in self._model.get_embedding_feature_indices():
             found[at] = UNKNOWN
         for at in self._model.get_cat_feature_indices():
-            found[at] = categorical(self._booleans.get(at, ()), is_complete=False, is_hashed=True)
+            found[at] = categorical(self._spellings(at), is_complete=False, is_hashed=True)
         return found
 
-    @cached_property
-    def _booleans(self) -> dict[int, tuple[str, ...]]:
-        """How each categorical spells false and true, which CSV does not show: CatBoost reads a
-        boolean as 0 or 1. A spelling is known if it leads to other leaves than an unknown one."""
-        model, unknown = self._model, "\0unknown"
-        places, spellings = model.get_cat_feature_indices(), (("0", "1"), ("False", "True"))
-        if model.get_text_feature_indices() or model.get_embedding_feature_indices():
-            return {}
-        rows = np.full((1 + 4 * len(places), self.width), math.nan, object)
-        rows[:, places] = unknown
-        for first, at in zip(range(1, len(rows), 4), places, strict=True):
-            rows[first : first + 4, at] = [*spellings[0], *spellings[1]]
-        leaves = model.calc_leaf_indexes(rows, thread_count=1)
-        is_known = (leaves[1:] != leaves[0]).any(axis=1).reshape(-1, 2, 2).any(axis=2)
-        return {at: spellings[known.argmax()] for at, known in zip(places, is_known, strict=True) if known.sum() == 1}
+    def _spellings(self, column: int) -> list[str]:
+        """The booleans and small integers that a categorical is seen to know, since CSV does not
+        show whether 1 was 1, "1.0" or "True". A known one changes the output of an unknown row."""
+        import catboost
+
+        model, places = self._model, self._model.get_cat_feature_indices()
+        if model.get_embedding_feature_indices():
+            return []
+        integers = range(max(2, min(100, _PROBED_CELLS // (len(places) * self.width))))
+        groups = [["False", "True"], [f"{n}" for n in integers], [f"{n}.0" for n in integers]]
+        words = [word for group in groups for word in group]
+        rows = np.full((1 + len(words), self.width), math.nan, object)
+        rows[:, [*places, *model.get_text_feature_indices()]] = "(unknown)"
+        rows[1:, column] = words
+        outputs = catboost.CatBoost.predict(model, rows, thread_count=1).reshape(len(rows), -1)
+        known = {word for word, differs in zip(words, (outputs[1:] != outputs[0]).any(axis=1), strict=True) if differs}
+        # Of two categories it stores only one, so one spelling stands for its whole group.
+        return [word for group in groups if not known.isdisjoint(group) for word in group]
 
     def adapt(self, threads: int) -> None:
         """It would take all cores, whatever OMP_NUM_THREADS says."""
@@ -224,7 +224,7 @@ class CatBoost(Booster):
 
 def booster_of(model: Any, named: Sequence[str] = ()) -> Booster | None:
     """None for a model of another library. Raises InvalidArgument."""
-    match library_of(model):
+    match predicting_library(model):
         case "xgboost":
             return XGBoost(model)
         case "lightgbm":
@@ -232,6 +232,11 @@ def booster_of(model: Any, named: Sequence[str] = ()) -> Booster | None:
         case "catboost":
             return CatBoost(model)
     return None
+
+
+def predicting_library(model: Any) -> str:
+    """The library of a model's `predict`. A subclass often changes only the training."""
+    return str(getattr(getattr(type(model), "predict", None), "__module__", "")).partition(".")[0]
 
 
 def as_in_lightgbm(name: str) -> str:
@@ -243,8 +248,9 @@ def _wrap(model: Any, methods: Sequence[str], convert: Callable[[Any], Any], **d
 
     def wrapped(method: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(method)  # scikit-learn reads its name, and MLflow its signature
-        def call(table: Any, *arguments: Any, **keywords: Any) -> Any:
-            return method(convert(table), *arguments, **(defaults | keywords))
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            keywords = defaults | keywords if len(arguments) < 2 else keywords  # else they may be given by position
+            return method(*map(convert, arguments[:1]), *arguments[1:], **keywords)
 
         return call
 

@@ -8,7 +8,6 @@ there is only one. Any other cell causes a note, and is not changed: it may be i
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
 from functools import cached_property, partial
 from typing import Any
 from unicodedata import normalize
@@ -127,7 +126,7 @@ class Categories:
 
     def note(self, restored: Any) -> str:
         cells = restored.tolist()
-        if not any(map_distinct(self._is_new, cells)):
+        if self._column.is_hashed or not any(map_distinct(self._is_new, cells)):
             return ""
         if self._column.is_complete:
             return new_categories(str(self._name), list(filter(self._is_category, cells)), self._known)
@@ -148,11 +147,6 @@ class Categories:
 
 def is_among(cell: Any, integers: range) -> bool:
     return isinstance(cell, int | float) and integers.start <= cell < integers.stop and cell % 1 == 0
-
-
-def look_like_values(categories: Sequence[Any]) -> bool:
-    """Whether a reader of CSV would make a number, a boolean or a missing value of some."""
-    return any(isinstance(word, str) and number(word) is not None for word in categories)
 
 
 def bare(text: str) -> str:

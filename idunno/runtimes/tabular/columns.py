@@ -41,11 +41,12 @@ class TrainedColumn:
     markers: tuple[str | None, ...] = ()
     """What imputers take for a missing value instead of NaN."""
     is_float32: bool = False
+    is_date: bool = False
 
     def __or__(self, other: TrainedColumn) -> TrainedColumn:
         """The column of two steps, such as the members of an ensemble."""
         for doubtful, certain in ((self, other), (other, self)):
-            if doubtful.plain and not certain.plain and Use.CATEGORY in certain.use:
+            if doubtful._is_guess and not certain._is_guess and Use.CATEGORY in certain.use:
                 return certain
         return TrainedColumn(
             self.use | other.use,
@@ -56,7 +57,12 @@ class TrainedColumn:
             self.takes_null or other.takes_null,
             self.markers + other.markers,
             self.is_float32 or other.is_float32,
+            self.is_date or other.is_date,
         )
+
+    @property
+    def _is_guess(self) -> bool:
+        return self.is_hashed or bool(self.plain)
 
     @property
     def holds_text(self) -> bool:
@@ -82,16 +88,12 @@ def categorical(categories: Iterable[Any], **facts: Any) -> TrainedColumn:
     return TrainedColumn(Use.CATEGORY, known, is_float32=were_float32(known), **facts)
 
 
-def fractions_among(values: Iterable[Any]) -> list[float]:
-    """Those that float32 and float64 write differently."""
-    floats = (value for value in values if isinstance(value, float) and abs(value) < 1e38 and value % 1)
-    return [value for value in floats if float(str(np.float32(value))) != float(np.float32(value))]
-
-
 def were_float32(values: Iterable[Any]) -> bool:
-    """Whether some values of a column show that: 0.10000000149 was 0.1."""
-    fractions = fractions_among(values)
-    return bool(fractions) and np.array(fractions, np.float32).tolist() == fractions
+    """Whether some values of a column show that: 0.10000000149 was 0.1, but 1234567.25 is just a
+    price."""
+    floats = [value for value in values if isinstance(value, float) and abs(value) < 1e38]
+    is_long = any(value % 1 and float(f"{value:.12g}") != value for value in floats)
+    return is_long and np.array(floats, np.float32).tolist() == floats
 
 
 def is_missing(cell: Any) -> bool:

@@ -9,9 +9,12 @@ that a feature had in training (`feature_infos`). If several columns fit, a call
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence, Set
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import dataclass
-from typing import Any
+from functools import cache
+from itertools import accumulate
+from typing import Any, NamedTuple
 
 from idunno.inputs.common.cells import number
 from idunno.runtimes.tabular.categories import is_among
@@ -50,63 +53,88 @@ class Pairing:
     def __init__(self, lists: Sequence[Sequence[Any]], features: Sequence[Feature], named: Sequence[int] = ()) -> None:
         self.lists, self.features = lists, features
         self._sets = [set(categories) for categories in lists]
+        self._are_apart = [
+            not any(isinstance(one, str) or is_among(one, range(len(some))) for one in some) for some in lists
+        ]
         if named:
-            self.candidates = self._feasible(lambda at, column: column in named and self._fits(at, column))
+            self.candidates = self._feasible(lambda at, column: column in named)
+        elif self._feasible(lambda at, column: features[column].is_categorical):
+            self.candidates = self._feasible(self._is_likely)
         else:
-            self.candidates = self._feasible(self._is_likely) or self._feasible(self._fits)
+            self.candidates = self._feasible(lambda at, column: True)
         """For each list the columns that it may belong to. Empty: some list fits none."""
+        self.doubtful: dict[int, list[int]] = {}
+        """The columns that no list certainly belongs to, with the lists that may."""
+        for at, columns in enumerate(self.candidates):
+            for column in columns if len(columns) > 1 else ():
+                self.doubtful.setdefault(column, []).append(at)
         self.preferred = self._best(lambda at, column: 0)
         """The column of each list if no cell says otherwise."""
 
     def plain(self, column: int) -> range:
-        """The integers that a column may have held instead of categories."""
-        return range(0) if [column] in self.candidates else self.features[column].values or range(1)
+        """The integers that a doubtful column may have held instead of categories."""
+        return self.features[column].values or range(1)
 
     @property
     def is_ambiguous(self) -> bool:
-        """Whether a cell can have two readings, so that no cell can decide."""
-        for column in {column for columns in self.candidates for column in columns}:
-            codes: dict[Any, int] = {}
-            for categories, columns in zip(self.lists, self.candidates, strict=True):
-                for code, category in enumerate(categories if column in columns else ()):
-                    value = number(category) if isinstance(category, str) else category
-                    if codes.setdefault(category, code) != code or (
-                        is_among(value, self.plain(column)) and value != code
-                    ):
-                        return True
+        """Whether a number can have two codes, so that cells cannot decide. Words always can."""
+        numbered = [list(_numbers_among(categories)) for categories in self.lists]
+        for column, lists in self.doubtful.items():
+            codes: dict[float, tuple[int, int]] = {}
+            for at, code, value in ((at, *pair) for at in lists for pair in numbered[at]):
+                other_at, other = codes.setdefault(value, (at, code))
+                if (other_at != at and other != code) or (is_among(value, self.plain(column)) and value != code):
+                    return True
         return not self.candidates
 
     def choose(self, cells_of: Callable[[int], Set[Any]]) -> tuple[int, ...]:
         """The column of each list. `cells_of`: the distinct cells of a column."""
 
-        def evidence(at: int, column: int) -> int:
-            if len(self.candidates[at]) == 1:
-                return 0
+        @cache
+        def split(column: int) -> tuple[set[Any], set[Any]]:
             cells, plain = {cell for cell in cells_of(column) if not is_missing(cell)}, self.plain(column)
-            numbers = {cell for cell in cells if is_among(cell, plain)}
-            is_category = any(cell in self._sets[at] or isinstance(cell, str) for cell in cells - numbers)
-            return is_category - bool(numbers - self._sets[at])
+            codes = {cell for cell in cells if is_among(value_of(cell), plain)}
+            return codes, cells - codes
 
-        if all(evidence(at, column) > 0 for at, column in enumerate(self.preferred) if len(self.candidates[at]) > 1):
+        def evidence(at: int, column: int) -> int:
+            if column not in self.doubtful:
+                return 0
+            (codes, others), known = split(column), self._sets[at]
+            has_words = any(isinstance(cell, str) for cell in others)  # a new category is a word too
+            return (not known.isdisjoint(others)) + has_words - (not known >= codes)
+
+        if all(evidence(at, column) > 0 for at, column in enumerate(self.preferred) if column in self.doubtful):
             return self.preferred
         return self._best(evidence)
 
     def _best(self, evidence: Callable[[int, int], int]) -> tuple[int, ...]:
-        """The pairing with the most evidence, and then with the most categorical features."""
-        paths: list[tuple[tuple[int, int], tuple[int, ...]]] = [((0, 0), ())]
+        """The pairing with the most evidence; then with the most categorical features, and the most
+        columns that spanned all codes."""
+        paths = [_Path(0, 0, 0, ())]
         for at, columns in enumerate(self.candidates):
-            earlier, paths = paths, []
+            ends, best = [path.columns[-1:] for path in paths], list(accumulate(paths, max))
+            paths = []
             for column in columns:
-                (score, count), path = max(one for one in earlier if one[1][-1:] < (column,))
-                is_categorical = self.features[column].is_categorical
-                paths.append(((score + evidence(at, column), count + is_categorical), (*path, column)))
-        return max(paths)[1]
+                before, feature = best[bisect_left(ends, (column,)) - 1], self.features[column]
+                paths.append(
+                    _Path(
+                        before.evidence + evidence(at, column),
+                        before.categorical + feature.is_categorical,
+                        before.spanned + (feature.values == range(len(self.lists[at]))),
+                        (*before.columns, column),
+                    )
+                )
+        return max(paths).columns
 
-    def _feasible(self, fits: Callable[[int, int], bool]) -> list[list[int]]:
-        """For each list the columns that fit it, and leave room for the lists before and after."""
+    def _feasible(self, counts: Callable[[int, int], bool]) -> list[list[int]]:
+        """For each list the columns that count, had no code beyond it, and leave room for the lists
+        before and after."""
+        coded = [(column, one.values.stop) for column, one in enumerate(self.features) if one.values is not None]
         found, last = [], -1
-        for at in range(len(self.lists)):
-            found.append([column for column in range(last + 1, len(self.features)) if fits(at, column)])
+        for at, categories in enumerate(self.lists):
+            found.append(
+                [column for column, stop in coded if column > last and stop <= len(categories) and counts(at, column)]
+            )
             if not found[-1]:
                 return []
             last = found[-1][0]
@@ -114,16 +142,32 @@ class Pairing:
             found[at] = [column for column in found[at] if column < found[at + 1][-1]]
         return found
 
-    def _fits(self, at: int, column: int) -> bool:
-        values = self.features[column].values
-        return values is not None and values.stop <= len(self.lists[at])
-
     def _is_likely(self, at: int, column: int) -> bool:
-        """Most tables have some small integers. They count if they spanned exactly the codes, or if
-        doubting them is free: the categories are other numbers."""
-        feature, codes = self.features[column], range(len(self.lists[at]))
-        if not self._fits(at, column):
-            return False
-        if feature.is_categorical or feature.values == codes:
-            return True
-        return bool(feature.values) and not any(isinstance(one, str) or is_among(one, codes) for one in self._sets[at])
+        """For a model whose categorical features explain all lists, as they do by default. Other
+        small integers count if they spanned exactly the codes, or if doubting them is free: the
+        categories are other numbers."""
+        feature = self.features[column]
+        is_free = bool(feature.values) and self._are_apart[at]
+        return feature.is_categorical or feature.values == range(len(self.lists[at])) or is_free
+
+
+class _Path(NamedTuple):
+    """The columns of the first lists, behind what speaks for them."""
+
+    evidence: int
+    categorical: int
+    spanned: int
+    columns: tuple[int, ...]
+
+
+def value_of(cell: Any) -> Any:
+    """The number that a string shows, or else the cell."""
+    value = number(cell) if isinstance(cell, str) else None
+    return cell if value is None else value
+
+
+def _numbers_among(categories: Sequence[Any]) -> Iterator[tuple[int, float]]:
+    """The code and the value of each category that a CSV file cannot tell from a number."""
+    for code, category in enumerate(categories):
+        if isinstance(value := value_of(category), int | float) and value == value:
+            yield code, value

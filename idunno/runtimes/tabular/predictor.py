@@ -14,7 +14,7 @@ from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.models import model_toml
 from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import JSON, TEXT, TensorSpec
+from idunno.models.signature import DATETIME, JSON, TEXT, Column, TensorSpec
 from idunno.runner.predictor.restoring import RestoringPredictor
 from idunno.runtimes.common.row_wise import why_independent
 from idunno.runtimes.common.tables import labels_of
@@ -115,10 +115,11 @@ def _predictor(model: Any, walk: Walk, call: Callable[[Any], Any]) -> Predictor:
         inputs = [TensorSpec("input", "float64", (None, len(names)), 0, columns=tuple(names))]
     else:
         inputs = list(filter(None, specs))
-    return Predictor(partial(in_order, call, names), "frame", inputs)
+    dates = [Column(name, DATETIME) for name, column in used.items() if column.is_date and inputs[0].type == JSON]
+    return Predictor(partial(_in_order, call, names), "frame", inputs, schema=dates)
 
 
-def in_order(call: Callable[..., Any], names: list[str], frame: Any, /, **params: Any) -> Any:
+def _in_order(call: Callable[..., Any], names: list[str], frame: Any, /, **params: Any) -> Any:
     """The columns that the model drops are filled with NaN. model.toml may have renamed all."""
     given = list(frame.columns)
     return call(frame.reindex(columns=names) if given != names and set(given) <= set(names) else frame, **params)
@@ -126,10 +127,10 @@ def in_order(call: Callable[..., Any], names: list[str], frame: Any, /, **params
 
 def _input(name: Name, column: TrainedColumn) -> TensorSpec | None:
     """None: no type of a tensor holds its cells."""
-    is_mixed = column.holds_text and bool(column.plain or Use.NUMBER in column.use)
+    is_mixed = column.holds_text and Use.NUMBER in column.use and not column.plain
     if column.use == Use.UNKNOWN or column.is_exact or is_mixed:
         return None
-    if not column.holds_text:
+    if not column.holds_text or Use.NUMBER in column.use:
         return TensorSpec(str(name), "float64", (None,), 0)
     if Use.CATEGORY not in column.use:
         return TensorSpec(str(name), TEXT, (None,), 0, "text", missing="")

@@ -6,7 +6,6 @@ of calibrators and ensembles, up to the steps that consume it. Only a custom ste
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Any, Final, TypeAlias
@@ -14,8 +13,8 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from idunno.runtimes.common.tables import class_of, library_of
-from idunno.runtimes.tabular.boosters import Booster, as_in_lightgbm, booster_of
-from idunno.runtimes.tabular.categories import look_like_values
+from idunno.runtimes.tabular import custom_steps
+from idunno.runtimes.tabular.boosters import Booster, as_in_lightgbm, booster_of, predicting_library
 from idunno.runtimes.tabular.columns import (
     NUMBER,
     UNKNOWN,
@@ -23,7 +22,6 @@ from idunno.runtimes.tabular.columns import (
     TrainedColumn,
     Use,
     categorical,
-    fractions_among,
     is_missing,
 )
 
@@ -34,8 +32,7 @@ _FITTED_IN_TYPE: Final = (
     *("coef_", "theta_", "cluster_centers_"),
 )
 """Attributes that are float32 only if the training data was. StandardScaler has none."""
-_OF_OUTPUTS: Final = ("final_estimator_", "transformer_")
-"""The members that get predictions or the target, which may be as many columns as the inputs."""
+_BOOSTERS: Final = ("xgboost", "lightgbm", "catboost")
 _TREES: Final = ("Tree", "Forest", "GradientBoosting")
 _NOT_ONLY_NUMBERS: Final = ("Encoder", "Vectorizer", "Hasher", "Transformer", "Imputer")
 
@@ -75,7 +72,7 @@ class Walk:
             return booster.names, booster.width
         names, width = list(map(str, getattr(first, "feature_names_in_", ()))), getattr(first, "n_features_in_", None)
         if not names and not width and _is_known(first):  # a wrapper copies both from its members, if they have them
-            names, width = next(map(self._shape, _members(first)), ([], None))
+            names, width = next((self._shape(one) for one in _members(first) if _gets_rows(first, one)), ([], None))
         return names, len(names) or width or None
 
     def _use(self, columns: Columns, use: TrainedColumn) -> None:
@@ -93,14 +90,20 @@ class Walk:
             elif not _is_known(step):
                 columns = self._custom(step, columns, later)
             else:
-                self.had_frames |= bool(later) and _returns_arrays(step) and bool(self._shape(later[0])[0])
+                self.had_frames |= bool(later) and _returns_arrays(step) and self._got_frame(later[0])
                 given, columns = columns, self._step(step, columns)
-                if later and hasattr(step, "transformers_") and self._has_open(columns):
+                parts = [part for _, part, _ in getattr(step, "transformers_", ())]
+                if later and parts and (self._has_open(columns) or any(map(_is_identity, parts))):
                     self.is_plain &= _takes_numbers(later[0])
                 if getattr(step, "dtype", None) is None:  # else it converts to that type
                     self._derived.update(name for name in set(given) - set(columns) if name is not None)
             self.is_plain = was_plain if is_decided else self.is_plain
         return columns
+
+    def _got_frame(self, step: Any) -> bool:
+        """A booster's names may have been given by hand, and it takes an array of numbers too."""
+        booster = self.booster(step)
+        return bool(self._shape(step)[0] if booster is None else booster.categories or booster.doubt)
 
     def _has_open(self, columns: Columns) -> bool:
         """Whether some are inputs that no step has taken as numbers yet."""
@@ -109,6 +112,7 @@ class Walk:
     def _step(self, step: Any, columns: Columns) -> Columns:
         self.has_sparse |= any(getattr(step, name, None) is True for name in ("sparse_output", "sparse_output_"))
         if (booster := self.booster(step)) is not None:
+            self.is_plain &= library_of(step) in _BOOSTERS
             self._each(columns, booster.columns())
         elif hasattr(step, "transformers_"):
             return self._column_transformer(step, columns)
@@ -130,7 +134,7 @@ class Walk:
     def _each(self, columns: Columns, uses: Sequence[TrainedColumn]) -> None:
         for name, use in zip(columns, uses, strict=False):
             self._use([name], use)
-            self.rounds_inputs |= name is not None and (use.is_float32 or bool(fractions_among(use.categories)))
+            self.rounds_inputs |= name is not None and use.is_float32
 
     def _numbers(self, step: Any, columns: Columns) -> None:
         self._use(columns, NUMBER)
@@ -142,7 +146,7 @@ class Walk:
             self._use([*columns, *earlier], TrainedColumn(is_float32=True))
 
     def _encoder(self, step: Any, columns: Columns) -> None:
-        self._each(columns, [categorical(known.tolist()) for known in step.categories_])
+        self._each(columns, list(map(_encoded, step.categories_)))
         for name, known in zip(columns, step.categories_, strict=False):
             words = [isinstance(value, str) for value in known if value is None or not is_missing(value)]
             self.is_plain &= name is None or known.dtype.kind in "iuf" or (bool(words) and all(words))
@@ -152,7 +156,7 @@ class Walk:
         if preprocessor is not None:  # before scikit-learn 1.4, the columns held codes
             encoder = preprocessor.named_transformers_["encoder"]
             for at, known in zip(np.flatnonzero(step.is_categorical_), encoder.categories_, strict=True):
-                uses[at] = categorical(known.tolist(), takes_null=True)
+                uses[at] = _encoded(known) | TrainedColumn(takes_null=True)
         self._each(columns, uses)
         self.is_plain = False
 
@@ -195,7 +199,7 @@ class Walk:
             names, count = self._shape(member)
             if id(member) in samples:  # bagging draws columns for each member
                 given: Columns = [columns[at] for at in samples[id(member)] if at < len(columns)]
-            elif any(member is vars(step).get(name) for name in _OF_OUTPUTS) or count not in (width, None):
+            elif not _gets_rows(step, member) or count not in (width, None):
                 given = ()
             else:
                 is_same = not (own and names) or list(map(as_in_lightgbm, own)) == list(map(as_in_lightgbm, names))
@@ -220,20 +224,20 @@ class Walk:
             self._inside.add(id(step))
             for member in _members(step):
                 self._visit(member, ())
-        rest = next((later[at:] for at, one in enumerate(later) if _is_known(one)), ())
-        behind = Walk(_Steps(rest), self._categoricals) if rest else None
+        own = list(map(str, getattr(step, "feature_names_in_", ())))
+        inputs = dict(zip(own or columns, columns, strict=False))
+        for name, categories in custom_steps.categories_of(step).items():
+            self._use([inputs.get(name)], categorical(categories, is_complete=False, takes_null=True))
+        first = next((at for at, one in enumerate(later) if _is_known(one) or custom_steps.categories_of(one)), None)
+        behind = None if first is None else Walk(_Steps(later[first:]), self._categoricals)
         if behind is not None and behind.names and (columns or not self.width):
-            own = list(map(str, getattr(step, "feature_names_in_", ())))
-            inputs: dict[Name | None, Name | None] = (
-                dict(zip(own or columns, columns, strict=False)) if columns else {name: name for name in behind.names}
-            )
-            passed = _unchanged_by([step, *later[: len(later) - len(rest)]], list(inputs), behind)
+            inputs = inputs or {name: name for name in behind.names}
+            unchanged = custom_steps.unchanged_by([step, *later[:first]], list(inputs), behind.columns)
             for name, column in behind.columns.items():
                 if column.holds_text and column.categories:
-                    use = Use.CATEGORY if name in passed else Use.NONE
-                    self._use(
-                        [inputs.get(name)], replace(column, use=use, is_complete=False, takes_null=True, markers=())
-                    )
+                    use = Use.CATEGORY if name in unchanged else Use.NONE
+                    column = replace(column, use=use, is_complete=False, takes_null=True, markers=())
+                    self._use([inputs.get(name)], column)
         self._derived = set()
         return ()
 
@@ -245,25 +249,11 @@ class _Steps:
         self.steps = list(enumerate(steps))
 
 
-def _unchanged_by(steps: Sequence[Any], names: Sequence[Name | None], behind: Walk) -> set[Name]:
-    """The columns with categories such as "1.10" that custom steps leave as they are. Only those
-    may be read as text: a step may also make such categories of numbers."""
-    import pandas
-
-    known = {name: [one for one in column.categories if not is_missing(one)] for name, column in behind.columns.items()}
-    doubtful = [name for name in names if name in known and look_like_values(known[name])]
-    if not doubtful:
-        return set()
-    count = min(max(len(known[name]) for name in doubtful), 100)
-    rows = {name: np.resize(np.array(known.get(name) or [1.0], object), count).tolist() for name in names if name}
-    try:
-        with warnings.catch_warnings(action="ignore"):
-            table = pandas.DataFrame(rows)
-            for step in steps:
-                table = step.transform(table)
-            return {name for name in doubtful if name in table and table[name].tolist() == rows[name]}
-    except Exception:  # noqa: BLE001 - the steps need other cells, so their columns keep the input's types
-        return set()
+def _encoded(categories: Any) -> TrainedColumn:
+    """The column of an encoder's array of categories."""
+    if categories.dtype.kind in "mM":
+        return replace(UNKNOWN, is_date=categories.dtype.kind == "M")
+    return categorical(categories.tolist())
 
 
 def steps_of(model: Any, *, exact: bool = False) -> list[Any]:
@@ -297,6 +287,11 @@ def _members(model: Any) -> Iterator[Any]:
     return iter({id(member): member for member in search(list(getattr(model, "__dict__", {}).values()))}.values())
 
 
+def _gets_rows(wrapper: Any, member: Any) -> bool:
+    """Other members get predictions or the target, which may be as many columns as the rows."""
+    return all(member is not vars(wrapper).get(name) for name in ("final_estimator_", "transformer_"))
+
+
 def _is_fitted(value: Any) -> bool:
     if (
         isinstance(value, type)
@@ -305,7 +300,7 @@ def _is_fitted(value: Any) -> bool:
     ):
         return False
     last = steps_of(value)[-1]
-    if library_of(last) == "catboost":
+    if predicting_library(last) == "catboost":
         return bool(last.is_fitted())
     return class_of(last) in ("xgboost.Booster", "lightgbm.Booster") or any(
         hasattr(last, name) for name in ("n_features_in_", "vocabulary_")
@@ -317,8 +312,8 @@ def _is_identity(step: Any) -> bool:
 
 
 def _is_known(step: Any) -> bool:
-    """A subclass is not its base class: it may do anything."""
-    is_library = library_of(step) in ("sklearn", "xgboost", "lightgbm", "catboost")
+    """A subclass may do anything, unless it predicts as a booster."""
+    is_library = library_of(step) == "sklearn" or predicting_library(step) in _BOOSTERS
     return is_library and class_of(step) != "sklearn.FunctionTransformer"
 
 

@@ -51,6 +51,34 @@ def test_the_cells_show_which_column_has_lightgbms_categories(tmp_path, serve, s
     assert alone == pytest.approx(expected)
 
 
+@pytest.mark.parametrize("shape", ["flags among words", "an unused category"])
+def test_usual_tables_of_lightgbm_keep_their_typed_inputs(tmp_path, serve, shape):
+    import lightgbm
+    import pandas as pd
+
+    codes = np.random.default_rng(0).integers(0, [[2], [2], [3], [4]], (4, 200))
+    columns = {"senior": codes[0], "partner": pd.Categorical.from_codes(codes[1], ["no", "yes"])}
+    columns["lines"] = pd.Categorical.from_codes(codes[2], ["no", "unknown", "yes"])
+    if shape == "an unused category":
+        columns = {"size": pd.Categorical.from_codes(codes[2], [*"SMLX"], ordered=True), "rooms": codes[3]}
+    table = pd.DataFrame(columns)
+    booster = lightgbm.train({"verbose": -1, "num_threads": 1}, lightgbm.Dataset(table, [1, 2, 4, 8] @ codes), 10)
+    booster.save_model(tmp_path / "m.txt")
+    served = serve(tmp_path / "m.txt")
+    assert [spec.name for spec in served.signature.inputs] == list(table)
+    for kind, content in files_of(table).items():
+        assert served(content, kind) == pytest.approx(booster.predict(table)), kind
+
+
+def test_a_large_price_does_not_make_lightgbms_column_float32(tmp_path, serve):
+    import lightgbm
+
+    for kind, precision in (("float64", ""), ("float32", "float32")):
+        rows = np.array([[0.1], [1234567.25]] * 30, kind)
+        lightgbm.train({"verbose": -1}, lightgbm.Dataset(rows, np.arange(60) % 2), 1).save_model(tmp_path / "m.txt")
+        assert serve(tmp_path / "m.txt").signature.training.precision == precision
+
+
 @pytest.mark.parametrize("is_natural", [True, False])
 def test_if_no_cell_can_show_it_model_toml_must(tmp_path, serve, is_natural):
     booster, table = store_and_size([1, 2, 3], is_natural=is_natural)
@@ -95,6 +123,18 @@ def test_xgboost_gets_integer_categories_in_their_own_type(tmp_path, serve):
     assert served(table.to_csv(index=False), "csv") == pytest.approx(model.predict(table))
 
 
+def test_xgboost_takes_the_codes_of_an_encoder_as_categories(tmp_path, serve):
+    import pandas as pd
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import OrdinalEncoder
+    from xgboost import XGBRegressor
+
+    table, trees = pd.DataFrame({"city": ["Oslo", "Lima"] * 10}), XGBRegressor(n_estimators=2, feature_types=["c"])
+    model = make_pipeline(OrdinalEncoder().set_output(transform="pandas"), trees).fit(table, [1, 5] * 10)
+    served = serve(write(tmp_path / "given", {"m.pkl": pickle.dumps(model)}))
+    assert served(records_of(table)) == pytest.approx(model.predict(table))
+
+
 def catboost_model(name, **settings):
     import catboost
 
@@ -137,6 +177,8 @@ def test_catboost_gets_booleans_as_they_were_spelled_and_rejects_null(tmp_path, 
     model.fit(table, [1, 20, 5, 40] * 10).save_model(tmp_path / "m.cbm")
     served = serve(tmp_path / "m.cbm")
     assert served(table.to_csv(index=False), "csv") == pytest.approx(model.predict(table))
+    spelled = "0.0" if flags[0] is True else "FALSE"
+    assert served(f"paid,zip\n{spelled},1067\n", "csv") == pytest.approx(model.predict(table)[1:2])
     good, null = served([{"paid": False, "zip": 1067}, {"paid": True, "zip": None}])
     assert good == pytest.approx(model.predict(table)[1])
     assert "cat_feature" in null

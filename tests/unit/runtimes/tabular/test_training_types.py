@@ -181,6 +181,7 @@ def test_text_behind_a_custom_step_is_read_as_text_unless_the_step_makes_it(depl
     for step, cells in [
         (FunctionTransformer(pd.DataFrame.copy), ["1", "1.0", "3"]),
         (FunctionTransformer(pd.DataFrame.eval, kw_args={"expr": "c = (c // 10).astype('str')"}), [10, 30, 30]),
+        (FunctionTransformer(pd.DataFrame.eval, kw_args={"expr": "x = c * 2\nc = c.astype('str')"}), [1, 3, 3]),
     ]:
         table = pd.DataFrame(rows(*cells))
         pipeline = make_pipeline(step.fit(table), model)
@@ -198,6 +199,40 @@ def test_large_integer_categories_stay_exact_beside_nulls_and_floats_are_refused
         assert served(content, kind) == pytest.approx([10, 20, 0, 50], abs=1e-6), kind
     with pytest.raises(ValueError, match="rounded"):
         served(rows(float(first)))
+
+
+@pytest.mark.parametrize("unit", ["ns", "us"])
+def test_dates_as_categories(deploy, unit):
+    import pandas as pd
+
+    served = deploy(encoded(["2026-03-01", "2026-03-02"], [0, 10], dtype=f"datetime64[{unit}]"))
+    table = pd.DataFrame(rows("2026-03-02", "2026-03-01"))
+    assert served(table.to_csv(index=False), "csv") == pytest.approx([10, 0], abs=1e-6)
+    assert served(table.astype({"c": "datetime64[ns]"}).to_parquet(), "parquet") == pytest.approx([10, 0], abs=1e-6)
+
+
+def test_encoders_of_other_libraries_get_text(deploy):
+    import pandas as pd
+    from sklearn.linear_model import LinearRegression
+    from sklearn.pipeline import make_pipeline
+
+    counting, engine = pytest.importorskip("category_encoders"), pytest.importorskip("feature_engine.encoding")
+    table = pd.DataFrame(rows("10115", "10115", "1.10", "1.1"))
+    for encoder in (counting.TargetEncoder(), counting.LeaveOneOutEncoder(), engine.OneHotEncoder()):
+        model = make_pipeline(encoder, LinearRegression()).fit(table, [1, 1, 5, 9])
+        assert deploy(model)(table.to_csv(index=False), "csv") == pytest.approx(model.predict(table))
+
+
+def test_names_given_to_a_booster_do_not_turn_dataframes_on(deploy):
+    from lightgbm import LGBMRegressor
+    from sklearn.impute import SimpleImputer
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import FunctionTransformer, StandardScaler
+
+    table, target = tenths("float64")
+    steps = SimpleImputer(), FunctionTransformer(np.ndarray.round), StandardScaler(), LGBMRegressor(verbose=-1)
+    model = make_pipeline(*steps).fit(table, target, lgbmregressor__feature_name=[*"xyz"])
+    assert deploy(model)(table.to_csv(index=False), "csv") == pytest.approx(model.predict(table))
 
 
 def test_a_model_without_names_gets_its_categories_by_position(deploy):
