@@ -219,7 +219,13 @@ class CatBoost(Booster):
 
     def adapt(self, threads: int) -> None:
         """It would take all cores, whatever OMP_NUM_THREADS says."""
-        _wrap(self._model, ("predict", "predict_proba"), lambda table: table, thread_count=threads)
+        _wrap(self._model, ("predict", "predict_proba"), self._as_array, thread_count=threads)
+
+    def _as_array(self, table: Any) -> Any:
+        """For a DataFrame of floats. One row takes a fifth of the time then."""
+        if not hasattr(table, "iloc") or table.ndim != 2 or table.columns.tolist() != self.names:
+            return table
+        return table.to_numpy() if set(table.dtypes) == {np.dtype(float)} else table
 
 
 def booster_of(model: Any, named: Sequence[str] = ()) -> Booster | None:

@@ -81,7 +81,7 @@ class Pairing:
         numbered = [list(_numbers_among(categories)) for categories in self.lists]
         for column, lists in self.doubtful.items():
             codes: dict[float, tuple[int, int]] = {}
-            for at, code, value in ((at, *pair) for at in lists for pair in numbered[at]):
+            for at, code, value in ((one, *pair) for one in lists for pair in numbered[one]):
                 other_at, other = codes.setdefault(value, (at, code))
                 if (other_at != at and other != code) or (is_among(value, self.plain(column)) and value != code):
                     return True

@@ -226,8 +226,8 @@ class Walk:
                 self._visit(member, ())
         own = list(map(str, getattr(step, "feature_names_in_", ())))
         inputs = dict(zip(own or columns, columns, strict=False))
-        for name, categories in custom_steps.categories_of(step).items():
-            self._use([inputs.get(name)], categorical(categories, is_complete=False, takes_null=True))
+        for encoded, categories in custom_steps.categories_of(step).items():
+            self._use([inputs.get(encoded)], categorical(categories, is_complete=False, takes_null=True))
         first = next((at for at, one in enumerate(later) if _is_known(one) or custom_steps.categories_of(one)), None)
         behind = None if first is None else Walk(_Steps(later[first:]), self._categoricals)
         if behind is not None and behind.names and (columns or not self.width):
