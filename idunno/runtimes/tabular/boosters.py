@@ -26,6 +26,8 @@ from idunno.runtimes.tabular.pairing import Pairing, features_of, value_of
 _XGBOOST_INTEGERS: Final = dict(enumerate(("i1", "u1", "i2", "u2", "i4", "u4", "i8", "u8"), start=9))
 """By XGBoost's number for the type of an array. It rejects categories of another integer type."""
 _PROBED_CELLS: Final = 200_000
+_CATBOOST_BLOCK_ROWS: Final = 128
+"""One thread computes these, while the others would spin."""
 
 
 class Booster:
@@ -219,7 +221,12 @@ class CatBoost(Booster):
 
     def adapt(self, threads: int) -> None:
         """It would take all cores, whatever OMP_NUM_THREADS says."""
-        _wrap(self._model, ("predict", "predict_proba"), self._as_array, thread_count=threads)
+
+        def thread_count(table: Any) -> dict[str, int]:
+            is_small = hasattr(table, "shape") and table.shape[0] <= _CATBOOST_BLOCK_ROWS
+            return {"thread_count": 1 if is_small else threads}
+
+        _wrap(self._model, ("predict", "predict_proba"), self._as_array, thread_count)
 
     def _as_array(self, table: Any) -> Any:
         """For a DataFrame of floats. One row takes a fifth of the time then."""
@@ -249,13 +256,19 @@ def as_in_lightgbm(name: str) -> str:
     return re.sub(r"\s", "_", name)
 
 
-def _wrap(model: Any, methods: Sequence[str], convert: Callable[[Any], Any], **defaults: Any) -> None:
-    """Replace methods of this one object."""
+def _wrap(
+    model: Any,
+    methods: Sequence[str],
+    convert: Callable[[Any], Any],
+    defaults: Callable[[Any], dict[str, Any]] = lambda table: {},
+) -> None:
+    """Replace methods of this one object. `defaults`: returns the keyword arguments for a table."""
 
     def wrapped(method: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(method)  # scikit-learn reads its name, and MLflow its signature
         def call(*arguments: Any, **keywords: Any) -> Any:
-            keywords = defaults | keywords if len(arguments) < 2 else keywords  # else they may be given by position
+            if len(arguments) < 2:  # else they may be given by position
+                keywords = defaults(arguments[0] if arguments else None) | keywords
             return method(*map(convert, arguments[:1]), *arguments[1:], **keywords)
 
         return call
