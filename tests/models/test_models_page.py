@@ -207,5 +207,7 @@ GUIDES = ["scikit-learn", "xgboost-and-lightgbm", "pytorch", "tensorflow", "mlfl
 @pytest.mark.parametrize("page", ["concepts/models.md", *(f"guides/{name}.md" for name in GUIDES)])
 def test_each_section_of_the_pages_is_followed(page):
     source = Path(__file__).read_text("utf-8")
-    with_examples = [section for section in sections(page) if blocks(page, section, "bash")]
+    commands = {section: "".join(blocks(page, section, "bash")).splitlines() for section in sections(page)}
+    # The tests share a running cluster, so they cannot follow a section that only starts one.
+    with_examples = [name for name, lines in commands.items() if any(not one.startswith("idunno up ") for one in lines)]
     assert [section for section in with_examples if f'follow("{page}", "{section}")' not in source] == []
