@@ -7,6 +7,7 @@ values always are. Fields in no table are unknown, and are ignored.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
@@ -14,6 +15,7 @@ from idunno.models.columns import listed
 from idunno.models.openai import ApiError
 
 Defaults: TypeAlias = Mapping[str, tuple[object, ...]]
+_ZERO_FRACTION: Final = re.compile(r"(?<=\d)\.0+\Z")
 
 
 def _fields(names: str, *defaults: object) -> dict[str, tuple[object, ...]]:
@@ -21,6 +23,8 @@ def _fields(names: str, *defaults: object) -> dict[str, tuple[object, ...]]:
 
 
 _SAMPLERS: Final = ("penalties", "dry", "top_n_sigma", "top_k", "typ_p", "top_p", "min_p", "xtc", "temperature")
+_DOCUMENTED_SAMPLERS: Final = [name for name in _SAMPLERS if name not in ("penalties", "top_n_sigma")]
+"""The default according to llama.cpp's manual, from which clients have copied it."""
 CONSTRAINTS: Final = {
     **_fields("grammar grammar_string json_schema regex regex_pattern ebnf lark_grammar structural_tag"),
     **_fields("guided_json guided_regex guided_choice guided_grammar structured_outputs guided_decoding"),
@@ -49,7 +53,7 @@ GENERATION: Final = {
     **_fields("top_a dry_multiplier smoothing_factor no_repeat_ngram_size epsilon_cutoff eta_cutoff", 0),
     **_fields("tfs tfs_z num_beams length_penalty guidance_scale", 1),
     "use_beam_search": (False,),
-    "samplers": (list(_SAMPLERS), ";".join(_SAMPLERS)),
+    "samplers": (list(_SAMPLERS), ";".join(_SAMPLERS), _DOCUMENTED_SAMPLERS),
     "adaptive_target": (-1,),
     **_fields("options sampling_params"),
     # the prompt
@@ -73,6 +77,7 @@ SAMPLING: Final = {
 """Applied below /v1, but not in the rows of predictions."""
 ENCODING: Final = {
     **_fields("prompt_name input_type dimensions normalize normalized truncation_direction truncate_prompt_tokens"),
+    **_fields("output_dimension truncation_side max_tokens_per_doc"),
     **_fields("truncate truncation", True),
 }
 """The same for text encoders."""
@@ -87,14 +92,15 @@ EMBEDDING: Final = {
     "embd_normalize": (2,),
 }
 RERANKING: Final = {
-    **_fields("prompt prompt_name score_threshold"),
+    **_fields("prompt prompt_name"),
+    "score_threshold": (0,),
     "rank_fields": (["text"],),
     "max_chunks_per_doc": (1,),
     "raw_scores": (False,),
     **_fields("use_activation activation", True),
 }
 TRANSCRIPTION: Final = {
-    **_fields("include known_speaker_names known_speaker_references"),
+    **_fields("include known_speaker_names known_speaker_references", [""]),
     **_fields("to_language hotwords initial_prompt prefix max_completion_tokens"),
     **_fields("translate diarize word_timestamps condition_on_previous_text", False),
     **_fields("offset_t clip_timestamps max_len no_repeat_ngram_size", 0),
@@ -137,6 +143,13 @@ def ignored_note(rows: Iterable[object], fields: Defaults, parameters: Collectio
 
 def _is_default(value: object, defaults: tuple[object, ...]) -> bool:
     if isinstance(value, str):  # a form has only text
-        return value.lower() in ("", *(one if isinstance(one, str) else json.dumps(one) for one in defaults))
+        text = _ZERO_FRACTION.sub("", value.lower())
+        return not text or any(text in _spellings(one) for one in defaults)
     # `logprobs: 0` asks for those of the chosen tokens, so 0 is not false.
     return is_empty(value) or any(value == one and (type(value) is bool) == (type(one) is bool) for one in defaults)
+
+
+def _spellings(default: object) -> tuple[str, ...]:
+    if isinstance(default, bool):
+        return json.dumps(default), str(int(default))
+    return (default if isinstance(default, str) else json.dumps(default),)

@@ -18,7 +18,10 @@ from idunno.models import envelopes, request_fields
 from idunno.models.signature import Signature
 
 QUERY_FIELDS_MAX: Final = 1_000
-_OF_ENCODERS: Final = request_fields.PREFIXES | request_fields.ENCODING
+_OF_ENCODERS: Final = (
+    request_fields.PREFIXES | request_fields.ENCODING | request_fields.EMBEDDING | request_fields.RERANKING
+)
+_TASKS_OF_ENCODERS: Final = ("feature-extraction", "text-ranking")
 _has_encoder_field: Final = re.compile(rf'"({"|".join(_OF_ENCODERS)})"\s*:'.encode()).search
 
 
@@ -44,9 +47,13 @@ def attach(
     signature, declared = signature_and_names(service, endpoint)
     found = envelopes.split(content.content, signature, declared) if isinstance(content, Body) else None
     content, note = parameters.attach(content, offered, declared, found)
-    if isinstance(content, Body) and signature is not None and signature.kind == "encoder":
+    if isinstance(content, Body) and signature is not None and _is_encoder(signature):
         note = join_notes(note, _ignored_by_encoder(content.content, signature))
     return content, note
+
+
+def _is_encoder(signature: Signature) -> bool:
+    return signature.kind == "encoder" or (signature.kind == "upstream" and signature.task in _TASKS_OF_ENCODERS)
 
 
 def _ignored_by_encoder(body: bytes, signature: Signature) -> str:
@@ -57,8 +64,11 @@ def _ignored_by_encoder(body: bytes, signature: Signature) -> str:
         rows = msgspec.json.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # the readers say what it is
         return ""
-    names = [one.name for one in signature.parameters]
-    return request_fields.ignored_note(rows if isinstance(rows, list) else [rows], _OF_ENCODERS, names)
+    records = [row for row in (rows if isinstance(rows, list) else [rows]) if isinstance(row, dict)]
+    for record in records:
+        if signature.inputs[0].name not in record:  # then this may be the text itself
+            record.pop("prompt", None)
+    return request_fields.ignored_note(records, _OF_ENCODERS, [one.name for one in signature.parameters])
 
 
 def signature_and_names(service: InferenceService, endpoint: ModelEndpoint) -> tuple[Signature | None, Declared]:

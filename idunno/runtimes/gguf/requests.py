@@ -31,7 +31,8 @@ RANDOM_SEED: Final = -1
 """As in llama.cpp and vLLM."""
 _UNSET: Final = {
     "seed": (RANDOM_SEED,),
-    **dict.fromkeys(("n_predict", "num_predict", "max_new_tokens", "typical_p"), (-1, 0)),
+    **dict.fromkeys(("max_new_tokens", "typical_p"), (-1, 0)),
+    **dict.fromkeys(("n_predict", "num_predict"), (-2, -1, 0)),  # -2: until the context is full
 }
 """Values with which other servers leave a field at its default."""
 
@@ -182,8 +183,8 @@ def chat(call: Call, header: Header) -> Generation:
         if "reasoning_effort" not in header.template:
             raise ApiError("the model's chat template has no reasoning_effort: omit it", param="reasoning_effort")
         variables["reasoning_effort"] = asked.reasoning_effort
-    if "thinking" in call.body or "reasoning" in call.body:  # only the values that turn it off get here
-        variables.setdefault("enable_thinking", False)
+    if not all(request_fields.is_empty(call.body.get(name)) for name in ("thinking", "reasoning")):
+        variables.setdefault("enable_thinking", False)  # only the values that turn it off get here
     if (thinks := asked.think if asked.enable_thinking is None else asked.enable_thinking) is not None:
         variables.setdefault("enable_thinking", thinks)
     return _choices(call, [body | {"chat_template_kwargs": variables}], None)._replace(note=join_notes(*notes))

@@ -93,7 +93,7 @@ class _Speech:
         output: dict[str, Any] = {"text": text, "language": transcript.language, "duration": transcript.duration}
         if fields.response_format == "verbose_json":
             output |= transcript.verbose(with_words=fields.has_words)
-        return Reply(output | {"note": note})
+        return Reply(output | {"note": note}, note)
 
     def _transcribe(self, call: Call, fields: Fields) -> Generator[dict[str, Any] | Wait, None, tuple[Transcript, str]]:
         """Returns the transcript, and a warning."""

@@ -244,6 +244,21 @@ def test_fields_of_other_servers_are_applied_or_refused_unless_they_change_nothi
     assert usual not in others[:-1]
 
 
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"n_predict": -2},
+        {"num_predict": -2},
+        {"reasoning": {"effort": None}},
+        {"thinking": {"type": None}},
+        {"samplers": ["dry", "top_k", "typ_p", "top_p", "min_p", "xtc", "temperature"]},
+    ],
+)
+def test_a_neutral_value_changes_nothing(fields):
+    plain, given = (requests.chat(Call({"messages": HI} | one), Header({})) for one in ({}, fields))
+    assert given == plain
+
+
 def test_a_full_context_ends_the_response_and_a_longer_prompt_is_refused(tiny):
     found = tiny.call(COMPLETIONS, prompt="a" * 250, max_tokens=1000)
     assert (found["choices"][0]["finish_reason"], found["usage"]["total_tokens"]) == ("length", 256)

@@ -273,6 +273,14 @@ def test_the_fields_reach_the_engine(whisper, engine):
     assert "only the last 223 tokens" in whisper.note
 
 
+def test_a_form_may_spell_a_default_in_any_way(whisper):
+    fields = {"repetition_penalty": "1.0", "offset_t": "0.0", "translate": "0", "include": [""], "best_of": "-1"}
+    assert whisper.call(TRANSCRIPTIONS, SHORT, **fields) == {"text": "w1 w2"}
+    for name, value in {"repetition_penalty": "1.1", "translate": "1", "hotwords": "0", "include": ["x"]}.items():
+        with pytest.raises(ApiError, match=name):
+            whisper.call(TRANSCRIPTIONS, SHORT, **{name: value})
+
+
 def test_silence_is_an_empty_text_and_never_reaches_the_model(whisper, engine):
     assert whisper.call(TRANSCRIPTIONS, spoken((0, 1))) == {"text": ""}
     assert (engine.windows, whisper.note[:19]) == ([], "no speech was found")
@@ -353,6 +361,7 @@ def test_a_prediction_may_have_several_files(whisper):
 
     outputs = json.loads(bytes(predict(SHORT, spoken((3, 1))).json))["outputs"]
     assert [(one["text"][:6], one["text"].split()[-1]) for one in outputs] == [("WEBVTT", "w2"), ("WEBVTT", "w3")]
+    assert predict(SHORT, spoken((0, 1))).note.startswith("no speech was found")
     assert predict(SHORT, b"junk").failure.message.startswith("row 1: the file is not audio")
 
 

@@ -59,9 +59,15 @@ async def test_an_application_has_the_note_of_each_stage():
     assert models.ask("/models/both", "hi")[1]["note"] == "of echo; of last"
 
 
-async def test_another_servers_field_beside_the_text_of_an_encoder_gets_a_note():
-    models = Models(echo=replace(ECHO, kind="encoder"))
+@pytest.mark.parametrize("model", [{"kind": "encoder"}, {"kind": "upstream", "task": "feature-extraction"}])
+async def test_another_servers_field_beside_the_text_of_an_encoder_gets_a_note(model):
+    models = Models(echo=replace(ECHO, **model))
     for body in ({"inputs": "hi", "truncate": False}, [{"text": "hi", "input_type": "query"}]):
         assert models.ask("/models/echo", body)[1]["note"].startswith("ignored the field")
+    for name, value in {"output_dimension": 8, "raw_scores": True, "max_tokens_per_doc": 9, "prompt": "q: "}.items():
+        assert models.ask("/models/echo", {"text": "hi", name: value})[1]["note"].startswith(
+            f"ignored the field {name}"
+        )
+    assert "note" not in models.ask("/models/echo", {"id": 1, "prompt": "hi"})[1]
     for body in ({"inputs": "hi", "truncate": True, "task": None}, {"task": "hi"}, {"text": "hi", "id": 1}):
         assert "note" not in models.ask("/models/echo", body)[1]
