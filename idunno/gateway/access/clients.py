@@ -23,7 +23,6 @@ from idunno.gateway.http.router import Action
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.scheduler.api.calls import ModelInfo
     from idunno.wire.client_session import Connection
 
 log = logging.getLogger("idunno.gateway")
@@ -91,12 +90,6 @@ class UserClients:
                 yield cluster
         finally:
             self._connections -= 1
-
-    async def deploy(self, request: Request, model: str, files: Mapping[str, bytes], **settings: Any) -> ModelInfo:
-        """Deploy one file as it is, or several as a folder, and wait until the model serves.
-        `settings`: as `Cluster.deploy` takes them."""
-        async with self.cluster(request) as cluster, folder_of(files) as folder:
-            return await cluster.deploy(model, folder / next(iter(files)) if len(files) == 1 else folder, **settings)
 
 
 @asynccontextmanager

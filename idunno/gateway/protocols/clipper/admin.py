@@ -28,6 +28,7 @@ from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.forms import fields
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute, liveness
+from idunno.gateway.protocols.common.owners import noting_new_owner
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.wire.calls import Role
 
@@ -129,8 +130,8 @@ class Admin:
 class _Call:
     """One request. A method that is a route has its name, and returns a string or JSON."""
 
-    def __init__(self, cluster: Cluster, given: dict[str, Any], files: dict[str, bytes]) -> None:
-        self._cluster, self._given, self._files = cluster, given, files
+    def __init__(self, request: Request, cluster: Cluster, given: dict[str, Any], files: dict[str, bytes]) -> None:
+        self._request, self._cluster, self._given, self._files = request, cluster, given, files
         self._all: dict[str, Application] = {}
         self._owners: dict[str, str] = {}  # of the models that are deployed
 
@@ -148,7 +149,7 @@ class _Call:
             raise Refused(f"Error parsing JSON: JSON parse error: {error}.") from None
         if not isinstance(given, dict):
             raise Refused("Error parsing JSON: Can only get key-value pair from an object.")
-        call = cls(cluster, given, files)
+        call = cls(request, cluster, given, files)
         call._all = {one.name: one for one in await cluster.applications() if not one.trial}
         call._owners = {one.model: one.owner for one in await cluster.models()}
         return call
@@ -232,7 +233,7 @@ class _Call:
         if not self._files:
             raise Refused("send the model as a form, with each file in a field that has its path")
         workers, api = max(1, self._get("num_replicas", int)), self._get("api", str)
-        async with folder_of(self._files) as folder:
+        async with folder_of(self._files) as folder, noting_new_owner(self._request, self._cluster, model):
             is_file = self._get("is_file", bool)
             path = folder / next(iter(self._files)) if is_file else folder
             info = await self._cluster.deploy(model, path, workers=workers, api=api)
@@ -405,7 +406,8 @@ class _Call:
     async def _make_current(self, version: Application) -> None:
         model = version.labels[MODEL]
         if version.stages and (await self._cluster.model(model)).version != int(version.labels[NUMBER]):
-            await self._cluster.rollback(model, int(version.labels[NUMBER]))
+            async with noting_new_owner(self._request, self._cluster, model):
+                await self._cluster.rollback(model, int(version.labels[NUMBER]))
         await self._put(version, {CURRENT: "yes"}, version.stages)
         for other in self._versions(model):
             if other.name != version.name and CURRENT in other.labels:

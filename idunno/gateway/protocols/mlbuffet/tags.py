@@ -20,6 +20,7 @@ from idunno.gateway.http.forms import fields
 from idunno.gateway.http.request import TEXT, Request
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.protocols.common.owners import noting_new_owner
 from idunno.gateway.protocols.mlbuffet import downloads
 from idunno.gateway.protocols.mlbuffet.routes import (
     Inferrer,
@@ -91,7 +92,7 @@ class Tags(Inferrer):
         except (UnicodeDecodeError, InvalidArgument) as error:
             raise Refused(f"model_description cannot be stored: {error}") from None
         async with self._clients.cluster(request) as cluster:
-            await self._deploy(cluster, name, file_name(file), file.content)
+            await self._deploy(request, cluster, name, file_name(file), file.content)
             await describe(cluster, name, summary)
         respond(request, f"File {file_name(file)} saved with the tag {name}", status=201)
 
@@ -127,7 +128,7 @@ class Tags(Inferrer):
         except (msgspec.MsgspecError, UnicodeDecodeError):
             raise Refused("Default value must be an integer") from None
         model = self._found(name)
-        async with self._clients.cluster(request) as cluster:
+        async with self._clients.cluster(request) as cluster, noting_new_owner(request, cluster, model):
             await cluster.rollback(model, downloads.version_number(str(version)))
         await self._wait_for_route(model, version)
         respond(request, f"Modelhost tagged as {name} updated with default version: {version}")

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, ModelFailed
-from idunno.gateway.access.clients import UserClients
+from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.protocols.common.owners import noting_new_owner
 from idunno.gateway.protocols.oip.core.load_files import load_files
 from idunno.scheduler.api.applications import SPREAD_NEWS
 from idunno.scheduler.api.calls import GET_MODEL, LOAD, GetModel, LoadModel
@@ -35,12 +36,21 @@ class Repository:
     async def _load(self, request: Request, model: str) -> None:
         await self._clients.access.authenticate(request)  # first, because files take long to read
         if files := await asyncio.to_thread(load_files, request.body):
-            await self._wait(request, model, self._clients.deploy(request, model, files))
+            await self._wait(request, model, self._deploy(request, model, files))
         else:
             await self._wait(request, model, self._set(request, model, loaded=True))
 
     async def _unload(self, request: Request, model: str) -> None:
         await self._wait(request, model, self._set(request, model, loaded=False))
+
+    async def _deploy(self, request: Request, model: str, files: Mapping[str, bytes]) -> None:
+        """Deploy one file as it is, or several as a folder, and wait until the model serves."""
+        async with (
+            self._clients.cluster(request) as cluster,
+            folder_of(files) as folder,
+            noting_new_owner(request, cluster, model),
+        ):
+            await cluster.deploy(model, folder / next(iter(files)) if len(files) == 1 else folder)
 
     async def _set(self, request: Request, model: str, *, loaded: bool) -> None:
         """Returns when the model serves, or no node serves it any more."""

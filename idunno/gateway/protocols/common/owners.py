@@ -1,0 +1,26 @@
+"""Tells an admin who deploys or rolls back over HTTP that the model has changed its owner."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING
+
+from idunno.base.errors import IdunnoError
+from idunno.gateway.http.request import Request
+from idunno.gateway.protocols.common.notes import set_note
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+
+
+@asynccontextmanager
+async def noting_new_owner(request: Request, cluster: Cluster, model: str) -> AsyncIterator[None]:
+    """The response gets a note if the model has another owner after the block."""
+    from idunno.client.serving.model_files import new_owner_in_words  # most gateways never load the client
+
+    old = await cluster._owner(model)
+    yield
+    with suppress(IdunnoError):  # the change is made all the same
+        if old and (new := await cluster._owner(model)) not in ("", old):
+            set_note(request, new_owner_in_words(model, old, new))
