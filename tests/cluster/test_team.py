@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import tomllib
 import urllib.error
@@ -11,6 +12,7 @@ import pytest
 
 import idunno
 from idunno.base.errors import Conflict, PermissionDenied
+from idunno.models.examples import example_or_path
 from tests.cluster.harness import Cluster, CommandFailed
 from tests.cluster.terminal import Terminals
 
@@ -80,6 +82,31 @@ def test_a_hotfix_says_that_it_takes_the_model_or_leaves_it_to_its_owner(team):
     assert team.admin.deploy("churn", "example:echo", told=notes.append).owner != "alice"
     assert any("alice" in note for note in notes)
     assert team.admin.rollback("churn").owner == "alice"
+
+
+def repository(cluster, model, action, **parameters):
+    """As the node's own user, who is an admin. Returns the response's note."""
+    url = f"http://{cluster.admin.members()[0].http.removeprefix('http://')}/v2/repository/models/{model}/{action}"
+    with urllib.request.urlopen(url, json.dumps({"parameters": parameters}).encode(), timeout=60) as response:
+        return response.headers.get("idunno-note", "")
+
+
+def test_an_upload_over_http_says_that_it_takes_the_model(team):
+    team.alice.deploy("flowers", "example:iris")
+    files = {
+        "config": "{}",
+        "file:1/model.onnx": base64.b64encode(example_or_path("example:iris").read_bytes()).decode(),
+    }
+    assert "alice" in repository(team, "flowers", "load", **files)
+
+
+def test_an_application_needs_attention_while_its_model_is_unloaded(team):
+    team.alice.deploy("parrot", "example:echo")
+    team.bob.set_application("talk", ["parrot"])
+    repository(team, "parrot", "unload")
+    assert [(one.application, one.level) for one in team.admin.status().attention] == [("talk", "now")]
+    repository(team, "parrot", "load")
+    assert not team.admin.status().attention
 
 
 def test_an_export_has_the_tracking_and_names_the_rest(team, tmp_path):

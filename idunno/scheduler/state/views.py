@@ -318,4 +318,6 @@ def why_not_called(machine: ClusterStateMachine, model: str, *, is_awaited: bool
     record = machine.registry.find(model)
     if record is None:
         return f"{model} is not deployed"
-    return f"{model} was undeployed, and a model of {record.owner} has taken the name" if is_awaited else ""
+    if is_awaited:
+        return f"{model} was undeployed, and a model of {record.owner} has taken the name"
+    return f"{model} is undeployed: {record.reason}" if record.unloaded_by else ""
