@@ -88,8 +88,8 @@ def _fields(content: bytes) -> Fields | list[Fields] | None:
 def _of_object(
     content: bytes, fields: Fields, signature: Signature | None, declared: Collection[str] | None
 ) -> Split | None:
-    data = _data_names(signature)
     is_wrapped = "inputs" in fields or any(memoryview(fields[name])[0] in b"[{" for name in WRAPPERS if name in fields)
+    data = _data_names(signature, None if is_wrapped else fields)
     is_converted = signature is not None and (not takes_raw(signature) or takes_frame(signature))
     may_remove = is_converted and signature is not None and (is_wrapped or _picks_fields(signature, fields))
     params: dict[str, Any] = {}
@@ -110,7 +110,7 @@ def _of_object(
 
 
 def _of_rows(rows: list[Fields], signature: Signature, declared: Collection[str]) -> Split | None:
-    data = _data_names(signature)
+    data = _data_names(signature, rows[0])
     beside = [name for name in declared if name.casefold() not in data and any(name in row for row in rows)]
     if not beside or not _picks_fields(signature, rows[0]) or rows[0].keys() <= set(beside):
         return None
@@ -132,10 +132,13 @@ def _picks_fields(signature: Signature, fields: Fields) -> bool:
     return is_named or first.type == TEXT or first.meaning == IMAGE
 
 
-def _data_names(signature: Signature | None) -> set[str]:
+def _data_names(signature: Signature | None, row: Fields | None) -> set[str]:
+    """`row`: the fields, if they are those of one row."""
     if signature is None:
         return set()
     names = [name for spec in signature.inputs for name in (spec.name, *spec.columns)]
+    if signature.kind == "encoder" and row is not None and names[0] not in map(str.casefold, row):
+        names.append("prompt")  # a prefix only beside the text; else it is a common name of the text itself
     return {str(name).casefold() for name in (*names, *(column.name for column in signature.schema))}
 
 

@@ -95,6 +95,14 @@ def test_a_column_is_never_a_parameter(model):
         assert envelopes.split(body, model, ["k"]) is None
 
 
+def test_an_encoders_prompt_is_its_text_unless_the_body_has_another():
+    encoder = Signature("encoder", TEXT.inputs, (), parameters=(Parameter("prompt", "str"),))
+    for body in ({"id": 1, "prompt": "a"}, [{"id": 1, "prompt": "a"}, {"id": 2, "prompt": "b"}]):
+        assert envelopes.split(json.dumps(body).encode(), encoder, ["prompt"]) is None
+    for body in ({"Text": "a", "prompt": "q: "}, [{"text": "a", "prompt": "q: "}], {"inputs": "a", "prompt": "q: "}):
+        assert envelopes.split(json.dumps(body).encode(), encoder, ["prompt"]).offered == {"prompt": "q: "}
+
+
 def test_a_parameter_has_one_value_and_is_not_left_in_a_body():
     with pytest.raises(InvalidArgument, match="differs between the rows"):
         envelopes.split(b'[{"text": "a", "k": 1}, {"text": "b"}]', TEXT, ["k"])
