@@ -137,9 +137,15 @@ def _data_names(signature: Signature | None, row: Fields | None) -> set[str]:
     if signature is None:
         return set()
     names = [name for spec in signature.inputs for name in (spec.name, *spec.columns)]
-    if signature.kind == "encoder" and row is not None and names[0] not in map(str.casefold, row):
-        names.append("prompt")  # a prefix only beside the text; else it is a common name of the text itself
+    if signature.kind == "encoder" and row is not None and prompt_may_be_text(signature, row):
+        names.append("prompt")
     return {str(name).casefold() for name in (*names, *(column.name for column in signature.schema))}
+
+
+def prompt_may_be_text(signature: Signature, row: Collection[str]) -> bool:
+    """For a text encoder, `prompt` is a prefix only beside the text. It is a common name of the
+    text too."""
+    return signature.inputs[0].name not in map(str.casefold, row)
 
 
 def check_once(some: Collection[str], others: Collection[str]) -> None:

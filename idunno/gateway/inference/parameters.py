@@ -66,7 +66,7 @@ def _ignored_by_encoder(body: bytes, signature: Signature) -> str:
         return ""
     records = [row for row in (rows if isinstance(rows, list) else [rows]) if isinstance(row, dict)]
     for record in records:
-        if signature.inputs[0].name not in record:  # then this may be the text itself
+        if envelopes.prompt_may_be_text(signature, record):
             record.pop("prompt", None)
     return request_fields.ignored_note(records, _OF_ENCODERS, [one.name for one in signature.parameters])
 
