@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from idunno.base.errors import IdunnoError
@@ -21,6 +21,8 @@ async def noting_new_owner(request: Request, cluster: Cluster, model: str) -> As
 
     old = await cluster._owner(model)
     yield
-    with suppress(IdunnoError):  # the change is made all the same
+    try:
         if old and (new := await cluster._owner(model)) not in ("", old):
             set_note(request, new_owner_in_words(model, old, new))
+    except IdunnoError as error:  # the change is made, so the request must not fail
+        set_note(request, f"could not check whether {model} still belongs to {old}: {error}")
