@@ -2,7 +2,8 @@
 # objects.
 #
 # python -m bench.backups [MEGABYTES [SMALL_FILES]]: by default one file of 1,000 MB, then 2,000
-# files of 20 kB. It needs `weed`. The commands' times include their start.
+# files of 20 kB. It needs `weed`. The commands' times include their start. Unlike the bare
+# transfers, a backup also reads the objects from the nodes, and a restore syncs each to the disk.
 from __future__ import annotations
 
 import asyncio

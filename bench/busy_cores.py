@@ -3,7 +3,8 @@
     python bench/busy_cores.py MODEL.gguf [LIBRARY ...]
 
 Each library runs in three processes, which take turns: with its own defaults and a thread for each
-core, with what idunno sets, and with one thread. It needs the extra `models`.
+core, with what idunno sets, and with one thread. It needs the extra `models`. The function of
+each library says what one call is.
 """
 
 from __future__ import annotations

@@ -3,7 +3,8 @@
     python -m bench.canary_rules [RUNS] [NAME]
 
 The rule is looked at after each of 200 rounds. A canary exactly at its limit is the worst case:
-every decision on it is counted as wrong.
+every decision on it is counted as wrong. A round has 50 requests, or 100 labelled rows of the
+canary and 900 of the stable version. Latencies and the errors of a regression are log-normal.
 """
 
 from __future__ import annotations

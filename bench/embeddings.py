@@ -11,6 +11,9 @@ engine  the bare engine by its budget of tokens, with threads and with processes
 It needs sentence-transformers and gguf in this environment. Infinity needs one of its own:
 `pip install 'infinity-emb[server,torch]'`. Each contender may use all cores. They alternate, and
 their vectors are compared first.
+
+A job's time includes its upload and planning. It also has more padding than the script:
+sentence-transformers sorts all texts by length, and a job only the dozen in a chunk.
 """
 
 from __future__ import annotations

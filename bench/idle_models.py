@@ -2,7 +2,8 @@
 
     python bench/idle_models.py [onnx|sklearn] [models]
 
-No two models have the same files. `sklearn` needs scikit-learn and a package index.
+No two models have the same files. `sklearn` needs scikit-learn and a package index. A node has one
+spare process of each kind, so several first requests in a row or at once wait for more to start.
 """
 
 from __future__ import annotations

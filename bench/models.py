@@ -9,6 +9,9 @@ uneven    `apart` on two workers, with a thirtyfold cost and loads that sleep fo
 second    from `deploy` to the first answer of a model while another keeps four workers busy
 many      100 small models asked one after another, on three nodes with room for 20 in all
 crowded   five models that are asked without a pause, on one node with room for one
+
+`shared` has 15 windows of 10 s. Models that take turns are watched for 90 s, and the worst minute
+is that of all minutes that begin at a quarter second.
 """
 
 from __future__ import annotations

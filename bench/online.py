@@ -8,7 +8,8 @@ elsewhere   the same at a node without the model, beside the node that has it
 job         the same while a job keeps the model busy, beside without one
 large       the same while another client sends megabytes of JSON, beside without it
 heartbeats  how late the node's timers are under full load
-images      a convolutional net in two processes, beside onnxruntime alone
+images      a convolutional net in two processes, beside onnxruntime alone. On two cores, the
+            gateway and wrk take about a tenth of the time, which the peer does not pay
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@
 
 cost    the digits in a sandboxed process and in a free one, in turns
 deploy  a model whose numpy is installed already, on four workers (the first deploy needs an index)
+
+Both processes of `cost` pass large outputs through files in their folder, so that is not compared.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ It checks every answer, and exits with 1 if one was wrong or lost, a request to 
 failed, a process outlived its node, or memory kept growing. With --upgrade-from, the cluster starts
 on that release, and is upgraded node by node under all loads that the release can serve.
 
+A node's memory grows at first, up to these bounds: Raft's log cache, the worker's history of tasks,
+and the records of finished jobs and durable requests until they expire.
+
 It needs root, iproute2, nftables and redis-server; the extras `test` and `redis`; and scikit-learn,
 requests and psutil. The folder keeps events.jsonl (faults and violations), usage.jsonl (memory,
 threads and files), report.json and the nodes' directories.

@@ -1,6 +1,6 @@
 # Mistakes in the file store and in streaming, planted one by one: each is found by the checks that
 # are there for it, in few worlds. `python -m tests.simulation.planted` counts how many worlds find
-# each: see bench/RESULTS.md.
+# each.
 from __future__ import annotations
 
 import pytest
