@@ -1,10 +1,14 @@
 # `idunno.connect_async`: the client for asyncio programs. sync.py mirrors it.
+#
+# Rule 1: each group of methods extends Base, and no other group. Groups share functions that take
+#         a Base. Only `apply` and `export` use the whole client.
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import os
 import random
+from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
 from typing import Final
@@ -16,12 +20,19 @@ from idunno.client.admin.operations import Operations
 from idunno.client.connection.base import Deadline
 from idunno.client.connection.locate import Place, locate
 from idunno.client.connection.session import Dial, Session
+from idunno.client.files.files import Files
+from idunno.client.files.folders import Folders
 from idunno.client.jobs.jobs import Job, Jobs
-from idunno.client.serving.declarations import Declarations
+from idunno.client.serving import declarations
+from idunno.client.serving.applications import Applications
+from idunno.client.serving.declarations import Change
+from idunno.client.serving.models import Models
 from idunno.client.serving.predictions import Predictions
+from idunno.client.serving.signatures import Signatures
 from idunno.features.accuracy.client.methods import Labels
 from idunno.features.dashboard.client import Dashboard
 from idunno.features.doctor.client import Doctor
+from idunno.features.streams.client import Streams
 from idunno.features.tracing.client import Tracing
 from idunno.features.training.client import Trainings
 
@@ -36,7 +47,22 @@ __all__ = ["Cluster", "Job", "connect_async", "open_cluster"]
 
 
 class Cluster(
-    Jobs, Labels, Trainings, Declarations, Predictions, Operations, Backups, Dashboard, Doctor, Tracing, Dumps
+    Files,
+    Folders,
+    Models,
+    Signatures,
+    Applications,
+    Predictions,
+    Jobs,
+    Labels,
+    Trainings,
+    Streams,
+    Operations,
+    Backups,
+    Dashboard,
+    Doctor,
+    Tracing,
+    Dumps,
 ):
     """A connection to a cluster that survives node failures, from `idunno.connect_async`.
 
@@ -55,6 +81,43 @@ class Cluster(
         if members > (active := self._nodes.get("active", 0)):
             text += f", {active} active"
         return f"{text}, scheduler {self._scheduler}>" if self._scheduler else f"{text}>"
+
+    async def apply(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        prune: bool = False,
+        dry_run: bool = False,
+        keep_owner: bool = False,
+        agreed: Callable[[list[Change]], bool] | None = None,
+    ) -> list[Change]:
+        """Change the models, applications and streams to match a TOML file, and return the changes.
+
+        It is idempotent. `prune` also removes those of yours that the file does not
+        name. Nothing changes with `dry_run`, or if the callback `agreed(changes)` returns False.
+        `keep_owner` is as in `deploy`. Raises InvalidArgument, OSError, and what `deploy` and
+        `set_application` raise.
+
+        >>> await cluster.export("cluster.toml")
+        >>> await cluster.apply("cluster.toml", dry_run=True)
+        """
+        return await declarations.apply(
+            self, Path(path), prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed
+        )
+
+    async def export(
+        self, path: str | os.PathLike[str] | None = None, *, models: str | os.PathLike[str] | None = None
+    ) -> str:
+        """Return the models, applications and streams as TOML, for `apply`.
+
+        It is also written to `path`, if given. With `models`, the model files are fetched into that
+        folder, for use in another cluster. Versions start at 1 there, so an application that would
+        then name other versions is commented out. Comments at the end name what the file cannot
+        declare, such as owners, rollouts and drift references. Raises OSError.
+
+        >>> text = await cluster.export()
+        """
+        return await declarations.export(self, path, models)
 
     async def close(self) -> None:
         """Close the connection. `async with` does this automatically.

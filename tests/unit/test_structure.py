@@ -11,6 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from idunno.client.api import Cluster
+from idunno.client.connection.base import Base
+from idunno.client.files.files import Files
+from idunno.sdfs.client.file_calls import FileCalls
+
 TOP = Path(__file__).parents[2] / "idunno"
 
 ORDER = [
@@ -160,6 +165,15 @@ def test_folders_import_each_other_in_one_direction() -> None:
             found = (unit(module) for module in imports(path, types_too=False) if module.startswith("idunno."))
             needs[own].update(other for other in found if other != own)
     assert list(TopologicalSorter(needs).static_order())  # raises CycleError, which names the cycle
+
+
+def test_the_groups_of_the_client_extend_its_base_and_do_not_use_each_other() -> None:
+    groups = Cluster.__bases__
+    assert Cluster.__mro__ == (Cluster, *groups, Base, FileCalls, object)
+    for group in groups:
+        assert group.__bases__ == ((Base, FileCalls) if group is Files else (Base,))
+    names = Counter(name for group in groups for name in vars(group) if not name.startswith("__"))
+    assert [name for name, count in names.items() if count > 1 or hasattr(Base, name)] == []  # no stubs
 
 
 @pytest.mark.parametrize("core", CORES)

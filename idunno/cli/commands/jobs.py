@@ -209,13 +209,13 @@ def _report(why: WaitReason, info: JobInfo) -> None:
 
 
 async def _write_results(cluster: Cluster, job: str, output: Output | Target, keep: Sequence[str] = ()) -> None:
-    from idunno.client.files.local_files import in_thread
-    from idunno.client.jobs.saving import Results
+    from idunno.client.jobs.results import JobResults
 
+    results = JobResults(cluster, job, keep=keep, warn=note)
     if isinstance(output, Target):
         try:
             with render.bar(f"{output.name}: writing", in_bytes=not output.table) as bar:
-                await output.write(Results(cluster, job, keep=keep, warn=note), bar)
+                await output.write(results, bar)
         except (IdunnoError, OSError):
             to = f"URL --table {shlex.quote(output.table)}" if output.table else shlex.quote(output.name)
             again = f"idunno results {job} --output {to}"
@@ -223,11 +223,10 @@ async def _write_results(cluster: Cluster, job: str, output: Output | Target, ke
             raise
         return
     with output.open() as file:
-        if not output.is_table:
+        if output.is_table:
+            await results.write(file, output.format, escape_formulas=output.escape_formulas)
+        else:
             await _copy_results(cluster, job, file)
-            return
-        async with cluster._table(job, keep=keep, warn=note) as table:
-            await in_thread(table.write, file, output.format, escape_formulas=output.escape_formulas)
 
 
 async def _copy_results(cluster: Cluster, job: str, file: IO[bytes]) -> None:
@@ -408,9 +407,11 @@ def results(
     began = time.monotonic()
 
     async def body(cluster: Cluster) -> FinishedJob:
+        from idunno.client.jobs.saving import is_input_of
+
         if isinstance(target, Target):
             await target.check(keep=keep or None)
-        elif target.name != STREAM and await cluster._is_input_of(job, Path(target.name)):
+        elif target.name != STREAM and await is_input_of(cluster, job, Path(target.name)):
             raise usage(f"writing to {output} would overwrite the input of job {job}: name another file")
         info = await _wait(cluster, job)
         if _has_results(info):

@@ -13,7 +13,8 @@ import msgspec
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, NotReady
 from idunno.client.connection.base import REQUEST_S, Deadline
 from idunno.client.serving.failures import check_deployed
-from idunno.client.serving.predictions import Prediction, Predictions
+from idunno.client.serving.predictions import Prediction, Predictions, first_model
+from idunno.client.serving.signatures import stored_signature
 from idunno.models import options, parameters
 from idunno.models.options import Options
 from idunno.models.signature import JSON, Signature, batching_reason, call_timeout_s, rows_interact
@@ -61,7 +62,7 @@ async def make_plan(
     if not retry_s > 0:
         raise InvalidArgument(f"retry_s must be positive, not {retry_s}")
     deadline = cluster._deadline()
-    info, _ = await cluster._first_model(model, deadline)
+    info, _ = await first_model(cluster, model, deadline)
     if info.model != model:
         raise InvalidArgument(
             f"{model} is an application, whose versions cannot be pinned: make a predictor for each of its models, or "
@@ -69,7 +70,7 @@ async def make_plan(
         )
     check_deployed(info)
     version = version or info.version
-    signature = await cluster._signature_of(model, version, deadline)
+    signature = await stored_signature(cluster, model, version, deadline)
     if signature is None:
         raise NotFound(f"version {version} of {model} has no signature: see `idunno models {model}`")
     if not per_partition and (why := _why_whole(signature)):

@@ -5,8 +5,9 @@
 # Rule 2: names that come back from the cluster are checked again before they become local paths.
 from __future__ import annotations
 
-import contextlib
+import io
 import os
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import IO, Final
 
@@ -51,24 +52,11 @@ class Files(Base, FileCalls):
         """
         check_file_name(name)
         deadline = self._deadline(TRANSFER_S)
-        if isinstance(source, (str, os.PathLike)):
-            with local_path(source) as path:
-                return await self._put_path(
-                    path,
-                    name,
-                    write_quorum=write_quorum,
-                    if_version=if_version,
-                    deadline=deadline,
-                    progress=progress,
-                )
-        return await self._put_file(
-            binary_file(source),
-            name,
-            write_quorum=write_quorum,
-            if_version=if_version,
-            deadline=deadline,
-            progress=progress,
-        )
+        given = local_path(source) if isinstance(source, (str, os.PathLike)) else nullcontext(binary_file(source))
+        with given as file:
+            return await put_file(
+                self, file, name, write_quorum=write_quorum, if_version=if_version, deadline=deadline, progress=progress
+            )
 
     async def get(
         self,
@@ -91,7 +79,8 @@ class Files(Base, FileCalls):
         """
         deadline = self._deadline(TRANSFER_S)
         if not isinstance(target, (str, os.PathLike)):
-            return await self._get_file(
+            return await get_file(
+                self,
                 name,
                 sink_of(writable_file(target)),
                 version=version,
@@ -101,8 +90,8 @@ class Files(Base, FileCalls):
             )
         path = target_path(name, target)
         async with replacing_aside(path) as file:
-            return await self._get_file(
-                name, sink_into(file), version=version, as_of_ms=as_of_ms, deadline=deadline, progress=progress
+            return await get_file(
+                self, name, sink_into(file), version=version, as_of_ms=as_of_ms, deadline=deadline, progress=progress
             )
 
     async def get_versions(
@@ -131,19 +120,9 @@ class Files(Base, FileCalls):
         for info in found:
             ends.end_line()  # the header gets a line of its own, even if the version before did not end its last line
             ends.write(f"=== {info.name} version {info.version} ===\n".encode())
-            await self._get_file(
-                info.name, sink_of(ends), version=info.version, deadline=deadline, progress=tally.part()
+            await get_file(
+                self, info.name, sink_of(ends), version=info.version, deadline=deadline, progress=tally.part()
             )
-
-    async def _discard(self, name: str, error: IdunnoError | None = None) -> None:
-        """Delete a file that was put for a request that `error` refused, or that was never made,
-        because no user would find it.
-
-        It stays if the request may have happened.
-        """
-        if error is None or not error.may_have_happened:
-            with contextlib.suppress(IdunnoError):  # the caller raises the refusal, which matters more
-                await self._file_client.delete(name, timeout_s=DISCARD_S)
 
     async def retain(
         self, prefix: str, *, versions: int = 0, age_s: float = 0.0, show: bool = False
@@ -160,41 +139,21 @@ class Files(Base, FileCalls):
             prefix, versions=versions, age_ms=age_ms, show=show, timeout_s=self._deadline().left_s()
         )
 
-    async def _put_path(
-        self,
-        path: Path,
-        name: str,
-        *,
-        deadline: Deadline,
-        write_quorum: int | None = None,
-        if_version: int | None = None,
-        system: bool = False,
-        progress: Progress | None = None,
-    ) -> PutResponse:
-        with open_file(path) as file:
-            return await self._put_file(
-                file,
-                name,
-                deadline=deadline,
-                write_quorum=write_quorum,
-                if_version=if_version,
-                system=system,
-                progress=progress,
-            )
 
-    async def _put_file(
-        self,
-        file: IO[bytes],
-        name: str,
-        *,
-        deadline: Deadline,
-        write_quorum: int | None = None,
-        if_version: int | None = None,
-        system: bool = False,
-        progress: Progress | None = None,
-    ) -> PutResponse:
-        source, size = source_of(file)
-        return await self._file_client.put(
+async def put_file(
+    client: Base,
+    file: Path | IO[bytes],
+    name: str,
+    *,
+    deadline: Deadline,
+    write_quorum: int | None = None,
+    if_version: int | None = None,
+    system: bool = False,
+    progress: Progress | None = None,
+) -> PutResponse:
+    with open_file(file) if isinstance(file, Path) else nullcontext(file) as opened:
+        source, size = source_of(opened)
+        return await client.file_client.put(
             source,
             name,
             size=size,
@@ -206,21 +165,36 @@ class Files(Base, FileCalls):
             put=new_request(),
         )
 
-    async def _get_file(
-        self,
-        name: str,
-        sink: Sink,
-        *,
-        deadline: Deadline,
-        version: int | None = None,
-        as_of_ms: int | None = None,
-        progress: Progress | None = None,
-    ) -> FileInfo:
-        return await self._file_client.get(
-            name,
-            sink,
-            version=version,
-            as_of_ms=as_of_ms,
-            progress=progress,
-            timeout_s=deadline.left_s(f"get of {name}"),
-        )
+
+async def get_file(
+    client: Base,
+    name: str,
+    sink: Sink,
+    *,
+    deadline: Deadline,
+    version: int | None = None,
+    as_of_ms: int | None = None,
+    progress: Progress | None = None,
+) -> FileInfo:
+    timeout_s = deadline.left_s(f"get of {name}")
+    return await client.file_client.get(
+        name, sink, version=version, as_of_ms=as_of_ms, progress=progress, timeout_s=timeout_s
+    )
+
+
+async def read_file(client: Base, name: str, deadline: Deadline, version: int | None = None) -> bytes:
+    """The content of a file that fits in memory."""
+    content = io.BytesIO()
+    await get_file(client, name, sink_of(content), deadline=deadline, version=version)
+    return content.getvalue()
+
+
+async def discard(client: Base, name: str, error: IdunnoError | None = None) -> None:
+    """Delete a file that was put for a request that `error` refused, or that was never made,
+    because no user would find it.
+
+    It stays if the request may have happened.
+    """
+    if error is None or not error.may_have_happened:
+        with suppress(IdunnoError):  # the caller raises the refusal, which matters more
+            await client.file_client.delete(name, timeout_s=DISCARD_S)

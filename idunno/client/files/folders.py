@@ -16,8 +16,8 @@ from pathlib import Path, PurePosixPath
 from idunno.base.errors import Conflict, Corrupt, IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name
 from idunno.base.os_errors import reason
-from idunno.client.connection.base import REQUEST_S, TRANSFER_S
-from idunno.client.files.files import Files
+from idunno.client.connection.base import REQUEST_S, TRANSFER_S, Base
+from idunno.client.files.files import get_file, put_file
 from idunno.client.files.local_files import replacing_aside
 from idunno.client.files.local_folder import LocalFile, scan_folder
 from idunno.client.files.transfer import Progress, Tally, several, sink_into
@@ -72,7 +72,7 @@ class FolderDeleted:
         return ""
 
 
-class Folders(Files):
+class Folders(Base):
     async def put_folder(
         self,
         folder: str | os.PathLike[str],
@@ -100,8 +100,13 @@ class Folders(Files):
 
         async def one(file: LocalFile) -> PutResponse | None:
             try:
-                return await self._put_path(
-                    Path(file.path), file.name, write_quorum=write_quorum, deadline=deadline, progress=tally.part()
+                return await put_file(
+                    self,
+                    Path(file.path),
+                    file.name,
+                    write_quorum=write_quorum,
+                    deadline=deadline,
+                    progress=tally.part(),
                 )
             except (OSError, InvalidArgument) as error:
                 if not skip_unreadable or isinstance(error, PermissionDenied):  # this is the cluster's error
@@ -135,7 +140,7 @@ class Folders(Files):
             path = Path(folder, row.name[len(prefix) :])
             path.parent.mkdir(parents=True, exist_ok=True)
             async with replacing_aside(path) as file:
-                get = partial(self._get_file, row.name, sink_into(file), deadline=deadline, progress=tally.part())
+                get = partial(get_file, self, row.name, sink_into(file), deadline=deadline, progress=tally.part())
                 try:
                     return await get(version=row.version)
                 except NotFound:  # the version has expired since the listing, so get the newest one

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tempfile import TemporaryDirectory
 
     from idunno.client.connection.base import Deadline
-    from idunno.client.jobs.saving import Results
+    from idunno.client.jobs.results import JobResults
     from idunno.models.options import Options
     from idunno.models.signature import Signature
 
@@ -44,7 +44,7 @@ class JobConnector(Protocol):
         """Raise now what `write_results` would raise after the job, as far as that can be known.
         `source`: the job's input. `keep`: the kept columns. Each is None if it is not known."""
 
-    async def write_results(self, target: Target, results: Results, progress: Progress | None) -> None:
+    async def write_results(self, target: Target, results: JobResults, progress: Progress | None) -> None:
         """Write all results or none. `progress` counts rows for a database, and else bytes."""
 
 
@@ -103,7 +103,7 @@ class Target(_Remote):
     async def check(self, *, source: Source | None = None, keep: Sequence[str] | None = None) -> None:
         await self._connector.check_target(self, source=source, keep=keep)
 
-    async def write(self, results: Results, progress: Progress | None = None) -> None:
+    async def write(self, results: JobResults, progress: Progress | None = None) -> None:
         await self._connector.write_results(self, results, progress)
 
 

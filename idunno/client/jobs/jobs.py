@@ -1,4 +1,4 @@
-# Submits jobs.
+# Client methods for jobs, and the handle of a submitted one.
 #
 # Rule 1: the client makes the job's id before it sends anything, so that a retry finds the job.
 from __future__ import annotations
@@ -7,6 +7,7 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import aclosing
 from dataclasses import replace
 from pathlib import Path
 from typing import IO, Any, Final
@@ -14,31 +15,43 @@ from typing import IO, Any, Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
-from idunno.client.connection.base import TRANSFER_S, Deadline, new_request
+from idunno.client.connection.base import JOB_S, TRANSFER_S, Base, Deadline, new_request
+from idunno.client.files.files import discard, put_file
 from idunno.client.files.local_files import find_same_file, in_thread
 from idunno.client.files.open_files import is_file, path_of
 from idunno.client.files.remote import local_copy
 from idunno.client.files.sources import local_path
 from idunno.client.jobs.connectors import Source, source_of, target_of
-from idunno.client.jobs.control import input_name
-from idunno.client.jobs.saving import Results, Saving
+from idunno.client.jobs.control import FINISHED, HasId, id_of, input_name, next_state, whole_id
+from idunno.client.jobs.results import JobResults, with_failures
+from idunno.client.jobs.saving import is_input_of, save
 from idunno.client.serving.documents import FILE_COLUMN, TEXT_COLUMN, documents_of, pack_documents
 from idunno.client.serving.failures import FinishedJob, check_deployed
 from idunno.client.serving.job_input import kind_of_stored, stored_name
 from idunno.client.serving.python_input import index_of, open_path, open_value
+from idunno.client.serving.signatures import stored_signature, takes_any_file
 from idunno.features.tracing.client import join_trace
 from idunno.models import options, parameters
 from idunno.models.options import Options
 from idunno.models.signature import takes_files
 from idunno.scheduler.api.calls import (
+    CANCEL,
+    FORGET,
+    GET_JOB,
     GET_MODEL,
+    JOBS,
     MODELS,
+    OUTPUTS,
     SUBMIT,
     SUBMIT_WITH_OPTIONS,
+    GetJob,
     GetModel,
     JobInfo,
+    JobRequest,
+    ListJobs,
     ListModels,
     ModelInfo,
+    OutputInfo,
     Submit,
 )
 from idunno.sdfs.core.api import STAT, Stat
@@ -70,6 +83,9 @@ class Job:
             log.warning("job %s: %s", self.id[:8], info.note)
         self._info = info
         return info
+
+    def _results(self) -> JobResults:
+        return JobResults(self._cluster, self.id, self._update)
 
     async def info(self) -> JobInfo:
         """Return the job's state and progress.
@@ -106,7 +122,7 @@ class Job:
         return self._cluster.results(self.id, self._update)
 
     def _result_batches(self) -> AsyncGenerator[list[dict[str, Any]], None]:
-        return self._cluster._result_batches(self.id, self._update)
+        return self._results().rows()
 
     async def to_arrow(self) -> Any:
         """Wait for the results, and return them as a pyarrow Table (see `idunno docs tables`).
@@ -115,7 +131,7 @@ class Job:
 
         >>> (await job.to_arrow()).column_names
         """
-        async with self._cluster._table(self.id, self._update) as table:
+        async with self._results().table() as table:
             return await in_thread(table.to_arrow)
 
     async def to_pandas(self) -> Any:
@@ -123,7 +139,7 @@ class Job:
 
         >>> (await job.to_pandas())["label"]
         """
-        async with self._cluster._table(self.id, self._update) as table:
+        async with self._results().table() as table:
             return await in_thread(table.to_pandas, self._index)
 
     async def save(
@@ -138,8 +154,7 @@ class Job:
         if inputs and await asyncio.to_thread(find_same_file, Path(path), inputs) is not None:
             raise InvalidArgument(f"writing to {path} would overwrite the input of job {self.id}: name another file")
         source = self._source if isinstance(self._source, Source) else None
-        results = Results(self._cluster, self.id, self._update)
-        await self._cluster._save(results, target or path, format, escape_formulas, source)
+        await save(self._results(), target or path, format, escape_formulas, source)
 
     async def cancel(self) -> JobInfo:
         """Cancel the job. Existing results are kept.
@@ -156,7 +171,7 @@ class Job:
         await self._cluster.forget(self.id)
 
 
-class Jobs(Saving):
+class Jobs(Base):
     async def infer(
         self,
         model: str,
@@ -215,8 +230,12 @@ class Jobs(Saving):
                 source = path.absolute()
         elif is_file(data):
             source = path_of(data)
-        serving = await self._check_deployed(model, deadline)
-        if params and (declared := await self._stored_signature(serving, deadline)) is not None and declared.typed:
+        serving = await _serving(self, model, deadline)
+        if (
+            params
+            and (declared := await stored_signature(self, serving.model, serving.version, deadline)) is not None
+            and declared.typed
+        ):
             parameters.bind(declared.parameters, params)  # before the upload
         job = new_request()
         if stored is not None:
@@ -224,10 +243,10 @@ class Jobs(Saving):
             found = await self._call(STAT, Stat(stored), deadline)
             name, version = stored, found.versions[0].version
         else:
-            file, kind, chosen = await self._open_input(serving, data, chosen, deadline)
+            file, kind, chosen = await _open_input(self, serving, data, chosen, deadline)
             name = input_name(job)
             with file:
-                put = await self._put_file(file, name, deadline=deadline, system=True, progress=sent)
+                put = await put_file(self, file, name, deadline=deadline, system=True, progress=sent)
             version = put.version
         try:
             # A node of an earlier release may ignore `columnar`, but nothing else.
@@ -236,43 +255,173 @@ class Jobs(Saving):
             info = await self._call(method, request, deadline)
         except IdunnoError as error:
             if stored is None:
-                await self._discard(name, error)
+                await discard(self, name, error)
             raise
         await join_trace(self.session, job)
         return Job(self, info, index_of(data), source)
 
-    async def _open_input(
-        self, serving: ModelInfo, data: Any, chosen: Options, deadline: Deadline
-    ) -> tuple[IO[bytes], str, Options]:
-        """The input as a file, its kind, and the options for reading that."""
-        if isinstance(data, Source):
-            source = replace(data, signature=await self._stored_signature(serving, deadline), options=chosen)
-            opened = await source.open(any_files=await self._takes_files(serving, deadline), deadline=deadline)
-            if isinstance(opened, tuple):
-                return opened[0], opened[1], chosen
-            with local_copy(data.name, opened) as folder:
-                return await self._open_input(serving, folder, chosen, deadline)
-        is_path = isinstance(data, (str, os.PathLike))
-        if is_path and not await asyncio.to_thread(os.path.isdir, data):
-            any_files = await self._takes_files(serving, deadline)
-            return *await asyncio.to_thread(open_path, Path(data), any_files=any_files), chosen
-        signature = await self._stored_signature(serving, deadline)
-        if (documents := await asyncio.to_thread(documents_of, data, signature)) is not None:
-            if chosen.columnar:
-                chosen = msgspec.structs.replace(chosen, column=TEXT_COLUMN, keep=chosen.keep or (FILE_COLUMN,))
-            return await asyncio.to_thread(pack_documents, documents, named=chosen.columnar), "jsonl", chosen
-        if is_path:
-            return *await asyncio.to_thread(open_path, Path(data), any_files=takes_files(signature)), chosen
-        return *await asyncio.to_thread(open_value, data, signature, chosen), chosen
+    async def jobs(self, *, all: bool = False) -> list[JobInfo]:
+        """List your jobs, or with `all` those of all users, in order of submission.
 
-    async def _check_deployed(self, model: str, deadline: Deadline) -> ModelInfo:
-        try:
-            info = await self._call(GET_MODEL, GetModel(model), deadline)
-        except NotFound:
-            known = sorted(found.model for found in (await self._call(MODELS, ListModels(), deadline)).models)
-            names = ", ".join(known[:20]) if known else "none"
-            raise NotFound(
-                f"there is no model {model!r}; the models are: {names}; see `idunno deploy --help`"
-            ) from None
-        check_deployed(info)
-        return info
+        >>> [row.job for row in await cluster.jobs() if row.state == "running"]
+        """
+        return (await self._call(JOBS, ListJobs(all))).jobs
+
+    async def job(self, job: str | HasId) -> JobInfo:
+        """Return a job's state and progress.
+
+        `job` is a Job, its id or a prefix of the id, as in all methods that take a job. Raises
+        NotFound, InvalidArgument.
+
+        >>> (await cluster.job(job.id)).state
+        """
+        return await self._call(GET_JOB, GetJob(id_of(job)))
+
+    async def cancel(self, job: str | HasId) -> JobInfo:
+        """Cancel a job. Existing results are kept. Raises NotFound.
+
+        >>> await cluster.cancel(job.id)
+        """
+        return await self._call(CANCEL, JobRequest(await whole_id(self, job), new_request()))
+
+    async def forget(self, job: str | HasId) -> str:
+        """Delete a finished job with its input and results. Returns its full id.
+
+        Raises NotFound, Conflict.
+
+        >>> await cluster.forget(job.id)
+        """
+        whole = await whole_id(self, job)
+        await self._call(FORGET, JobRequest(whole, new_request()))
+        return whole
+
+    async def outputs(self, job: str | HasId) -> list[OutputInfo]:
+        """List the stored files with the results, one for each finished task, in input order.
+
+        They hold JSON Lines. If the job stores columns, the first call makes a node convert them.
+
+        >>> [row.name for row in await cluster.outputs(job.id)]
+        """
+        found: list[OutputInfo] = []
+        while True:
+            response = await self._call(OUTPUTS, JobRequest(id_of(job), first=found[-1].last if found else 0))
+            found += response.outputs
+            if not response.more or not response.outputs:
+                return found
+
+    async def wait(self, job: str | HasId, progress: Callable[[JobInfo], None] | None = None) -> FinishedJob:
+        """Wait until a job succeeds, fails or is cancelled.
+
+        `progress` is called on every change, including the reason why the job waits. Raises
+        NotFound, DeadlineExceeded; the job keeps running.
+
+        >>> (await cluster.wait(job.id)).errors
+        """
+        deadline = self._deadline(JOB_S)
+        info = await self._call(GET_JOB, GetJob(id_of(job)), deadline)
+        while True:
+            if progress is not None:
+                progress(info)
+            if info.state in FINISHED:
+                break
+            info = await next_state(self, info, deadline)
+        return (await with_failures(self, info, deadline)).with_results(lambda: self.results(info.job))
+
+    async def results(
+        self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
+    ) -> AsyncGenerator[dict[str, Any], None]:
+        """Iterate over the result of each row in input order, as results become available.
+
+        A row is `{"query": id, "output": ...}` or `{"query": id, "error": "..."}`. Raises NotFound,
+        ModelFailed (the input could not be read).
+
+        >>> async for row in cluster.results(job.id):
+        ...     print(row["query"], row.get("output"), row.get("error"))
+        """
+        async with aclosing(self._result_batches(job, progress)) as batches:
+            async for rows in batches:
+                for row in rows:
+                    yield row
+
+    def _result_batches(
+        self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
+    ) -> AsyncGenerator[list[dict[str, Any]], None]:
+        return JobResults(self, id_of(job), progress).rows()
+
+    async def result_lines(
+        self, job: str | HasId, progress: Callable[[JobInfo], object] | None = None
+    ) -> AsyncGenerator[bytes, None]:
+        """The results as JSON lines, each with its newline.
+
+        It waits for missing results, and calls `progress` with the job's state meanwhile.
+        """
+        async with aclosing(JobResults(self, id_of(job), progress).lines()) as batches:
+            async for lines in batches:
+                for line in lines:
+                    yield line
+
+    async def save_results(
+        self,
+        job: str | HasId,
+        path: str | os.PathLike[str],
+        *,
+        format: str = "",
+        escape_formulas: bool = True,
+        table: str = "",
+    ) -> None:
+        """Wait for a job's results, and write them to a file (see `idunno docs tables`).
+
+        `path` is local, or "s3://BUCKET/KEY", or the URL of a PostgreSQL database in which `table`
+        gets the rows. `format` is csv, parquet, xlsx or jsonl. By default the suffix selects it,
+        and any other suffix means JSON Lines. `escape_formulas` puts an apostrophe before text in a
+        CSV file that a spreadsheet would run. A failed write leaves nothing, and can be repeated.
+        Raises NotFound, ModelFailed (the input could not be read), InvalidArgument (`path` is the
+        job's input), TooLarge, OSError, and for a URL also Unavailable and PermissionDenied.
+
+        >>> await cluster.save_results(job.id, "scored.parquet")
+        """
+        target = target_of(path, table=table, format=format, escape_formulas=escape_formulas)
+        results = JobResults(self, await whole_id(self, job))
+        if target is None and await is_input_of(self, results.job, Path(path)):
+            raise InvalidArgument(
+                f"writing to {path} would overwrite the input of job {results.job}: name another file"
+            )
+        await save(results, target or path, format, escape_formulas)
+
+
+async def _open_input(
+    client: Base, serving: ModelInfo, data: Any, chosen: Options, deadline: Deadline
+) -> tuple[IO[bytes], str, Options]:
+    """The input as a file, its kind, and the options for reading that."""
+    if isinstance(data, Source):
+        source = replace(
+            data, signature=await stored_signature(client, serving.model, serving.version, deadline), options=chosen
+        )
+        opened = await source.open(any_files=await takes_any_file(client, serving, deadline), deadline=deadline)
+        if isinstance(opened, tuple):
+            return opened[0], opened[1], chosen
+        with local_copy(data.name, opened) as folder:
+            return await _open_input(client, serving, folder, chosen, deadline)
+    is_path = isinstance(data, (str, os.PathLike))
+    if is_path and not await asyncio.to_thread(os.path.isdir, data):
+        any_files = await takes_any_file(client, serving, deadline)
+        return *await asyncio.to_thread(open_path, Path(data), any_files=any_files), chosen
+    signature = await stored_signature(client, serving.model, serving.version, deadline)
+    if (documents := await asyncio.to_thread(documents_of, data, signature)) is not None:
+        if chosen.columnar:
+            chosen = msgspec.structs.replace(chosen, column=TEXT_COLUMN, keep=chosen.keep or (FILE_COLUMN,))
+        return await asyncio.to_thread(pack_documents, documents, named=chosen.columnar), "jsonl", chosen
+    if is_path:
+        return *await asyncio.to_thread(open_path, Path(data), any_files=takes_files(signature)), chosen
+    return *await asyncio.to_thread(open_value, data, signature, chosen), chosen
+
+
+async def _serving(client: Base, model: str, deadline: Deadline) -> ModelInfo:
+    try:
+        info = await client._call(GET_MODEL, GetModel(model), deadline)
+    except NotFound:
+        known = sorted(found.model for found in (await client._call(MODELS, ListModels(), deadline)).models)
+        names = ", ".join(known[:20]) if known else "none"
+        raise NotFound(f"there is no model {model!r}; the models are: {names}; see `idunno deploy --help`") from None
+    check_deployed(info)
+    return info

@@ -1,39 +1,32 @@
-# Client methods about applications and rollouts (docs/guides/pipelines.md).
+# Client methods about applications (docs/guides/pipelines.md).
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import replace
+
 from idunno.base.errors import Incompatible, InvalidArgument, NotFound
-from idunno.client.connection.base import DEPLOY_S, log, new_request
-from idunno.client.serving.model_files import new_owner_in_words
-from idunno.client.serving.models import Models
+from idunno.client.connection.base import Base, new_request
 from idunno.client.serving.stage_notation import read_stage
-from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.scheduler.api.applications import (
     APPLICATION_STATS,
-    CONFIGURE,
-    PROMOTE,
+    APPLICATIONS,
     REMOVE_APPLICATION,
     SET_APPLICATION,
-    STORED_MODEL,
     Application,
     ApplicationStats,
     ByApplication,
-    ByVersion,
-    ConfigureModel,
     DeleteApplication,
     ListApplications,
-    ModelSettings,
-    PromoteVersion,
     PutApplication,
     Stage,
 )
-from idunno.scheduler.api.calls import ModelInfo
 
 
-class Applications(Models):
+class Applications(Base):
     async def set_application(
         self,
         name: str,
@@ -87,7 +80,7 @@ class Applications(Models):
 
         >>> [one.name for one in await cluster.applications()]
         """
-        return await self._list_applications(ListApplications(name=name))
+        return await list_applications(self, ListApplications(name=name))
 
     async def application(self, name: str) -> Application:
         """Return the application `name`, or else the rollout of that model. Raises NotFound.
@@ -120,60 +113,19 @@ class Applications(Models):
         """
         await self._change_routes(REMOVE_APPLICATION, DeleteApplication(name, new_request()))
 
-    async def promote(self, model: str, percent: int = 100) -> ModelInfo:
-        """Promote a model's canary or shadow version, or give it `percent` of the requests.
 
-        With 0 it becomes a shadow. `rollback` aborts the rollout. Raises NotFound (there is no
-        rollout), Conflict (the version has failed).
+async def list_applications(client: Base, request: ListApplications) -> list[Application]:
+    found: list[Application] = []
+    while True:
+        response = await client._call(APPLICATIONS, replace(request, skip=len(found)))
+        found += response.applications
+        if not response.more or not response.applications:
+            return found
 
-        >>> await cluster.deploy("digits", "digits.onnx", canary=10)
-        >>> await cluster.promote("digits")
-        """
-        deadline = self._deadline(DEPLOY_S)
-        owner = await self._owner(model)
-        info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
-        info = await self._deployed(info, deadline, None)
-        if owner not in ("", info.owner):
-            log.warning("%s", new_owner_in_words(model, owner, info.owner, is_later=percent < 100))
-        return info
 
-    async def set_rule(self, model: str, rule: CanaryRule | str | None) -> None:
-        """Let the cluster promote or roll back a model's canary or shadow; None removes the rule.
-
-        A string such as "errors=1%,latency=50%,accuracy=2%,time=10m" says how much worse than the
-        stable version it may be, and the least time before a promotion. Raises NotFound (there is
-        no rollout), InvalidArgument (also for `accuracy` if the model keeps no predictions).
-
-        >>> await cluster.deploy("digits", "digits.onnx", canary=10)
-        >>> await cluster.set_rule("digits", idunno.CanaryRule(errors=0.01, latency=0.5))
-        """
-        request = SetCanaryRule(model, await self._checked_rule(model, rule), new_request())
-        try:
-            await self._change_routes(SET_RULE, request)
-        except Incompatible as error:
-            raise Incompatible(f"a rule needs all nodes upgraded, and `idunno upgrade`: {error}") from None
-
-    async def canary(self, model: str) -> CanaryReport | None:
-        """Return how a model's canary stands against its rule, or else the last decision of a rule.
-
-        None: there is neither. Raises NotFound.
-
-        >>> await cluster.canary("digits")
-        """
-        return (await self._call(CANARY, GetCanary(model))).report
-
-    async def model_settings(self, model: str, version: int = 0) -> ModelSettings:
-        """Return the worker counts, batch size and weight of a version. Raises NotFound.
-
-        Version 0 means the serving version.
-
-        >>> (await cluster.model_settings("digits")).workers
-        """
-        return (await self._call(STORED_MODEL, ByVersion(model, version))).settings
-
-    async def configure(self, settings: ModelSettings) -> bool:
-        """Change the settings of a version without a deploy. Returns whether anything changed.
-
-        >>> await cluster.configure(idunno.ModelSettings("digits", version=1, workers=2))
-        """
-        return (await self._call(CONFIGURE, ConfigureModel(settings, new_request()))).changed
+async def applications_calling(client: Base, model: str) -> list[Application]:
+    """The applications that name the model."""
+    with suppress(Incompatible):  # release 0.1.0 has none
+        found = await list_applications(client, ListApplications(model=model))
+        return [one for one in found if not one.trial and any(used.model == model for used in one.variants())]
+    return []

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -24,18 +24,17 @@ from idunno.base.ids import check_file_name, check_label
 from idunno.base.structs import AsDataclass
 from idunno.base.toml_writer import toml_value
 from idunno.client.connection.base import log
+from idunno.client.files.files import read_file
 from idunno.client.files.local_files import in_thread, replacing_aside
 from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
-from idunno.client.files.transfer import sink_of
 from idunno.client.hub.downloads import STALL_S, pin
 from idunno.client.hub.sources import PREFIX, source_of
 from idunno.client.serving import cluster_file, omissions, removals
-from idunno.client.serving.applications import Applications
 from idunno.client.serving.cluster_file import ClusterFile, ModelEntry
 from idunno.client.serving.servers import servers, with_servers
 from idunno.features.accuracy.api import ACCURACY, TRACK, GetAccuracy, Track, Tracking
 from idunno.features.streams.api import STREAMS, StreamSpec
-from idunno.features.streams.client import Streams
+from idunno.features.streams.client import call_streams, listed_streams
 from idunno.features.streams.core.specs import check_beside
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, Origin, entry_of, find_model, kind, origin_of, upstream
@@ -53,6 +52,9 @@ from idunno.scheduler.api.applications import (
 from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Empty
 
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+
 
 class Change(msgspec.Struct, AsDataclass, frozen=True):
     """A difference between the file and the cluster."""
@@ -69,262 +71,253 @@ class _Step(NamedTuple):
     do: Callable[[], Awaitable[object]]
 
 
-class Declarations(Applications, Streams):
-    async def apply(
-        self,
-        path: str | os.PathLike[str],
-        *,
-        prune: bool = False,
-        dry_run: bool = False,
-        keep_owner: bool = False,
-        agreed: Callable[[list[Change]], bool] | None = None,
-    ) -> list[Change]:
-        """Change the models, applications and streams to match a TOML file, and return the changes.
+async def apply(
+    cluster: Cluster,
+    path: Path,
+    *,
+    prune: bool,
+    dry_run: bool,
+    keep_owner: bool,
+    agreed: Callable[[list[Change]], bool] | None,
+) -> list[Change]:
+    try:
+        file = cluster_file.read(await asyncio.to_thread(path.read_bytes))
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{path}: {error}") from None
+    steps = await _steps(cluster, file, path.parent, prune=prune, keep_owner=keep_owner)
+    changes = [step.change for step in steps]
+    if (agreed is None or agreed(changes)) and not dry_run:
+        for step in steps:
+            await step.do()
+    return changes
 
-        It is idempotent. `prune` also removes those of yours that the file does not
-        name. Nothing changes with `dry_run`, or if the callback `agreed(changes)` returns False.
-        `keep_owner` is as in `deploy`. Raises InvalidArgument, OSError, and what `deploy` and
-        `set_application` raise.
 
-        >>> await cluster.export("cluster.toml")
-        >>> await cluster.apply("cluster.toml", dry_run=True)
-        """
-        path = Path(path)
-        try:
-            file = cluster_file.read(await asyncio.to_thread(path.read_bytes))
-        except InvalidArgument as error:
-            raise InvalidArgument(f"{path}: {error}") from None
-        steps = await self._steps(file, path.parent, prune=prune, keep_owner=keep_owner)
-        changes = [step.change for step in steps]
-        if (agreed is None or agreed(changes)) and not dry_run:
-            for step in steps:
-                await step.do()
-        return changes
+async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: str | os.PathLike[str] | None) -> str:
+    listed = await cluster.applications()
+    applications, rollouts = ({one.name: one for one in listed if one.trial == trial} for trial in (False, True))
+    entries, at_first_version, owners, omitted = {}, set(), {}, list[str]()
+    for info in await cluster.models():
+        stored, place, api = await cluster._call(STORED_MODEL, ByVersion(info.model)), "", ""
+        if models is not None and info.runtime != upstream.KIND:
+            folder = Path(models) / f"{check_label('model', info.model)}-{stored.settings.version}"
+            await _fetch_model(cluster, stored, folder)
+            place, api = await asyncio.to_thread(_as_deployed, folder, stored, info.runtime, Path(path or "").parent)
+        entries[info.model] = _entry(stored.settings, place, api)
+        if info.runtime == upstream.KIND:
+            entries[info.model] = with_servers(entries[info.model], await _stored_bytes(cluster, stored, upstream.FILE))
+        elif models is None and (origin := await _origin(cluster, stored)).source.startswith(PREFIX):
+            entries[info.model] = replace(entries[info.model], path=origin.source, **asdict(origin.choices))
+        if stored.settings.version == 1:
+            at_first_version.add(info.model)
+        may_see = False
+        with suppress(PermissionDenied):  # a comment says so
+            entries[info.model], may_see = replace(entries[info.model], track=await _tracking(cluster, stored)), True
+        owners[f"model {info.model}"] = stored.owner
+        omitted += omissions.of_model(stored, rollouts.get(info.model), may_see_tracking=may_see)
+    streams = (await listed_streams(cluster)).streams
+    owners |= {f"application {name}": one.owner for name, one in applications.items()}
+    omitted += omissions.of_streams(streams)
+    if omitted or (owners and {*owners.values()} != {await _own_name(cluster)}):
+        omitted += omissions.of_owners(owners)
+    whole, left_out = ClusterFile(entries, applications, {one.name: one.spec for one in streams}), ""
+    if models is not None:  # in another cluster, these would fail or call other models
+        renumbered = _take_out(whole, lambda one: _is_renumbered(one, at_first_version))
+        broken = _take_out(whole, lambda one: bool(one.awaited or {v.model for v in one.variants()} - {*entries}))
+        left_out = omissions.commented_tables(omissions.BROKEN, broken)
+        left_out += omissions.commented_tables(omissions.RENUMBERED, renumbered)
+    text = cluster_file.write(whole)
+    text += omissions.commented(omissions.OMITTED, [*omitted, omissions.NEVER_EXPORTED]) if omitted else ""
+    text += left_out
+    if path is not None:
+        async with replacing_aside(Path(path)) as file:
+            await in_thread(file.write, text.encode())
+    return text
 
-    async def export(
-        self, path: str | os.PathLike[str] | None = None, *, models: str | os.PathLike[str] | None = None
-    ) -> str:
-        """Return the models, applications and streams as TOML, for `apply`.
 
-        It is also written to `path`, if given. With `models`, the model files are fetched into that
-        folder, for use in another cluster. Versions start at 1 there, so an application that would
-        then name other versions is commented out. Comments at the end name what the file cannot
-        declare, such as owners, rollouts and drift references. Raises OSError.
+async def _own_name(cluster: Cluster) -> str:
+    return (await cluster._call(APPLICATIONS, ListApplications())).asker
 
-        >>> text = await cluster.export()
-        """
-        listed = await self.applications()
-        applications, rollouts = ({one.name: one for one in listed if one.trial == trial} for trial in (False, True))
-        entries, at_first_version, owners, omitted = {}, set(), {}, list[str]()
-        for info in await self.models():
-            stored, place, api = await self._call(STORED_MODEL, ByVersion(info.model)), "", ""
-            if models is not None and info.runtime != upstream.KIND:
-                folder = Path(models) / f"{check_label('model', info.model)}-{stored.settings.version}"
-                await self._fetch_model(stored, folder)
-                place, api = await asyncio.to_thread(
-                    _as_deployed, folder, stored, info.runtime, Path(path or "").parent
-                )
-            entries[info.model] = _entry(stored.settings, place, api)
-            if info.runtime == upstream.KIND:
-                entries[info.model] = with_servers(entries[info.model], await self._stored_bytes(stored, upstream.FILE))
-            elif models is None and (origin := await self._origin(stored)).source.startswith(PREFIX):
-                entries[info.model] = replace(entries[info.model], path=origin.source, **asdict(origin.choices))
-            if stored.settings.version == 1:
-                at_first_version.add(info.model)
-            may_see = False
-            with suppress(PermissionDenied):  # a comment says so
-                entries[info.model], may_see = replace(entries[info.model], track=await self._tracking(stored)), True
-            owners[f"model {info.model}"] = stored.owner
-            omitted += omissions.of_model(stored, rollouts.get(info.model), may_see_tracking=may_see)
-        streams = (await self._listed_streams()).streams
-        owners |= {f"application {name}": one.owner for name, one in applications.items()}
-        omitted += omissions.of_streams(streams)
-        if omitted or (owners and {*owners.values()} != {await self._own_name()}):
-            omitted += omissions.of_owners(owners)
-        whole, left_out = ClusterFile(entries, applications, {one.name: one.spec for one in streams}), ""
-        if models is not None:  # in another cluster, these would fail or call other models
-            renumbered = _take_out(whole, lambda one: _is_renumbered(one, at_first_version))
-            broken = _take_out(whole, lambda one: bool(one.awaited or {v.model for v in one.variants()} - {*entries}))
-            left_out = omissions.commented_tables(omissions.BROKEN, broken)
-            left_out += omissions.commented_tables(omissions.RENUMBERED, renumbered)
-        text = cluster_file.write(whole)
-        text += omissions.commented(omissions.OMITTED, [*omitted, omissions.NEVER_EXPORTED]) if omitted else ""
-        text += left_out
-        if path is not None:
-            async with replacing_aside(Path(path)) as file:
-                await in_thread(file.write, text.encode())
-        return text
 
-    async def _own_name(self) -> str:
-        return (await self._call(APPLICATIONS, ListApplications())).asker
+async def _tracking(cluster: Cluster, stored: StoredModel) -> Tracking | None:
+    """Raises PermissionDenied."""
+    if stored.is_tracked or not stored.versions:  # a node before 0.4.0 tells neither
+        with suppress(Incompatible):  # and one before 0.3.0 tracks nothing
+            return (await cluster._call(ACCURACY, GetAccuracy(stored.settings.model))).tracking
+    return None
 
-    async def _tracking(self, stored: StoredModel) -> Tracking | None:
-        """Raises PermissionDenied."""
-        if stored.is_tracked or not stored.versions:  # a node before 0.4.0 tells neither
-            with suppress(Incompatible):  # and one before 0.3.0 tracks nothing
-                return (await self._call(ACCURACY, GetAccuracy(stored.settings.model))).tracking
+
+async def _fetch_model(cluster: Cluster, stored: StoredModel, folder: Path) -> None:
+    for file in stored.files:
+        target = folder / check_file_name(file.path)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        await cluster.get(file.name, target, version=file.version)
+
+
+async def _steps(cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bool, keep_owner: bool) -> list[_Step]:
+    deployed = {info.model: info.state for info in await cluster.models()}
+    listed = await cluster.applications()
+    there = {one.name: one for one in listed if not one.trial}
+    rollouts = {one.name for one in listed if one.trial}
+    named = {variant.model for one in file.applications.values() for variant in one.variants()}
+    if keep_owner:
+        await cluster._check_upgraded(7, "keeping a model's owner")
+    steps: list[_Step] = []
+    for name, entry in file.models.items():
+        stored = await cluster._call(STORED_MODEL, ByVersion(name)) if name in deployed else None
+        has_failed = deployed.get(name) == "failed"
+        step = await _model_step(
+            cluster,
+            name,
+            entry,
+            folder,
+            stored,
+            has_failed=has_failed,
+            in_rollout=name in rollouts,
+            keep_owner=keep_owner,
+        )
+        steps += filter(None, (step, await _tracking_step(cluster, name, entry.track, stored)))
+    renewed = {step.change.name for step in steps if step.change.kind == "model"}
+    for name, application in file.applications.items():
+        before = cluster_file.application_fields(there[name]) if name in there else {}
+        what = _differences(before, cluster_file.application_fields(application))
+        if what or name not in there:
+            _check_models(application, there.get(name), {*deployed, *file.models})
+            for variant in application.variants():
+                if variant.version and variant.model not in renewed:
+                    await cluster.model_settings(variant.model, variant.version)  # raises NotFound
+            change = Change("change" if name in there else "add", "application", name, what)
+            steps.append(_Step(change, partial(cluster.put_application, application, missing_models=True)))
+    streams, stream_steps = await _stream_steps(cluster, file, {*deployed, *there}, prune=prune)
+    steps += stream_steps
+    if prune:
+        streamed = {one.model for one in streams}
+        named |= streamed
+        me = await _own_name(cluster)
+        for name in sorted(there.keys() - file.applications.keys()):
+            if there[name].owner == me and name not in streamed:
+                steps.append(_Step(Change("remove", "application", name), partial(cluster.remove_application, name)))
+            else:
+                named |= {variant.model for variant in there[name].variants()}
+        for name in sorted(deployed.keys() - file.models.keys() - named):
+            if (stored := await cluster._call(STORED_MODEL, ByVersion(name))).owner == me:
+                what = removals.deleted_in_words(removals.removal_of(stored))
+                undeploy = partial(cluster.undeploy, name, if_unused=True)  # somebody may use it by then
+                steps.append(_Step(Change("remove", "model", name, what), undeploy))
+    return steps
+
+
+async def _tracking_step(
+    cluster: Cluster, name: str, wanted: Tracking | None, stored: StoredModel | None
+) -> _Step | None:
+    before = await _tracking(cluster, stored) if wanted is not None and stored is not None else None
+    if wanted is None or wanted == before:
         return None
+    if before is not None and before.task != wanted.task:
+        raise InvalidArgument(f"{name} is tracked as {before.task}: first delete that with `idunno track {name} off`")
+    await cluster._check_upgraded(6, "tracking")
+    what = _differences(cluster_file.given_fields(before) if before else {}, cluster_file.given_fields(wanted))
+    change = Change("change" if before else "add", "tracking", name, what)
+    return _Step(change, partial(cluster._change_routes, TRACK, Track(name, wanted)))
 
-    async def _fetch_model(self, stored: StoredModel, folder: Path) -> None:
-        for file in stored.files:
-            target = folder / check_file_name(file.path)
-            target.parent.mkdir(parents=True, exist_ok=True)
-            await self.get(file.name, target, version=file.version)
 
-    async def _steps(self, file: ClusterFile, folder: Path, *, prune: bool, keep_owner: bool) -> list[_Step]:
-        deployed = {info.model: info.state for info in await self.models()}
-        listed = await self.applications()
-        there = {one.name: one for one in listed if not one.trial}
-        rollouts = {one.name for one in listed if one.trial}
-        named = {variant.model for one in file.applications.values() for variant in one.variants()}
-        if keep_owner:
-            await self._check_upgraded(7, "keeping a model's owner")
-        steps: list[_Step] = []
-        for name, entry in file.models.items():
-            stored = await self._call(STORED_MODEL, ByVersion(name)) if name in deployed else None
-            has_failed = deployed.get(name) == "failed"
-            step = await self._model_step(
-                name, entry, folder, stored, has_failed=has_failed, in_rollout=name in rollouts, keep_owner=keep_owner
-            )
-            steps += filter(None, (step, await self._tracking_step(name, entry.track, stored)))
-        renewed = {step.change.name for step in steps if step.change.kind == "model"}
-        for name, application in file.applications.items():
-            before = cluster_file.application_fields(there[name]) if name in there else {}
-            what = _differences(before, cluster_file.application_fields(application))
-            if what or name not in there:
-                _check_models(application, there.get(name), {*deployed, *file.models})
-                for variant in application.variants():
-                    if variant.version and variant.model not in renewed:
-                        await self.model_settings(variant.model, variant.version)  # raises NotFound
-                change = Change("change" if name in there else "add", "application", name, what)
-                steps.append(_Step(change, partial(self.put_application, application, missing_models=True)))
-        streams, stream_steps = await self._stream_steps(file, {*deployed, *there}, prune=prune)
-        steps += stream_steps
-        if prune:
-            streamed = {one.model for one in streams}
-            named |= streamed
-            me = await self._own_name()
-            for name in sorted(there.keys() - file.applications.keys()):
-                if there[name].owner == me and name not in streamed:
-                    steps.append(_Step(Change("remove", "application", name), partial(self.remove_application, name)))
-                else:
-                    named |= {variant.model for variant in there[name].variants()}
-            for name in sorted(deployed.keys() - file.models.keys() - named):
-                if (stored := await self._call(STORED_MODEL, ByVersion(name))).owner == me:
-                    what = removals.deleted_in_words(removals.removal_of(stored))
-                    undeploy = partial(self.undeploy, name, if_unused=True)  # somebody may use it by then
-                    steps.append(_Step(Change("remove", "model", name, what), undeploy))
-        return steps
+async def _stream_steps(
+    cluster: Cluster, file: ClusterFile, served: set[str], *, prune: bool
+) -> tuple[list[StreamSpec], list[_Step]]:
+    """The streams that there will be, and the steps to them. `served`: the models and
+    applications that exist."""
+    listed = await (call_streams(cluster, STREAMS, Empty()) if file.streams else listed_streams(cluster))
+    there = {one.name: one.spec for one in listed.streams}
+    removed = [name for name in listed.own if prune and name not in file.streams]
+    after = [spec for name, spec in (there | file.streams).items() if name not in removed]
+    # Removals come first, since a renamed stream may keep its group.
+    steps = [_Step(Change("remove", "stream", name), partial(cluster.remove_stream, name)) for name in removed]
+    for name, spec in file.streams.items():
+        if spec == there.get(name):
+            continue
+        if spec.model not in {*served, *file.models, *file.applications}:
+            raise NotFound(f"stream {name} uses {spec.model}, which is neither deployed nor in the file")
+        check_beside(spec, after)
+        before = cluster_file.stream_fields(there[name]) if name in there else {}
+        what = _differences(before, cluster_file.stream_fields(spec))
+        add = partial(cluster.add_stream, **msgspec.structs.asdict(spec), wait=False)
+        steps.append(_Step(Change("change" if name in there else "add", "stream", name, what), add))
+    return after, steps
 
-    async def _tracking_step(self, name: str, wanted: Tracking | None, stored: StoredModel | None) -> _Step | None:
-        before = await self._tracking(stored) if wanted is not None and stored is not None else None
-        if wanted is None or wanted == before:
-            return None
-        if before is not None and before.task != wanted.task:
-            raise InvalidArgument(
-                f"{name} is tracked as {before.task}: first delete that with `idunno track {name} off`"
-            )
-        await self._check_upgraded(6, "tracking")
-        what = _differences(cluster_file.given_fields(before) if before else {}, cluster_file.given_fields(wanted))
-        change = Change("change" if before else "add", "tracking", name, what)
-        return _Step(change, partial(self._change_routes, TRACK, Track(name, wanted)))
 
-    async def _stream_steps(
-        self, file: ClusterFile, served: set[str], *, prune: bool
-    ) -> tuple[list[StreamSpec], list[_Step]]:
-        """The streams that there will be, and the steps to them. `served`: the models and
-        applications that exist."""
-        listed = await (self._call_streams(STREAMS, Empty()) if file.streams else self._listed_streams())
-        there = {one.name: one.spec for one in listed.streams}
-        removed = [name for name in listed.own if prune and name not in file.streams]
-        after = [spec for name, spec in (there | file.streams).items() if name not in removed]
-        # Removals come first, since a renamed stream may keep its group.
-        steps = [_Step(Change("remove", "stream", name), partial(self.remove_stream, name)) for name in removed]
-        for name, spec in file.streams.items():
-            if spec == there.get(name):
-                continue
-            if spec.model not in {*served, *file.models, *file.applications}:
-                raise NotFound(f"stream {name} uses {spec.model}, which is neither deployed nor in the file")
-            check_beside(spec, after)
-            before = cluster_file.stream_fields(there[name]) if name in there else {}
-            what = _differences(before, cluster_file.stream_fields(spec))
-            add = partial(self.add_stream, **msgspec.structs.asdict(spec), wait=False)
-            steps.append(_Step(Change("change" if name in there else "add", "stream", name, what), add))
-        return after, steps
+async def _model_step(
+    cluster: Cluster,
+    name: str,
+    entry: ModelEntry,
+    folder: Path,
+    stored: StoredModel | None,
+    *,
+    has_failed: bool,
+    in_rollout: bool,
+    keep_owner: bool,
+) -> _Step | None:
+    """`stored`: None if the model is not deployed."""
+    if stored is None and not entry.path:
+        raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
+    choices = Choices.of(entry.task, entry.quantize, entry.options)
+    if (source := source_of(entry.path)) is not None:
+        choices = source.added_to(choices)
+    if choices and not entry.path:
+        raise InvalidArgument(f"models.{name} has a task, quantize or options, so it also needs its path")
+    path, is_stored = await _compared(cluster, entry, choices, folder, stored) if entry.path else ("", True)
+    settings: dict[str, Any] = {
+        "workers": entry.workers,
+        "batch_size": entry.batch_size,
+        "weight": round(entry.weight, 3),
+        "workers_min": entry.min_workers,
+        "workers_max": entry.max_workers,
+    }
+    deploy = partial(cluster.deploy, name, path, api=entry.api, keep_owner=keep_owner, **asdict(choices), **settings)
+    if stored is None:
+        return _Step(Change("add", "model", name, entry.path), deploy)
+    if entry.path and (has_failed or not is_stored):
+        what = f"a new version from {entry.path}" + (", which ends the rollout" if in_rollout else "")
+        taken_from = stored.owner if stored.changes_owner and not keep_owner else ""
+        what += taken_from and f"; it passes from {taken_from} to you"
+        return _Step(Change("change", "model", name, what, taken_from), deploy)
+    wanted = ModelSettings(name, stored.settings.version, **settings)
+    what = _differences(*(cluster_file.given_fields(_entry(one)) for one in (stored.settings, wanted)))
+    return _Step(Change("change", "model", name, what), partial(cluster.configure, wanted)) if what else None
 
-    async def _model_step(
-        self,
-        name: str,
-        entry: ModelEntry,
-        folder: Path,
-        stored: StoredModel | None,
-        *,
-        has_failed: bool,
-        in_rollout: bool,
-        keep_owner: bool,
-    ) -> _Step | None:
-        """`stored`: None if the model is not deployed."""
-        if stored is None and not entry.path:
-            raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
-        choices = Choices.of(entry.task, entry.quantize, entry.options)
-        if (source := source_of(entry.path)) is not None:
-            choices = source.added_to(choices)
-        if choices and not entry.path:
-            raise InvalidArgument(f"models.{name} has a task, quantize or options, so it also needs its path")
-        path, is_stored = await self._compared(entry, choices, folder, stored) if entry.path else ("", True)
-        settings: dict[str, Any] = {
-            "workers": entry.workers,
-            "batch_size": entry.batch_size,
-            "weight": round(entry.weight, 3),
-            "workers_min": entry.min_workers,
-            "workers_max": entry.max_workers,
-        }
-        deploy = partial(self.deploy, name, path, api=entry.api, keep_owner=keep_owner, **asdict(choices), **settings)
-        if stored is None:
-            return _Step(Change("add", "model", name, entry.path), deploy)
-        if entry.path and (has_failed or not is_stored):
-            what = f"a new version from {entry.path}" + (", which ends the rollout" if in_rollout else "")
-            taken_from = stored.owner if stored.changes_owner and not keep_owner else ""
-            what += taken_from and f"; it passes from {taken_from} to you"
-            return _Step(Change("change", "model", name, what, taken_from), deploy)
-        wanted = ModelSettings(name, stored.settings.version, **settings)
-        what = _differences(*(cluster_file.given_fields(_entry(one)) for one in (stored.settings, wanted)))
-        return _Step(Change("change", "model", name, what), partial(self.configure, wanted)) if what else None
 
-    async def _compared(
-        self, entry: ModelEntry, choices: Choices, folder: Path, stored: StoredModel | None
-    ) -> tuple[str | Path, bool]:
-        """What to deploy for an entry, and whether the stored version is that model."""
-        if upstream.is_source(entry.path):
-            return entry.path, stored is not None and _is_stored(servers(entry.path, entry.api, choices), stored)
-        if (source := source_of(entry.path)) is not None:
-            before = await self._origin(stored)
-            if (before.source, before.choices) != (str(source), choices):  # else the hub is not needed
-                source = await pin(source, choices, self._deadline(STALL_S).total_s, log.warning)
-            return str(source), (before.source, before.choices) == (str(source), choices)
-        if is_in_bucket(entry.path):
-            async with fetched_model(entry.path, entry.api, choices, None) as found:
-                return entry.path, await self._is_version(found, stored)
-        check_local(entry.path)
-        path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
-        return path, await self._is_version(await asyncio.to_thread(find_model, path, entry.api, choices), stored)
+async def _compared(
+    cluster: Cluster, entry: ModelEntry, choices: Choices, folder: Path, stored: StoredModel | None
+) -> tuple[str | Path, bool]:
+    """What to deploy for an entry, and whether the stored version is that model."""
+    if upstream.is_source(entry.path):
+        return entry.path, stored is not None and _is_stored(servers(entry.path, entry.api, choices), stored)
+    if (source := source_of(entry.path)) is not None:
+        before = await _origin(cluster, stored)
+        if (before.source, before.choices) != (str(source), choices):  # else the hub is not needed
+            source = await pin(source, choices, cluster._deadline(STALL_S).total_s, log.warning)
+        return str(source), (before.source, before.choices) == (str(source), choices)
+    if is_in_bucket(entry.path):
+        async with fetched_model(entry.path, entry.api, choices, None) as found:
+            return entry.path, await _is_version(cluster, found, stored)
+    check_local(entry.path)
+    path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
+    return path, await _is_version(cluster, await asyncio.to_thread(find_model, path, entry.api, choices), stored)
 
-    async def _is_version(self, found: FoundModel, stored: StoredModel | None) -> bool:
-        if found.conversion is not None:
-            return await self._origin(stored) == found.origin()
-        return stored is not None and await asyncio.to_thread(_is_stored, found, stored)
 
-    async def _origin(self, stored: StoredModel | None) -> Origin:
-        content = await self._stored_bytes(stored, ENTRY) if stored is not None else b""
-        return origin_of(content) if content else Origin()
+async def _is_version(cluster: Cluster, found: FoundModel, stored: StoredModel | None) -> bool:
+    if found.conversion is not None:
+        return await _origin(cluster, stored) == found.origin()
+    return stored is not None and await asyncio.to_thread(_is_stored, found, stored)
 
-    async def _stored_bytes(self, stored: StoredModel, path: str) -> bytes:
-        """Of one of the version's files; b"" if it has none with this path."""
-        content = io.BytesIO()
-        for file in stored.files:
-            if file.path == path:
-                await self._get_file(file.name, sink_of(content), deadline=self._deadline(), version=file.version)
-        return content.getvalue()
+
+async def _origin(cluster: Cluster, stored: StoredModel | None) -> Origin:
+    content = await _stored_bytes(cluster, stored, ENTRY) if stored is not None else b""
+    return origin_of(content) if content else Origin()
+
+
+async def _stored_bytes(cluster: Cluster, stored: StoredModel, path: str) -> bytes:
+    """Of one of the version's files; b"" if it has none with this path."""
+    file = next((file for file in stored.files if file.path == path), None)
+    return b"" if file is None else await read_file(cluster, file.name, cluster._deadline(), file.version)
 
 
 def _entry(settings: ModelSettings, path: str = "", api: str = "") -> ModelEntry:

@@ -8,9 +8,9 @@ from functools import partial
 
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import check_file_name
-from idunno.client.connection.base import Deadline
+from idunno.client.connection.base import Base, Deadline
+from idunno.client.files.files import discard, put_file
 from idunno.client.files.transfer import Progress, Tally, several
-from idunno.client.serving.signatures import Signatures
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
 from idunno.scheduler.api.calls import GET_MODEL, FileVersion, GetModel
@@ -22,39 +22,35 @@ def new_owner_in_words(model: str, old: str, new: str, *, is_later: bool = False
     return f"{model} has passed from {old} to {new}, who is now its owner"
 
 
-class ModelFiles(Signatures):
-    async def _owner(self, model: str) -> str:
-        """Empty if the model is not deployed."""
-        try:
-            return (await self._call(GET_MODEL, GetModel(model))).owner
-        except NotFound:
-            return ""
+async def owner_of(client: Base, model: str) -> str:
+    """Empty if the model is not deployed."""
+    try:
+        return (await client._call(GET_MODEL, GetModel(model))).owner
+    except NotFound:
+        return ""
 
-    async def _put_model(
-        self, model: str, request: str, found: FoundModel, deadline: Deadline, progress: Progress | None
-    ) -> list[FileVersion]:
-        """Store all files of a model, or none."""
-        tally = Tally(progress, sum(file.size for file in found.files))
-        names = [check_file_name(f".idunno/models/{model}/{request}/{file.name}", system=True) for file in found.files]
 
-        async def put(file: ModelFile, name: str) -> FileVersion:
-            part = tally.part()
-            if file.path is None:
-                response = await self._put_file(
-                    io.BytesIO(file.content), name, deadline=deadline, system=True, progress=part
-                )
-            else:
-                response = await self._put_path(file.path, name, deadline=deadline, system=True, progress=part)
-            return FileVersion(path=file.name, name=name, version=response.version)
+async def put_model(
+    client: Base, model: str, request: str, found: FoundModel, deadline: Deadline, progress: Progress | None
+) -> list[FileVersion]:
+    """Store all files of a model, or none."""
+    tally = Tally(progress, sum(file.size for file in found.files))
+    names = [check_file_name(f".idunno/models/{model}/{request}/{file.name}", system=True) for file in found.files]
 
-        todo = [(file.size, partial(put, file, name)) for file, name in zip(found.files, names, strict=True)]
-        try:
-            return await several(todo)
-        except BaseException:  # no deploy names these files yet, so all can go
-            if len(names) > 1:
-                await several((0, partial(self._discard, name)) for name in names)
-            raise
+    async def put(file: ModelFile, name: str) -> FileVersion:
+        content = file.path or io.BytesIO(file.content)
+        response = await put_file(client, content, name, deadline=deadline, system=True, progress=tally.part())
+        return FileVersion(path=file.name, name=name, version=response.version)
 
-    async def _discard_model(self, files: Sequence[FileVersion], error: IdunnoError) -> None:
-        """Delete a model's files after `error` refused its deploy."""
-        await several((0, partial(self._discard, file.name, error)) for file in files)
+    todo = [(file.size, partial(put, file, name)) for file, name in zip(found.files, names, strict=True)]
+    try:
+        return await several(todo)
+    except BaseException:  # no deploy names these files yet, so all can go
+        if len(names) > 1:
+            await several((0, partial(discard, client, name)) for name in names)
+        raise
+
+
+async def discard_model(client: Base, files: Sequence[FileVersion], error: IdunnoError) -> None:
+    """Delete a model's files after `error` refused its deploy."""
+    await several((0, partial(discard, client, file.name, error)) for file in files)

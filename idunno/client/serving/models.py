@@ -1,4 +1,4 @@
-# Client methods that deploy models, and report on them.
+# Client methods that deploy models, roll them out, and report on them.
 from __future__ import annotations
 
 import asyncio
@@ -7,8 +7,6 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from typing import Any, Final
-
-from msgspec.structs import replace
 
 from idunno.base.errors import (
     Conflict,
@@ -21,31 +19,40 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import check_label
 from idunno.base.text import some_of
-from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Deadline, new_request
+from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Base, Deadline, new_request
 from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
 from idunno.client.hub.downloads import STALL_S, download
 from idunno.client.hub.sources import source_of, suggestion
 from idunno.client.serving import removals
-from idunno.client.serving.conversions import Conversions
-from idunno.client.serving.model_files import new_owner_in_words
+from idunno.client.serving.applications import applications_calling
+from idunno.client.serving.conversions import convert
+from idunno.client.serving.model_files import discard_model, new_owner_in_words, owner_of, put_model
 from idunno.client.serving.servers import servers
 from idunno.client.serving.setup_progress import reporting_setup
-from idunno.client.serving.signatures import check_reference, deploy_notices, vectors_notice
+from idunno.client.serving.signatures import (
+    check_reference,
+    deploy_notices,
+    store_reference,
+    stored_signature,
+    vectors_notice,
+)
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
-from idunno.features.canary.api import CanaryRule
+from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.features.canary.core import rules
 from idunno.features.replay.core import in_words
-from idunno.features.streams.api import STREAMS, StreamList
+from idunno.features.streams.client import listed_streams
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import BUILT_IN, FoundModel, find_model, upstream
 from idunno.models.kinds.repositories import Choices
 from idunno.scheduler.api.applications import (
-    APPLICATIONS,
     CHECK_UNDEPLOY,
+    CONFIGURE,
+    PROMOTE,
     STORED_MODEL,
-    Application,
     ByVersion,
-    ListApplications,
+    ConfigureModel,
+    ModelSettings,
+    PromoteVersion,
     Removal,
 )
 from idunno.scheduler.api.calls import (
@@ -87,7 +94,7 @@ FAILURE_CHARS: Final = 900
 log = logging.getLogger("idunno.client")
 
 
-class Models(Conversions):
+class Models(Base):
     async def deploy(
         self,
         model: str,
@@ -176,12 +183,12 @@ class Models(Conversions):
             if len(found.local) > 1:
                 (told or log.info)(f"{path} is sent as {found.listed()}")
             request = new_request()
-            files = await self._put_model(model, request, found, deadline, sent)
+            files = await put_model(self, model, request, found, deadline, sent)
         if found.conversion is not None:
-            files = await self._convert(model, found.conversion, files, told or log.info)
+            files = await convert(self, model, found.conversion, files, told or log.info)
             deadline.renew_default()
         try:
-            owner = await self._owner(model)
+            owner = await owner_of(self, model)
             info = await self._call(
                 DEPLOY_GUARDED if strict or rule else DEPLOY,
                 DeployModel(
@@ -202,7 +209,7 @@ class Models(Conversions):
                 deadline,
             )
         except IdunnoError as error:
-            await self._discard_model(files, error)
+            await discard_model(self, files, error)
             if (strict or rule) and isinstance(error, Incompatible):
                 what = "a strict deploy" if strict else "a rule"
                 raise Incompatible(f"{what} needs all nodes upgraded, and `idunno upgrade`: {error}") from None
@@ -216,12 +223,12 @@ class Models(Conversions):
             report(f"{new_owner_in_words(model, owner, info.owner, is_later=bool(canary or shadow))}; {back}")
         if not owner:
             await self._report_awaiting(model, report)
-        signature = await self._stored_signature(info, deadline)
+        signature = await stored_signature(self, info.model, info.version, deadline)
         for text in deploy_notices(model, signature) if signature is not None else ():
             report(text)
         before = info.replay.against if info.replay is not None else await self._predecessor(info, deadline)
         if before and signature is not None and signature.endpoints:
-            old = await self._signature_of(model, before, deadline)
+            old = await stored_signature(self, model, before, deadline)
             if old is not None and (text := vectors_notice(model, before, old, info.version, signature)):
                 report(text)
         if info.replay is not None and info.replay.passed:
@@ -233,7 +240,7 @@ class Models(Conversions):
             report(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
         if reference is not None:
             try:
-                await self.set_reference(model, reference, version=info.version, exclude=reference_exclude, told=report)
+                await store_reference(self, model, reference, info.version, reference_exclude, report)
             except IdunnoError as error:
                 retry = f"`idunno drift {model} --version {info.version} --reference FILE` tries again"
                 raise from_code(
@@ -241,24 +248,9 @@ class Models(Conversions):
                 ) from None
         return info
 
-    async def _calling(self, model: str) -> list[Application]:
-        """The applications that name the model."""
-        with suppress(Incompatible):  # release 0.1.0 has none
-            found = await self._list_applications(ListApplications(model=model))
-            return [one for one in found if not one.trial and any(used.model == model for used in one.variants())]
-        return []
-
-    async def _list_applications(self, request: ListApplications) -> list[Application]:
-        found: list[Application] = []
-        while True:
-            response = await self._call(APPLICATIONS, replace(request, skip=len(found)))
-            found += response.applications
-            if not response.more or not response.applications:
-                return found
-
     async def _report_awaiting(self, model: str, report: Callable[[str], None]) -> None:
         with suppress(IdunnoError):  # the model is deployed all the same
-            if names := [one.name for one in await self._calling(model) if model in one.awaited]:
+            if names := [one.name for one in await applications_calling(self, model) if model in one.awaited]:
                 report(
                     f"another user's {model} was part of {some_of(names)}; an application calls this one only after "
                     "its owner runs `idunno app set` again"
@@ -348,13 +340,55 @@ class Models(Conversions):
         deadline = self._deadline(DEPLOY_S)
         if to is not None and to < 1:
             raise InvalidArgument(f"there is no version {to}: versions start at 1")
-        owner = await self._owner(model)
+        owner = await owner_of(self, model)
         info = await self._call(ROLLBACK, RollbackModel(model, new_request(), to or 0), deadline)
         async with reporting_setup(self.session, model, info.version, deadline, log.info):
             info = await self._deployed(info, deadline, None)
         if owner not in ("", info.owner):
             log.warning("%s", new_owner_in_words(model, owner, info.owner))
         return info
+
+    async def promote(self, model: str, percent: int = 100) -> ModelInfo:
+        """Promote a model's canary or shadow version, or give it `percent` of the requests.
+
+        With 0 it becomes a shadow. `rollback` aborts the rollout. Raises NotFound (there is no
+        rollout), Conflict (the version has failed).
+
+        >>> await cluster.deploy("digits", "digits.onnx", canary=10)
+        >>> await cluster.promote("digits")
+        """
+        deadline = self._deadline(DEPLOY_S)
+        owner = await owner_of(self, model)
+        info = await self._call(PROMOTE, PromoteVersion(model, percent, new_request()), deadline)
+        info = await self._deployed(info, deadline, None)
+        if owner not in ("", info.owner):
+            log.warning("%s", new_owner_in_words(model, owner, info.owner, is_later=percent < 100))
+        return info
+
+    async def set_rule(self, model: str, rule: CanaryRule | str | None) -> None:
+        """Let the cluster promote or roll back a model's canary or shadow; None removes the rule.
+
+        A string such as "errors=1%,latency=50%,accuracy=2%,time=10m" says how much worse than the
+        stable version it may be, and the least time before a promotion. Raises NotFound (there is
+        no rollout), InvalidArgument (also for `accuracy` if the model keeps no predictions).
+
+        >>> await cluster.deploy("digits", "digits.onnx", canary=10)
+        >>> await cluster.set_rule("digits", idunno.CanaryRule(errors=0.01, latency=0.5))
+        """
+        request = SetCanaryRule(model, await self._checked_rule(model, rule), new_request())
+        try:
+            await self._change_routes(SET_RULE, request)
+        except Incompatible as error:
+            raise Incompatible(f"a rule needs all nodes upgraded, and `idunno upgrade`: {error}") from None
+
+    async def canary(self, model: str) -> CanaryReport | None:
+        """Return how a model's canary stands against its rule, or else the last decision of a rule.
+
+        None: there is neither. Raises NotFound.
+
+        >>> await cluster.canary("digits")
+        """
+        return (await self._call(CANARY, GetCanary(model))).report
 
     async def undeploy(
         self, model: str, *, if_unused: bool = False, dry_run: bool = False, told: Callable[[str], None] | None = None
@@ -384,14 +418,8 @@ class Models(Conversions):
             stored = await self._call(STORED_MODEL, ByVersion(model))
         except Incompatible:  # release 0.1.0
             return Removal(model, [], [], [], [])
-        applications = [one.name for one in await self._calling(model)]
-        return removals.removal_of(stored, applications, (await self._listed_streams()).streams)
-
-    async def _listed_streams(self) -> StreamList:
-        try:
-            return await self._call(STREAMS, Empty())
-        except Incompatible:  # a node of an older release, which has none
-            return StreamList([])
+        applications = [one.name for one in await applications_calling(self, model)]
+        return removals.removal_of(stored, applications, (await listed_streams(self)).streams)
 
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.
@@ -413,6 +441,22 @@ class Models(Conversions):
         >>> (await cluster.model("digits")).state
         """
         return await self._call(GET_MODEL, GetModel(model))
+
+    async def model_settings(self, model: str, version: int = 0) -> ModelSettings:
+        """Return the worker counts, batch size and weight of a version. Raises NotFound.
+
+        Version 0 means the serving version.
+
+        >>> (await cluster.model_settings("digits")).workers
+        """
+        return (await self._call(STORED_MODEL, ByVersion(model, version))).settings
+
+    async def configure(self, settings: ModelSettings) -> bool:
+        """Change the settings of a version without a deploy. Returns whether anything changed.
+
+        >>> await cluster.configure(idunno.ModelSettings("digits", version=1, workers=2))
+        """
+        return (await self._call(CONFIGURE, ConfigureModel(settings, new_request()))).changed
 
     async def batch_size(self, model: str, batch_size: int) -> ModelInfo:
         """Set the rows per task for a model's new tasks; with 0 the scheduler chooses.

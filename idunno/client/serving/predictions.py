@@ -23,14 +23,15 @@ from idunno.base.errors import (
 )
 from idunno.base.structs import AsDataclass
 from idunno.base.text import join_notes, one_line
-from idunno.client.connection.base import Deadline
+from idunno.client.connection.base import Base, Deadline
 from idunno.client.files.open_files import Limited, is_arrow_stream, is_file, read_stream
-from idunno.client.serving.applications import Applications
+from idunno.client.serving.applications import list_applications
 from idunno.client.serving.documents import documents_of, pack_documents
 from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.job_input import stored_name
 from idunno.client.serving.pieces import may_split, row_count, rows_of
 from idunno.client.serving.python_input import index_of, open_path, open_value, takes_text
+from idunno.client.serving.signatures import stored_signature
 from idunno.client.tables.formats import new_table
 from idunno.connectors.registry import scheme_of, without_secrets
 from idunno.features.tracing.core.propagation import from_environment
@@ -40,6 +41,7 @@ from idunno.models.openai import CHAT
 from idunno.models.options import Options
 from idunno.models.results import column_labels
 from idunno.models.signature import Signature, takes_files
+from idunno.scheduler.api.applications import ListApplications
 from idunno.scheduler.api.calls import (
     CHUNK_NOTE,
     GET_MODEL,
@@ -115,7 +117,7 @@ class Prediction(msgspec.Struct, AsDataclass, frozen=True, dict=True):
         return self
 
 
-class Predictions(Applications):
+class Predictions(Base):
     async def predict(
         self,
         model: str,
@@ -147,7 +149,7 @@ class Predictions(Applications):
             data = await asyncio.to_thread(read_stream, data)
         rows = row_count(data)
         if rows == 0:
-            found, signature = await self._first_model(model, deadline)
+            found, signature = await first_model(self, model, deadline)
             labels = () if signature is None else column_labels(signature)
             empty = Prediction(model, version or found.version, [])
             return empty._with(index=index_of(data), labels=labels, signature=signature)
@@ -166,7 +168,7 @@ class Predictions(Applications):
             info = await self._call(GET_MODEL, GetModel(request.model), deadline)
         except NotFound:
             return None
-        signature = await self._signature_of(info.model, request.version or info.version, deadline)
+        signature = await stored_signature(self, info.model, request.version or info.version, deadline)
         return signature if signature is not None and may_split(data, signature) else None
 
     async def _predict_pieces(
@@ -304,26 +306,31 @@ class Predictions(Applications):
         is_path = isinstance(data, (str, os.PathLike)) and kind_of_name(os.fspath(data)) is not None
         if is_path and not scheme_of(data):
             return await asyncio.to_thread(_read, *await asyncio.to_thread(open_path, Path(data)))
-        _, signature = await self._first_model(model, deadline)
+        _, signature = await first_model(self, model, deadline)
         if scheme_of(data) and (is_path or signature is None or not takes_text(signature)):
             raise InvalidArgument(
                 f"predict does not read {without_secrets(data)}: use `infer`, or to send it as text, give it in a list"
             )
         return await asyncio.to_thread(encoded, data, signature, chosen)
 
-    async def _first_model(self, name: str, deadline: Deadline) -> tuple[ModelInfo, Signature | None]:
-        """The model, or the first one that the application calls, and its signature."""
-        try:
-            info = await self._call(GET_MODEL, GetModel(name), deadline)
-        except NotFound:
-            variants = [variant for found in await self.applications(name) for variant in found.variants()]
-            if not variants:
-                raise
-            info = await self._call(GET_MODEL, GetModel(variants[0].model), deadline)
-        signature = await self._stored_signature(info, deadline)
-        if signature is None and info.model == name:
-            check_deployed(info)  # without a signature, text would be taken for paths
-        return info, signature
+
+async def first_model(client: Base, name: str, deadline: Deadline) -> tuple[ModelInfo, Signature | None]:
+    """The model, or the first one that the application calls, and its signature."""
+    try:
+        info = await client._call(GET_MODEL, GetModel(name), deadline)
+    except NotFound:
+        variants = [
+            variant
+            for found in await list_applications(client, ListApplications(name=name))
+            for variant in found.variants()
+        ]
+        if not variants:
+            raise
+        info = await client._call(GET_MODEL, GetModel(variants[0].model), deadline)
+    signature = await stored_signature(client, info.model, info.version, deadline)
+    if signature is None and info.model == name:
+        check_deployed(info)  # without a signature, text would be taken for paths
+    return info, signature
 
 
 async def _receive(stream: Stream[Predicted], timeout_s: float) -> Item | None:

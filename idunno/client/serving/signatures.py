@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
@@ -14,9 +13,8 @@ import msgspec
 
 from idunno.base.errors import Incompatible, InvalidArgument, NotFound
 from idunno.base.structs import AsDataclass
-from idunno.client.connection.base import Deadline, new_request
-from idunno.client.files.folders import Folders
-from idunno.client.files.transfer import sink_of
+from idunno.client.connection.base import Base, Deadline, new_request
+from idunno.client.files.files import read_file
 from idunno.connectors.registry import scheme_of
 from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference
 from idunno.models import vectors
@@ -55,7 +53,7 @@ class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_def
     loading: bool = False  # workers are loading it; `state` is "undeployed" until they finish
 
 
-class Signatures(Folders):
+class Signatures(Base):
     async def signature(self, model: str) -> ModelSignature:
         """Return a model's signature: its inputs and outputs, and whether rows are batched.
 
@@ -65,7 +63,7 @@ class Signatures(Folders):
         """
         deadline = self._deadline()
         info = await self._call(GET_MODEL, GetModel(model), deadline)
-        found = await self._stored_signature(info, deadline)
+        found = await stored_signature(self, info.model, info.version, deadline)
         if found is None:
             state = "is loading" if info.loading else "has not been loaded"
             raise NotFound(
@@ -109,36 +107,41 @@ class Signatures(Folders):
 
         >>> await cluster.set_reference("iris", None)
         """
-        version, profile = version or (await self._call(GET_MODEL, GetModel(model))).version, b""
-        if table is not None:
-            if (signature := await self._signature_of(model, version, self._deadline())) is None:
-                raise NotFound(f"no worker has loaded version {version} of {model}: see `idunno models {model}`")
-            columns = (exclude,) if isinstance(exclude, str) else tuple(exclude)
-            profile, notes = await asyncio.to_thread(_profile, table, signature, columns)
-            for text in notes:
-                (told or log.warning)(text)
-        try:
-            await self._change_routes(SET_REFERENCE, PutReference(model, version, profile, new_request()))
-        except Incompatible as error:
-            raise Incompatible(f"a reference table needs all nodes upgraded, and `idunno upgrade`: {error}") from None
+        await store_reference(self, model, table, version, exclude, told or log.warning)
 
     contract, quality = signature, drift  # names of earlier releases
 
-    async def _stored_signature(self, info: ModelInfo, deadline: Deadline) -> Signature | None:
-        """None if no worker has written it yet. Workers of earlier releases never do."""
-        return await self._signature_of(info.model, info.version, deadline)
 
-    async def _signature_of(self, model: str, version: int, deadline: Deadline) -> Signature | None:
-        content = io.BytesIO()
-        try:
-            await self._get_file(signature_name(model, version), sink_of(content), deadline=deadline)
-        except NotFound:
-            return None
-        return decode(content.getvalue())
+async def stored_signature(client: Base, model: str, version: int, deadline: Deadline) -> Signature | None:
+    """None if no worker has written it yet. Workers of earlier releases never do."""
+    try:
+        return decode(await read_file(client, signature_name(model, version), deadline))
+    except NotFound:
+        return None
 
-    async def _takes_files(self, info: ModelInfo, deadline: Deadline) -> bool:
-        """Whether a file of any kind is one input of the model."""
-        return not declares_tensors(info.runtime) and takes_files(await self._stored_signature(info, deadline))
+
+async def takes_any_file(client: Base, info: ModelInfo, deadline: Deadline) -> bool:
+    """Whether a file of any kind is one input of the model."""
+    return not declares_tensors(info.runtime) and takes_files(
+        await stored_signature(client, info.model, info.version, deadline)
+    )
+
+
+async def store_reference(
+    client: Base, model: str, table: Any, version: int, exclude: Sequence[str], report: Callable[[str], None]
+) -> None:
+    version, profile = version or (await client._call(GET_MODEL, GetModel(model))).version, b""
+    if table is not None:
+        if (signature := await stored_signature(client, model, version, client._deadline())) is None:
+            raise NotFound(f"no worker has loaded version {version} of {model}: see `idunno models {model}`")
+        columns = (exclude,) if isinstance(exclude, str) else tuple(exclude)
+        profile, notes = await asyncio.to_thread(_profile, table, signature, columns)
+        for text in notes:
+            report(text)
+    try:
+        await client._change_routes(SET_REFERENCE, PutReference(model, version, profile, new_request()))
+    except Incompatible as error:
+        raise Incompatible(f"a reference table needs all nodes upgraded, and `idunno upgrade`: {error}") from None
 
 
 def check_reference(table: Any) -> None:

@@ -12,6 +12,7 @@ from blake3 import blake3
 
 from idunno.base.errors import Cancelled, Conflict, IdunnoError, InvalidArgument
 from idunno.client.connection.base import REQUEST_S
+from idunno.client.files.files import discard
 from idunno.client.jobs.jobs import Jobs
 from idunno.coordinator.state_machine.schema.names import input_name
 from idunno.features.durable.api import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest, StoredResponse
@@ -37,7 +38,7 @@ async def submit_request(
         return await cluster.session.call(method, request, timeout_s=REQUEST_S)
     except IdunnoError as error:
         if version:
-            await cluster._discard(input_name(job), error)
+            await discard(cluster, input_name(job), error)
         raise
 
 

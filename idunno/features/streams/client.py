@@ -18,6 +18,7 @@ from idunno.features.streams.api import (
     ByName,
     Stopped,
     StreamInfo,
+    StreamList,
 )
 from idunno.features.streams.core.specs import spec_of
 from idunno.wire.calls import A, Empty, Method, Q
@@ -54,7 +55,7 @@ class Streams(Base):
         >>> await cluster.add_stream("scores", "digits", source=source, target=target)
         """
         spec = spec_of(name, model, source, target, dead_letters, group, start=start, max_failures=max_failures)
-        await self._call_streams(ADD_STREAM, AddStream(spec))
+        await call_streams(self, ADD_STREAM, AddStream(spec))
         return await self._started(name, START_S if wait else 0.0)
 
     async def streams(self) -> list[StreamInfo]:
@@ -62,7 +63,7 @@ class Streams(Base):
 
         >>> {one.name: one.lag for one in await cluster.streams()}
         """
-        return (await self._call_streams(STREAMS, Empty())).streams
+        return (await call_streams(self, STREAMS, Empty())).streams
 
     async def pause_stream(self, name: str) -> None:
         """Stop a stream until `resume_stream`, and wait until it has finished its batch.
@@ -71,7 +72,7 @@ class Streams(Base):
 
         >>> await cluster.pause_stream("scores")
         """
-        _check_stopped(name, "paused", await self._call_streams(PAUSE_STREAM, ByName(name)))
+        _check_stopped(name, "paused", await call_streams(self, PAUSE_STREAM, ByName(name)))
 
     async def resume_stream(self, name: str, *, wait: bool = True) -> StreamInfo:
         """Continue a stream from its committed offsets.
@@ -81,7 +82,7 @@ class Streams(Base):
 
         >>> (await cluster.resume_stream("scores")).state
         """
-        await self._call_streams(RESUME_STREAM, ByName(name))
+        await call_streams(self, RESUME_STREAM, ByName(name))
         return await self._started(name, START_S if wait else 0.0)
 
     async def remove_stream(self, name: str) -> None:
@@ -92,7 +93,7 @@ class Streams(Base):
 
         >>> await cluster.remove_stream("scores")
         """
-        _check_stopped(name, "removed", await self._call_streams(REMOVE_STREAM, ByName(name)))
+        _check_stopped(name, "removed", await call_streams(self, REMOVE_STREAM, ByName(name)))
 
     async def _started(self, name: str, wait_s: float) -> StreamInfo:
         loop = asyncio.get_running_loop()
@@ -105,11 +106,19 @@ class Streams(Base):
                 return info
             await asyncio.sleep(POLL_S)
 
-    async def _call_streams(self, method: Method[Q, A], request: Q) -> A:
-        try:
-            return await self._call(method, request)
-        except Incompatible as error:
-            raise Incompatible(f"{error}, without streams; upgrade it, or use another node with --cluster") from None
+
+async def call_streams(client: Base, method: Method[Q, A], request: Q) -> A:
+    try:
+        return await client._call(method, request)
+    except Incompatible as error:
+        raise Incompatible(f"{error}, without streams; upgrade it, or use another node with --cluster") from None
+
+
+async def listed_streams(client: Base) -> StreamList:
+    try:
+        return await client._call(STREAMS, Empty())
+    except Incompatible:  # a node of an older release, which has none
+        return StreamList([])
 
 
 def _check_stopped(name: str, done: str, stopped: Stopped) -> None:

@@ -11,8 +11,8 @@ from typing import Final
 
 from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
 from idunno.base.ids import begun_by, check_label
-from idunno.client.connection.base import TRANSFER_S, new_request
-from idunno.client.serving.model_files import ModelFiles, new_owner_in_words
+from idunno.client.connection.base import TRANSFER_S, Base, new_request
+from idunno.client.serving.model_files import discard_model, new_owner_in_words, owner_of, put_model
 from idunno.features.training.api import (
     CANCEL_TRAINING,
     ENDED,
@@ -40,7 +40,7 @@ PATIENCE_S: Final = 300.0
 log = logging.getLogger("idunno.client")
 
 
-class Trainings(ModelFiles):
+class Trainings(Base):
     async def train(
         self,
         model: str,
@@ -70,14 +70,14 @@ class Trainings(ModelFiles):
         given = await asyncio.to_thread(_given, Path(script), Path(requirements) if requirements else None, paths)
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
-        training, owner = PREFIX + new_request(), await self._owner(model)
-        files = await self._put_model(model, training, FoundModel("", given), deadline, sent)
+        training, owner = PREFIX + new_request(), await owner_of(self, model)
+        files = await put_model(self, model, training, FoundModel("", given), deadline, sent)
         try:
             info = await self._call(
                 TRAIN, Train(training, model, given[0].name, files, time_limit_s, keep_owner), deadline
             )
         except IdunnoError as error:
-            await self._discard_model(files, error)
+            await discard_model(self, files, error)
             raise
         if owner not in ("", info.owner) and not keep_owner:
             log.warning(

@@ -5,10 +5,9 @@ import asyncio
 
 import pytest
 
-from idunno.client.serving.predictions import Predictions
+from idunno.client.api import Cluster
 from idunno.coordinator.clock import HOLD_MS
 from idunno.coordinator.state_machine.schema.names import ACCURACY
-from idunno.features.accuracy.client.methods import Labels
 from idunno.features.accuracy.core.sheets import DAY_MS
 from idunno.features.accuracy.service import segments
 from idunno.features.accuracy.service.service import EXPIRE_PAUSE_S
@@ -17,9 +16,6 @@ from tests.simulation.fakes.requests import SimChannel
 from tests.simulation.scenario import make
 from tests.simulation.scenarios.support import node_of
 from tests.simulation.world import World
-
-
-class Api(Labels, Predictions): ...
 
 
 def test_labels_count_once_and_outlive_nodes_and_predictions(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,7 +27,7 @@ def test_labels_count_once_and_outlive_nodes_and_predictions(monkeypatch: pytest
 
     async def story(world: World) -> None:
         def call(name, *args, **more):
-            return client.inside(lambda: getattr(Api(client.session, client.files, 30.0), name)("m", *args, **more))
+            return client.inside(lambda: getattr(Cluster(client.session, client.files, 30.0), name)("m", *args, **more))
 
         async def predict(count: int) -> list[str]:
             return [(await call("predict", [number])).request for number in range(count)]

@@ -16,7 +16,7 @@ from idunno.models.options import NO_OPTIONS
 
 if TYPE_CHECKING:
     from idunno.client.jobs.connectors import Progress, Source, Target
-    from idunno.client.jobs.saving import Results
+    from idunno.client.jobs.results import JobResults
 
 CHECK_S: Final = 60.0
 """For connecting, which has a shorter timeout of its own, and a few reads of the catalog."""
@@ -46,10 +46,10 @@ async def check_target(target: Target, *, source: Source | None, keep: Sequence[
     await _run(target, lambda session: check_table(session, parts, keep), CHECK_S)
 
 
-async def write_results(target: Target, results: Results, progress: Progress | None) -> None:
+async def write_results(target: Target, results: JobResults, progress: Progress | None) -> None:
     parts = table_name(target.table)
     async with results.table() as table:
-        report, limit_s = _reporter(progress, table.rows), results.cluster._deadline(TRANSFER_S).total_s
+        report, limit_s = _reporter(progress, table.rows), results.client._deadline(TRANSFER_S).total_s
         await _run(target, lambda session: write_table(session, parts, table, report), limit_s)
 
 

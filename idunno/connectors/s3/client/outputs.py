@@ -18,7 +18,7 @@ from obstore.store import S3Store
 
 from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.client.jobs.connectors import Progress, Source, Target
-from idunno.client.jobs.saving import Results
+from idunno.client.jobs.results import JobResults
 from idunno.connectors.registry import connector_of
 from idunno.connectors.s3.client.buckets import Bucket, open_bucket, split_url
 from idunno.connectors.s3.client.downloads import Download, object_at
@@ -77,7 +77,7 @@ async def _try_upload(bucket: Bucket) -> None:
             raise
 
 
-async def write_results(target: Target, results: Results, progress: Progress | None) -> None:
+async def write_results(target: Target, results: JobResults, progress: Progress | None) -> None:
     with tempfile.TemporaryFile() as file:
         await results.write(file, target.format, escape_formulas=target.escape_formulas)
         bucket = await asyncio.to_thread(open_bucket, target.url)
@@ -88,7 +88,7 @@ async def write_results(target: Target, results: Results, progress: Progress | N
         await upload(bucket, file, progress)
 
 
-async def _is_input(bucket: Bucket, results: Results) -> bool:
+async def _is_input(bucket: Bucket, results: JobResults) -> bool:
     """The cluster does not know a job's URL, so the content is compared."""
     stored = await results.stored_input()
     try:

@@ -11,11 +11,12 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from idunno.base.errors import IdunnoError, InvalidArgument
-from idunno.client.connection.base import TRANSFER_S, Deadline
+from idunno.client.connection.base import TRANSFER_S, Base, Deadline
 from idunno.client.files.local_files import in_thread
 from idunno.client.jobs.control import FINISHED, HasId, id_of
 from idunno.client.jobs.result_parts import blocks_of
-from idunno.client.jobs.results import JobResults
+from idunno.client.jobs.results import JobResults, fetch_part
+from idunno.client.serving.signatures import stored_signature
 from idunno.features.accuracy import api
 from idunno.features.accuracy.api import Accuracy, Feedback, GetSegment, ListSegments, Segments, Track, Tracking
 from idunno.features.accuracy.client import tables
@@ -24,14 +25,14 @@ from idunno.features.accuracy.client.tables import Columns
 from idunno.features.accuracy.core.segments import entries_of, locate
 from idunno.models import options
 from idunno.models.columns import listed
-from idunno.scheduler.api.calls import JOBS, OUTPUTS, JobRequest, ListJobs, Outputs
+from idunno.scheduler.api.calls import GET_JOB, JOBS, OUTPUTS, GetJob, JobRequest, ListJobs, Outputs
 from idunno.wire.attempts import Attempts, may_pass
 
 REQUEST_COLUMNS: Final = ("request", "request_id", "x-request-id")
 JOBS_NAMED: Final = 3
 
 
-class Labels(JobResults):
+class Labels(Base):
     async def track(
         self,
         model: str,
@@ -145,7 +146,7 @@ class Labels(JobResults):
     ) -> None:
         for version in versions:
             if version not in matches.classes:
-                signature = await self._signature_of(model, version, deadline)
+                signature = await stored_signature(self, model, version, deadline)
                 matches.classes[version] = () if signature is None else signature.labels
 
     async def _match_job(
@@ -167,7 +168,7 @@ class Labels(JobResults):
         labels = await to_thread(tables.labels_in, columns, list(kept.values()), column)
         matches = await to_thread(JobMatches, {name: columns[own] for name, own in kept.items()}, labels, tracking)
         await self._learn_classes(model, matches, [version], deadline)
-        async with aclosing(self._parts(info.job, deadline, None)) as parts:
+        async with aclosing(JobResults(self, info.job).parts(deadline)) as parts:
             async for part, file in parts:
                 await in_thread(matches.add_blocks, version, blocks_of(part, file))
         return info.job, matches
@@ -176,7 +177,7 @@ class Labels(JobResults):
         self, model: str, job: str, columns: Columns, column: str, keys: list[str], deadline: Deadline
     ) -> tuple[Outputs, dict[str, str]]:
         """The job, and the table's name for each column of its key."""
-        jobs = [await self.job(job)] if job else (await self._call(JOBS, ListJobs())).jobs
+        jobs = [await self._call(GET_JOB, GetJob(job))] if job else (await self._call(JOBS, ListJobs())).jobs
         fitting = []
         for info in reversed([one for one in jobs if one.model == model and not one.is_request]):
             found = await self._call(OUTPUTS, JobRequest(info.job, columnar=True), deadline)
@@ -201,5 +202,5 @@ class Labels(JobResults):
         part = next((one for one in found.outputs if one.name), None)
         if part is None or not options.decode(found.options).keeps_columns:
             return list(options.decode(found.options).keep)
-        with await self._fetch(part, deadline) as file:
+        with await fetch_part(self, part, deadline) as file:
             return await in_thread(tables.kept_names, blocks_of(part, file))

@@ -214,6 +214,8 @@ class Dashboard:
 
     async def _deploy(self, request: Request, model: str) -> None:
         """The body is a file, or a form with the files of a folder."""
+        from idunno.client.serving.model_files import owner_of
+
         user, args = await self._viewers.user(request, Role.USER), query_of(request)
         began_s, keep_owner = self._service.clock(), args.get("keep_owner", "false")
         if keep_owner not in ("true", "false"):
@@ -227,7 +229,7 @@ class Dashboard:
             name = args.get("file", "model.onnx")
             files = {name: request.body}
         async with self._clients.cluster_of(user.name) as cluster, folder_of(files) as folder:
-            before = await cluster._owner(model)
+            before = await owner_of(cluster, model)
             info = await cluster.deploy(model, folder / name, keep_owner=keep_owner == "true")
         workers = [worker.node for worker in info.workers if worker.state == "ready"]
         body = {"model": info.model, "version": info.version, "state": info.state, "workers": workers}

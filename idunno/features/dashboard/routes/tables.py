@@ -20,6 +20,7 @@ from idunno.wire.calls import Role
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
+    from idunno.client.jobs.results import JobResults
 
 TABLES_MAX: Final = 2
 """Those that are built at once. They share the CPU with online requests."""
@@ -72,8 +73,8 @@ class Tables:
             body: dict[str, Any] = {"job": finished or await cluster.job(job)}
             if finished is not None and finished.queries:
                 try:
-                    await _check_size(cluster, finished.job)
-                    async with self._building.take(), cluster._table(finished.job, warn=lambda note: None) as table:
+                    results = await _bounded_results(cluster, finished.job)
+                    async with self._building.take(), results.table() as table:
                         body["preview"] = await in_thread(table.preview, PREVIEW_ROWS)
                         body["notes"] = table.notes
                 except (Exhausted, TooLarge) as error:
@@ -111,14 +112,17 @@ class _Turns:
             self._free += 1
 
 
-async def _check_size(cluster: Cluster, job: str) -> None:
+async def _bounded_results(cluster: Cluster, job: str) -> JobResults:
     """Raises TooLarge. The job has finished."""
-    size = 0
-    async with aclosing(cluster._runs(job, cluster._deadline(), None)) as runs:
+    from idunno.client.jobs.results import JobResults
+
+    results, size = JobResults(cluster, job, warn=lambda note: None), 0
+    async with aclosing(results.runs(cluster._deadline())) as runs:
         async for run in runs:
             size += sum(part.size or ERROR_BYTES * (part.last - part.first) for part in run)
             if size > BYTES_MAX:
                 raise TooLarge(f"the results have more than {BYTES_MAX >> 20} MiB: use `idunno results {job}`")
+    return results
 
 
 async def _write(cluster: Cluster, job: str, format: str, file: IO[bytes]) -> None:
@@ -127,12 +131,12 @@ async def _write(cluster: Cluster, job: str, format: str, file: IO[bytes]) -> No
     info = await cluster.job(job)
     if info.finished is None:
         raise Conflict(f"job {info.job} is {info.state}: wait for its end")
-    await _check_size(cluster, info.job)
+    results = await _bounded_results(cluster, info.job)
     if format != "jsonl":
-        async with cluster._table(info.job, warn=lambda note: None) as table:
+        async with results.table() as table:
             await in_thread(table.write, file, format)
         return
-    async with aclosing(cluster._line_batches(info.job, None)) as batches:
+    async with aclosing(results.lines()) as batches:
         async for lines in batches:
             await in_thread(file.writelines, lines)
 

@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 @asynccontextmanager
 async def noting_new_owner(request: Request, cluster: Cluster, model: str) -> AsyncIterator[None]:
     """The response gets a note if the model has another owner after the block."""
-    from idunno.client.serving.model_files import new_owner_in_words  # most gateways never load the client
+    from idunno.client.serving.model_files import new_owner_in_words, owner_of  # most gateways never load the client
 
-    old = await cluster._owner(model)
+    old = await owner_of(cluster, model)
     yield
     try:
-        if old and (new := await cluster._owner(model)) not in ("", old):
+        if old and (new := await owner_of(cluster, model)) not in ("", old):
             set_note(request, new_owner_in_words(model, old, new))
     except IdunnoError as error:  # the change is made, so the request must not fail
         set_note(request, f"could not check whether {model} still belongs to {old}: {error}")

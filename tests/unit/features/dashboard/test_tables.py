@@ -1,27 +1,26 @@
 # The bounds on the tables that a node builds for the dashboard.
-from types import SimpleNamespace
 
 import pytest
 
 from idunno.base.errors import Exhausted, TooLarge
-from idunno.features.dashboard.routes.tables import BYTES_MAX, _check_size, _Turns
+from idunno.client.connection.base import Base
+from idunno.client.jobs.results import JobResults
+from idunno.features.dashboard.routes.tables import BYTES_MAX, _bounded_results, _Turns
 from idunno.scheduler.api.calls import OutputInfo
 
 
-def cluster_with(*parts):
-    async def runs(job, deadline, progress):
+async def test_results_above_the_limit_are_refused_and_failed_rows_count(monkeypatch):
+    async def runs(results, deadline):
         for part in parts:
             yield [part]
 
-    return SimpleNamespace(_runs=runs, _deadline=lambda: None)
-
-
-async def test_results_above_the_limit_are_refused_and_failed_rows_count():
-    half = OutputInfo(0, 0, 10, "part", BYTES_MAX // 2)
-    await _check_size(cluster_with(half, half), "job")
-    for parts in ([half, half, half], [OutputInfo(0, 0, 10**8, error="failed")]):
+    monkeypatch.setattr(JobResults, "runs", runs)
+    cluster, half = Base(None, None, None), OutputInfo(0, 0, 10, "part", BYTES_MAX // 2)
+    parts = [half, half]
+    assert (await _bounded_results(cluster, "job")).job == "job"
+    for parts in ([half, half, half], [OutputInfo(0, 0, 10**8, error="failed")]):  # noqa: B007
         with pytest.raises(TooLarge):
-            await _check_size(cluster_with(*parts), "job")
+            await _bounded_results(cluster, "job")
 
 
 async def test_a_turn_is_refused_while_all_are_taken_and_is_free_again_after_an_error():
