@@ -2,6 +2,7 @@
 # are stable: fields may be added, but not removed or changed.
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
@@ -157,6 +158,11 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
     problem: str = ""  # not a failure, but worth fixing: blocked UDP, or a wrong clock
     paused: str = ""  # as in NodePause
     http: str = ""  # HOST:PORT where it serves HTTP; "": nowhere
+
+
+def active(members: Iterable[Member]) -> dict[NodeId, Member]:
+    """Those that respond to the failure detector, by id."""
+    return {member.id: member for member in members if member.state == "active"}
 
 
 class MembersResponse(msgspec.Struct, frozen=True):

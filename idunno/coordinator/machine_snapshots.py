@@ -203,7 +203,7 @@ class Restoring:
 
 def holders(machine: ClusterStateMachine) -> list[NodeId]:
     """The present nodes. Each of them may hold any small content."""
-    return [record.node for record in machine.roster.nodes() if record.presence == "present"]
+    return machine.roster.present_nodes()
 
 
 async def all_lacking(machine: ClusterStateMachine, smalls: Smalls) -> dict[BlockId, None]:

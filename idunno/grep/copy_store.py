@@ -19,7 +19,6 @@ from idunno.base.errors import Exhausted, NotFound, PermissionDenied
 from idunno.base.ids import NodeId, check_label
 from idunno.grep.engine import time_of
 from idunno.grep.messages import KEEP_LINES, LIST_COPIES, Copies, KeepLines, ListCopies, LogCopy
-from idunno.grep.query import is_alive
 from idunno.membership.core.messages import MemberView
 from idunno.wire.calls import Call, Empty, Registrar
 
@@ -100,7 +99,7 @@ class CopyStore:
         await self._disk.make_directory(COPIES_DIRECTORY)
         for node in [node for node, copy in copies.items() if self._is_old(copy)]:
             await self._drop(copies, node)
-        living = {member.node for member in self._members() if is_alive(member)}
+        living = {member.node for member in self._members() if member.is_alive}
         while len(copies) >= COPIES_MAX:
             await self._drop(copies, min(copies, key=lambda node: (node not in living, copies[node].written_s)))
 

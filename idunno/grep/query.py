@@ -31,6 +31,7 @@ from idunno.grep.messages import (
 )
 from idunno.membership.core.messages import MemberView
 from idunno.wire.calls import Method, Peers, Q
+from idunno.wire.fan_out import ask_all
 
 AT_ONCE_MAX: Final = 32
 """Nodes searched at the same time. Each may have STREAM_CREDIT_BYTES (2 MiB) in flight: 64 MiB at
@@ -45,10 +46,6 @@ SearchHere = Callable[[Query, float, Emit], Awaitable[NodeResult]]
 
 LIST_S: Final = 2.0
 """Timeout for a node to list its copies. Each copy is on another node too."""
-
-
-def is_alive(member: MemberView) -> bool:
-    return member.state in ("active", "suspicious")
 
 
 async def search_all(
@@ -90,12 +87,12 @@ class _Round:
         chosen = [m for m in self._members if (wanted & {m.name, m.node} if wanted else m.state != "left")]
         unknown = wanted - {m.name for m in chosen} - {m.node for m in chosen}
         if unknown:  # they may have been removed
-            copies = await self._copies([m.node for m in self._members if is_alive(m)])
+            copies = await self._copies([m.node for m in self._members if m.is_alive])
             if missing := sorted(unknown - {name for _, copy in copies for name in (copy.name, copy.node)}):
                 raise NotFound(f"there is no member {', '.join(missing)[:200]}; see `idunno members`")
-        self._unreachable = {m.name: f"{m.state}: {m.reason}" for m in chosen if not is_alive(m)}
+        self._unreachable = {m.name: f"{m.state}: {m.reason}" for m in chosen if not m.is_alive}
         async with asyncio.TaskGroup() as group:
-            for member in filter(is_alive, chosen):
+            for member in (member for member in chosen if member.is_alive):
                 group.create_task(self._search_member(member))
         needs_copies = not wanted or unknown or self._unreachable
         gone = await self._search_copies(wanted) if needs_copies else {}
@@ -171,16 +168,12 @@ class _Round:
         timeout_s = min(LIST_S, self._end_s - self._loop.time())
         if self._query.files or timeout_s <= 0:
             return []
-
-        async def ask(holder: MemberView) -> list[tuple[MemberView, LogCopy]]:
-            try:
-                response = await self._peers.to(holder.node).call(LIST_COPIES, ListCopies(besides), timeout_s=timeout_s)
-            except IdunnoError:  # it has died too, or is of an older release and has no copies
-                return []
-            return [(holder, copy) for copy in response.copies]
-
-        lists = await asyncio.gather(*(ask(member) for member in self._members if is_alive(member)))
-        found = sorted((pair for one in lists for pair in one), key=lambda pair: (pair[1].until, pair[1].size))
+        holders = {member.node: member for member in self._members if member.is_alive}
+        lists, _ = await ask_all(
+            holders, lambda node: self._peers.to(node).call(LIST_COPIES, ListCopies(besides), timeout_s=timeout_s)
+        )
+        copies = ((holders[node], copy) for node, response in lists.items() for copy in response.copies)
+        found = sorted(copies, key=lambda pair: (pair[1].until, pair[1].size))
         return list({copy.node: (holder, copy) for holder, copy in found}.values())
 
 

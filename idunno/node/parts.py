@@ -397,7 +397,7 @@ class Parts:
             self.disk,
             self.peers,
             self.server,
-            others=lambda: [(member.node, member.name) for member in self.known.members() if member.node != self.me],
+            others=lambda: {member.node: member.name for member in self.known.members() if member.node != self.me},
             sources={
                 "status": statuses.own_status,
                 "members": statuses.own_members,

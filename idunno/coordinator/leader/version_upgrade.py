@@ -7,11 +7,11 @@
 #         nodes of the roster have responded.
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from typing import Final
 
 from idunno.base.errors import Conflict, IdunnoError
+from idunno.base.ids import NodeId
 from idunno.base.version import VERSION, release_of
 from idunno.coordinator.api import UPGRADE, UPGRADE_CHECK, Upgrade, UpgradeNode, UpgradeResponse
 from idunno.coordinator.coordinator import Coordinator
@@ -19,6 +19,7 @@ from idunno.coordinator.messages import KNOWS, Knows
 from idunno.coordinator.state_machine.schema.commands import RaiseVersion
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.wire.calls import Actor, Call, Empty, Method, Peers, Registrar
+from idunno.wire.fan_out import ask_all
 
 CALL_S: Final = 3.0
 CALLS_MAX: Final = 64
@@ -56,15 +57,9 @@ class Upgrades:
         """Poll every node for the version that it supports. Raises NotLeader, NoQuorum."""
         machine = await self._coordinator.read(timeout_s)
         version, records = machine.roster.machine_version, machine.roster.nodes()
-        gate = asyncio.Semaphore(CALLS_MAX)
-
-        async def fetch(record: NodeRecord) -> Knows | IdunnoError:
-            async with gate:
-                return await self._fetch_support(record)
-
-        responses = await asyncio.gather(*(fetch(record) for record in records))
-        newest = max((a.supports for a in responses if isinstance(a, Knows)), default=version)
-        nodes = [_row(record, response, version, newest) for record, response in zip(records, responses, strict=True)]
+        known, silent = await ask_all((record.node for record in records), self._fetch_support, at_once=CALLS_MAX)
+        newest = max((knows.supports for knows in known.values()), default=version)
+        nodes = [_row(record, known.get(record.node) or silent[record.node], version, newest) for record in records]
         blockers = [node for node in nodes if node.why]
         if blockers:
             shown = "; ".join(f"{node.name}: {node.why}" for node in blockers[:8])
@@ -75,13 +70,10 @@ class Upgrades:
             why = f"state machine version {version} is the newest that the nodes support: there is nothing to do"
         return UpgradeResponse(version, newest, not blockers, False, why, nodes)
 
-    async def _fetch_support(self, record: NodeRecord) -> Knows | IdunnoError:
-        if record.node == self._coordinator.me:
+    async def _fetch_support(self, node: NodeId) -> Knows:
+        if node == self._coordinator.me:
             return self._local_support()
-        try:
-            return await self._peers.to(record.node).call(KNOWS, Empty(), timeout_s=CALL_S)
-        except IdunnoError as error:
-            return error
+        return await self._peers.to(node).call(KNOWS, Empty(), timeout_s=CALL_S)
 
     async def _raise_version(
         self, found: UpgradeResponse, actor: Actor, request: str, timeout_s: float

@@ -32,6 +32,7 @@ from idunno.features.canary.core.evidence import Evidence
 from idunno.features.canary.core.pairs import Sample, merged
 from idunno.features.canary.core.verdict import PROMOTED, UNDECIDED, verdict
 from idunno.wire.calls import Actor, Call, Method, Peers, Registrar, Role, left_s
+from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
 
@@ -154,17 +155,11 @@ class CanaryService:
 
     async def _gather(self, model: str, version: int) -> tuple[list[Sample], list[str]]:
         """The samples of the present nodes, and the names of those that sent none."""
-
-        async def ask(node: NodeId) -> Sample | None:
-            try:
-                return await self._peers.to(node).call(PAIRS, GetCanary(model), timeout_s=ASK_S)
-            except IdunnoError:  # the report names the node
-                return None
-
-        present = [record for record in self._cluster.machine.roster.nodes() if record.presence == "present"]
-        samples = await asyncio.gather(*(ask(record.node) for record in present))
-        silent = [record.name for record, sample in zip(present, samples, strict=True) if sample is None]
-        return [one for one in samples if one is not None and one.version == version], silent
+        roster = self._cluster.machine.roster
+        samples, silent = await ask_all(
+            roster.present_nodes(), lambda node: self._peers.to(node).call(PAIRS, GetCanary(model), timeout_s=ASK_S)
+        )
+        return [sample for sample in samples.values() if sample.version == version], list(map(roster.name, silent))
 
 
 def rolled_back(registry: Registry) -> list[tuple[CanaryReport, float]]:

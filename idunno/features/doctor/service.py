@@ -20,6 +20,7 @@ from idunno.features.doctor.core.findings import Clock, Facts, Link, of_clocks, 
 from idunno.membership.core.messages import MemberView
 from idunno.membership.detector import split_address
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+from idunno.wire.fan_out import ask_all
 
 NONCE_BYTES: Final = 16
 CHECKS_MAX: Final = 4
@@ -160,16 +161,9 @@ class DoctorService:
         silent: dict[NodeId, IdunnoError] = {}
 
         async def each(nodes: Sequence[NodeId], send: Callable[[NodeId], Awaitable[T]]) -> dict[NodeId, T]:
-            responses: dict[NodeId, T] = {}
-
-            async def one(node: NodeId) -> None:
-                try:
-                    responses[node] = await send(node)
-                except IdunnoError as error:
-                    silent[node] = error
-
-            await asyncio.gather(*map(one, nodes))
-            return {node: responses[node] for node in nodes if node in responses}
+            responses, errors = await ask_all(nodes, send)
+            silent.update(errors)
+            return responses
 
         clocks = await each(list(names), lambda node: self._clock(node, step))
         tried = await each(list(clocks), lambda node: self._peers.to(node).call(TRY_LINKS, step, timeout_s=STEP_S))

@@ -12,16 +12,17 @@ import logging
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from itertools import chain
 from typing import Final, NamedTuple
 
 import msgspec
 
 from idunno.base.disk import Disk
-from idunno.base.errors import Corrupt, IdunnoError, NotFound, PermissionDenied
+from idunno.base.errors import Corrupt, DecodeError, IdunnoError, NotFound, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
-from idunno.coordinator.api import Member
+from idunno.coordinator.api import Member, active
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.drift.api import QUALITY, Drift
 from idunno.features.drift.core import reference
@@ -32,6 +33,7 @@ from idunno.models.signature import Signature, rules_of
 from idunno.scheduler.api.calls import ByModel
 from idunno.sdfs.core.block_id import Offload
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 
 log = logging.getLogger("idunno.node")
@@ -101,15 +103,12 @@ class DriftService:
     async def of_cluster(self, model: str) -> Drift:
         """Raises NotFound."""
         owner, members = self._machine.registry.get(model).owner, self._members()
-        active = [member for member in members if member.state == "active"]
-        unreachable, profiles = [member.name for member in members if member.state != "active"], list[Profile]()
-        for at in range(0, len(active), CALLS_AT_ONCE):
-            asked = active[at : at + CALLS_AT_ONCE]
-            for member, reported in zip(
-                asked, await asyncio.gather(*(self._ask(m.id, model) for m in asked)), strict=True
-            ):
-                unreachable += [member.name] if reported is None else []
-                profiles += [one for one in reported or () if one.owner == owner]  # the name may have had another owner
+        asked = active(members)
+        unreachable, profiles = [member.name for member in members if member.id not in asked], list[Profile]()
+        for at in range(0, len(asked), CALLS_AT_ONCE):  # merged in between, to bound memory
+            reported, silent = await ask_all(list(asked)[at : at + CALLS_AT_ONCE], partial(self._ask, model))
+            unreachable += [asked[node].name for node in silent]
+            profiles += [one for one in chain(*reported.values()) if one.owner == owner]  # not a former owner's
             profiles = await self._offload(partial(by_day, profiles))
         stored = {one.version: one.reference for one in self._machine.registry.versions(model) if one.reference}
         references = await self._offload(lambda: {version: reference.decode(one) for version, one in stored.items()})
@@ -123,15 +122,15 @@ class DriftService:
             raise PermissionDenied(f"only {record.owner} and admins may see the drift of model {record.model}")
         return await self.of_cluster(record.model)
 
-    async def _ask(self, node: NodeId, model: str) -> list[Profile] | None:
+    async def _ask(self, model: str, node: NodeId) -> list[Profile]:
         found = []
         try:
             async with self._peers.to(node).open(PROFILES, ByModel(model), timeout_s=TIMEOUT_S) as stream:
                 while (item := await stream.receive()) is not None:
                     found.append(msgspec.msgpack.decode(item.note, type=Profile))
                 await stream.response()
-        except (IdunnoError, msgspec.DecodeError):  # the report names the node
-            return None
+        except msgspec.DecodeError as error:
+            raise DecodeError(f"a profile cannot be read: {error}") from error
         return found
 
     async def _profiles(self, call: Call[ByModel]) -> Empty:

@@ -24,11 +24,11 @@ from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
 from idunno.features.replay import api
 from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, in_words, input_changes
-from idunno.grep.query import is_alive
 from idunno.ipc.replay_page import RING_BYTES, Record
 from idunno.membership.core.messages import MemberView
 from idunno.models.signature import Signature
 from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Empty, Lane, Method, Peers, Registrar, Role
+from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.process import ModelDied, Runner
 from idunno.worker.hosting.replays import VersionRefused
@@ -106,27 +106,24 @@ class ReplayService:
     async def _gather(self, serving: ModelRecord) -> tuple[list[Record], list[str]]:
         """The version's records, and the nodes that may have more but did not send them."""
         holders, members = {worker.node for worker in serving.workers}, self._members()
-        silent = [member.name for member in members if not is_alive(member) and member.node in holders]
-        waiting = sorted(filter(is_alive, members), key=lambda one: one.node not in holders)
+        silent = [member.name for member in members if not member.is_alive and member.node in holders]
+        waiting = sorted((member for member in members if member.is_alive), key=lambda one: one.node not in holders)
         records, end_s = list[Record](), _now_s() + GATHER_S
         while waiting and sum(record.rows for record in records) < ROWS:
             if _now_s() > end_s:
                 return records, silent + [member.name for member in waiting]
-            asked, waiting = waiting[:CALLS_AT_ONCE], waiting[CALLS_AT_ONCE:]
-            sent = await asyncio.gather(*(self._ask(member.node, serving) for member in asked))
-            silent += [member.name for member, found in zip(asked, sent, strict=True) if found is None]
-            records = _first(chain(records, filter(None, chain(*zip_longest(*filter(None, sent))))))
+            names, waiting = {member.node: member.name for member in waiting[:CALLS_AT_ONCE]}, waiting[CALLS_AT_ONCE:]
+            sent, errors = await ask_all(names, lambda node: self._ask(node, serving))
+            silent += [names[node] for node in errors]
+            records = _first(chain(records, filter(None, chain(*zip_longest(*sent.values())))))
         return records, silent
 
-    async def _ask(self, node: NodeId, serving: ModelRecord) -> list[Record] | None:
+    async def _ask(self, node: NodeId, serving: ModelRecord) -> list[Record]:
         content, request = bytearray(), AskRecords(serving.model, serving.version)
-        try:
-            async with self._peers.to(node, Lane.BULK).open(RECORDS, request, timeout_s=ASK_S) as stream:
-                while (item := await stream.receive()) is not None:
-                    content += item.body
-                await stream.response()
-        except IdunnoError:  # the result names the node
-            return None
+        async with self._peers.to(node, Lane.BULK).open(RECORDS, request, timeout_s=ASK_S) as stream:
+            while (item := await stream.receive()) is not None:
+                content += item.body
+            await stream.response()
         return msgspec.msgpack.decode(content, type=list[Record])
 
     # -- this node's records -----------------------------------------------------------------------

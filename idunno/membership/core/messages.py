@@ -64,6 +64,10 @@ class MemberView(msgspec.Struct, frozen=True):
     reason: str
     problem: str = ""  # what is wrong with it although it lives: UDP blocked, clock skewed
 
+    @property
+    def is_alive(self) -> bool:
+        return self.state in ("active", "suspicious")
+
 
 Id = Annotated[NodeId, msgspec.Meta(min_length=1, max_length=32)]
 Name = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")]

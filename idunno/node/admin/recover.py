@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError, InvalidArgument
+from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.times import iso_time
 from idunno.consensus.core.quorum import majority
@@ -32,6 +32,7 @@ from idunno.node.directory.config import parse_address
 from idunno.node.directory.identity import DirectoryLock, load_secrets
 from idunno.node.members.recovered_cluster import is_verified, load_succession, signed
 from idunno.wire.certificates import client_context, fingerprint
+from idunno.wire.fan_out import ask_all
 from idunno.wire.rpc import connect_tcp
 
 ROWS_SHOWN_MAX: Final = 1_000
@@ -275,27 +276,21 @@ async def check_gone(survey: Survey) -> None:
     node runs.
     """
     given = {survivor.identity.node for survivor in survey.survivors}
-    others = survey.machine.roster.nodes()
-    slots = asyncio.Semaphore(CALLS_AT_ONCE)
+    others = {record.node: record for record in survey.machine.roster.nodes()}
     context = client_context(None, None, None)
 
-    async def ask(node: NodeRecord) -> HelloResponse | None:
-        host, port = parse_address(node.address)
+    async def ask(node: NodeId) -> HelloResponse:
+        connection = await connect_tcp(*parse_address(others[node].address), context, expect=None, timeout_s=CALL_S)
         try:
-            async with slots:
-                connection = await connect_tcp(host, port, context, expect=None, timeout_s=CALL_S)
-                try:
-                    return await connection.call(HELLO, Hello(), timeout_s=CALL_S)
-                finally:
-                    await connection.close()
-        except IdunnoError:
-            return None  # it is gone, as expected
+            return await connection.call(HELLO, Hello(), timeout_s=CALL_S)
+        finally:
+            await connection.close()
 
     cluster = survey.report.cluster
     ca_pem = load_secrets(survey.survivors[0].directory).ca_pem
-    for node, response in zip(others, await asyncio.gather(*(ask(node) for node in others)), strict=True):
-        if response is None:
-            continue
+    running, _ = await ask_all(others, ask, at_once=CALLS_AT_ONCE)  # the rest are gone, as expected
+    for node_id, response in running.items():
+        node = others[node_id]
         if response.cluster == cluster and node.node in given:
             raise Conflict(
                 f"{node.name} is running at {node.address}, so its directory that was given here "

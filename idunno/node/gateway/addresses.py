@@ -10,10 +10,10 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
-from idunno.coordinator.api import Member
+from idunno.coordinator.api import Member, active
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
+from idunno.wire.fan_out import ask_all
 
 TIMEOUT_S: Final = 0.3
 KEPT_S: Final = 30.0
@@ -37,25 +37,20 @@ class HttpAddresses:
 
     async def add_to(self, members: Sequence[Member]) -> list[Member]:
         """The members, with their addresses for HTTP."""
-        loop = asyncio.get_running_loop()
-        now_s, active = loop.time(), [member.id for member in members if member.state == "active"]
-        self._cache = {node: entry for node, entry in self._cache.items() if node in active and entry[1] > now_s}
-        await asyncio.gather(*(self._fetch(node, now_s + KEPT_S) for node in active if node not in self._cache))
+        now_s, shown = asyncio.get_running_loop().time(), active(members)
+        self._cache = {node: entry for node, entry in self._cache.items() if node in shown and entry[1] > now_s}
+        responses, silent = await ask_all(
+            (node for node in shown if node not in self._cache and node != self._me),
+            lambda node: self._peers.to(node).call(HTTP_ADDRESSES, Empty(), timeout_s=TIMEOUT_S),
+        )
+        self._cache |= {node: (" ".join(response.http), now_s + KEPT_S) for node, response in responses.items()}
+        self._cache |= dict.fromkeys(silent, ("", now_s + KEPT_S))
+        if self._me in shown:
+            self._cache[self._me] = " ".join(self._mine()), 0.0
         return [
             msgspec.structs.replace(member, http=self._cache[member.id][0]) if member.id in self._cache else member
             for member in members
         ]
-
-    async def _fetch(self, node: NodeId, until_s: float) -> None:
-        if node == self._me:
-            self._cache[node] = " ".join(self._mine()), 0.0
-            return
-        try:
-            response = await self._peers.to(node).call(HTTP_ADDRESSES, Empty(), timeout_s=TIMEOUT_S)
-        except IdunnoError:  # it is off, or of an earlier release: then it has none to show
-            self._cache[node] = "", until_s
-        else:
-            self._cache[node] = " ".join(response.http), until_s
 
     async def _serve(self, call: Call[Empty]) -> Addresses:
         return Addresses(self._mine())

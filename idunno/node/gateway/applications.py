@@ -1,20 +1,18 @@
 # The statistics of applications and rollouts, summed over the gateways of all nodes.
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError
-from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.canary.core.pairs import Sample
 from idunno.gateway.control.messages import RpcRequest
 from idunno.node.gateway.predictions import GatewayRpcs
 from idunno.scheduler.api.applications import APPLICATION_STATS, ApplicationStats, ByApplication, VariantStats
 from idunno.wire.calls import Call, Method, Peers, Registrar, Role, left_s
+from idunno.wire.fan_out import ask_all
 
 OWN_STATS: Final = Method("application.own-figures", ByApplication, ApplicationStats, Role.NODE, provisional=True)
 TIMEOUT_S: Final = 2.0
@@ -45,14 +43,11 @@ class AllStats:
         return (await self._rpcs.call(request))[0].pairs or Sample()
 
     async def _total(self, call: Call[ByApplication]) -> ApplicationStats:
-        async def of(node: NodeId) -> ApplicationStats:
-            try:
-                return await self._peers.to(node).call(OWN_STATS, call.request, timeout_s=TIMEOUT_S)
-            except IdunnoError:
-                return ApplicationStats(unreachable=[self._machine.roster.name(node)])
-
-        present = [record.node for record in self._machine.roster.nodes() if record.presence == "present"]
-        return _sum(await asyncio.gather(*map(of, present)))
+        roster = self._machine.roster
+        stats, silent = await ask_all(
+            roster.present_nodes(), lambda node: self._peers.to(node).call(OWN_STATS, call.request, timeout_s=TIMEOUT_S)
+        )
+        return _sum([*stats.values(), ApplicationStats(unreachable=list(map(roster.name, silent)))])
 
 
 def _sum(stats: Iterable[ApplicationStats]) -> ApplicationStats:

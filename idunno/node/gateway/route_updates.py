@@ -5,16 +5,14 @@
 #         slow or dead node delays the caller by at most HEAR_S, and is skipped.
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from idunno.base.errors import IdunnoError
-from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.scheduler.api.applications import HEAR_S, SPREAD_NEWS
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_s
+from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.gateway")
 
@@ -38,14 +36,12 @@ class RouteUpdates:
 
     async def _spread(self, call: Call[Empty]) -> Empty:
         roster = (await self._read(left_s(call))).roster
-        await asyncio.gather(*(self._notify(one.node, one.name) for one in roster.nodes() if one.presence == "present"))
+        _, silent = await ask_all(
+            roster.present_nodes(), lambda node: self._peers.to(node).call(SYNC_ROUTES, Empty(), timeout_s=HEAR_S)
+        )
+        for node, error in silent.items():
+            log.info("node will get a route change later", extra={"member": roster.name(node), "error": str(error)})
         return Empty()
-
-    async def _notify(self, node: NodeId, name: str) -> None:
-        try:
-            await self._peers.to(node).call(SYNC_ROUTES, Empty(), timeout_s=HEAR_S)
-        except IdunnoError as error:
-            log.info("node will get a route change later", extra={"member": name, "error": str(error)})
 
     async def _sync(self, call: Call[Empty]) -> Empty:
         await self._read(left_s(call))

@@ -19,7 +19,7 @@ import msgspec
 from blake3 import blake3
 
 from idunno.base.disk import Disk
-from idunno.base.errors import Exhausted, IdunnoError, NotFound
+from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.base.version import VERSION
 from idunno.consensus.driver import RaftDriver
@@ -33,6 +33,7 @@ from idunno.scheduler.service import SchedulerService
 from idunno.sdfs.small.store import SmallStore
 from idunno.sdfs.store.blocks import BlockStore
 from idunno.wire.calls import BODY_BYTES_MAX, Call, Lane, Peers, Registrar, pack
+from idunno.wire.fan_out import ask_all
 from idunno.wire.server import Server
 
 NODE_S: Final = 8.0
@@ -67,7 +68,7 @@ class DumpService:
         peers: Peers,
         registrar: Registrar,
         *,
-        others: Callable[[], list[tuple[NodeId, str]]],
+        others: Callable[[], dict[NodeId, str]],
         sources: Mapping[str, Callable[[], Any]],
     ) -> None:
         self._name, self._machine, self._disk, self._peers = name, machine, disk, peers
@@ -92,26 +93,21 @@ class DumpService:
         me = self._name
         await _send(call, me, await self._parts())
         index, digest, complete = await self._send_machine(call)
-        answered, missing = [me], dict[str, str]()
-        slots = asyncio.Semaphore(NODES_AT_ONCE)
+        names = self._others()
         sending = asyncio.Lock()  # so that the pieces of a file follow each other
 
-        async def one(other: NodeId, name: str) -> None:
-            async with slots:
-                try:
-                    async with asyncio.timeout(NODE_S):
-                        parts = await self._ask(call, other)
-                except TimeoutError:
-                    missing[name] = f"no response within {NODE_S:g} s"
-                except IdunnoError as error:
-                    missing[name] = str(error)[:500]
-                else:
-                    async with sending:
-                        await _send(call, name, parts)
-                    answered.append(name)
+        async def relay(other: NodeId) -> None:
+            try:
+                async with asyncio.timeout(NODE_S):
+                    parts = await self._ask(call, other)
+            except TimeoutError:
+                raise DeadlineExceeded(f"no response within {NODE_S:g} s") from None
+            async with sending:
+                await _send(call, names[other], parts)
 
-        await asyncio.gather(*(one(other, name) for other, name in self._others()))
-        return Dumped(me, sorted(answered), dict(sorted(missing.items())), index, digest, complete)
+        answered, silent = await ask_all(names, relay, at_once=NODES_AT_ONCE)
+        missing = dict(sorted((names[other], str(error)[:500]) for other, error in silent.items()))
+        return Dumped(me, sorted([me, *(names[other] for other in answered)]), missing, index, digest, complete)
 
     async def _ask(self, call: Call[Dump], other: NodeId) -> Parts:
         found: dict[str, bytearray] = {}

@@ -2,15 +2,13 @@
 # waits for the deploy.
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from idunno.base.errors import IdunnoError
-from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.scheduler.api.setup import SETUP, AskSetup, Setup
 from idunno.wire.calls import Call, Peers, Registrar
+from idunno.wire.fan_out import ask_all
 
 ASKED_MAX: Final = 100
 ASK_S: Final = 1.0
@@ -37,11 +35,9 @@ class ModelSetups:
             return Setup({self._name: step} if step else {})
         record = self._machine.registry.version(model, version)
         nodes = [worker.node for worker in record.workers if worker.state == "assigned"] if record else []
-        responses = await asyncio.gather(*(self._ask(node, model, version) for node in nodes[:ASKED_MAX]))
-        return Setup({name: step for response in responses for name, step in response.steps.items()})
-
-    async def _ask(self, node: NodeId, model: str, version: int) -> Setup:
-        try:
-            return await self._peers.to(node).call(SETUP, AskSetup(model, version, own=True), timeout_s=ASK_S)
-        except IdunnoError:  # the state of the model reports a lost worker
-            return Setup()
+        request = AskSetup(model, version, own=True)
+        # The state of the model reports a lost worker.
+        setups, _ = await ask_all(
+            nodes[:ASKED_MAX], lambda node: self._peers.to(node).call(SETUP, request, timeout_s=ASK_S)
+        )
+        return Setup({name: step for setup in setups.values() for name, step in setup.steps.items()})

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection
-from contextlib import suppress
 from typing import Final
 
-from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.version import UNNUMBERED, VERSION, release_of
 from idunno.coordinator.messages import KNOWS
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.wire.calls import Empty, Peers
+from idunno.wire.fan_out import ask_all
 
 TIMEOUT_S: Final = 0.3
 """A slow node must not delay the list of members."""
@@ -32,9 +30,7 @@ class NodeReleases:
         """Ask those of these nodes that have no number, once after each of their starts."""
         boots = [(one.node, one.boot) for one in self._machine.roster.nodes() if one.software == UNNUMBERED]
         self._supports = {boot: self._supports[boot] for boot in boots if boot in self._supports}
-        await asyncio.gather(*(self._ask(*boot) for boot in boots if boot[0] in active and boot not in self._supports))
-
-    async def _ask(self, node: NodeId, boot: int) -> None:
-        with suppress(IdunnoError):  # `of` gives a range until the next attempt
-            knows = await self._peers.to(node).call(KNOWS, Empty(), timeout_s=TIMEOUT_S)
-            self._supports[node, boot] = knows.supports
+        unknown = {node: boot for node, boot in boots if node in active and (node, boot) not in self._supports}
+        # For a silent node, `of` gives a range until the next attempt.
+        known, _ = await ask_all(unknown, lambda node: self._peers.to(node).call(KNOWS, Empty(), timeout_s=TIMEOUT_S))
+        self._supports |= {(node, unknown[node]): knows.supports for node, knows in known.items()}

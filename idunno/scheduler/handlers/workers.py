@@ -195,7 +195,7 @@ class WorkerCalls:
         if serving is None or serving.version == report.version or machine.roster.machine_version < 5:
             return 0
         holders = {worker.node for worker in serving.workers if worker.state == "ready"}
-        present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
+        present = set(machine.roster.present_nodes())
         return report.displaced_ms if holders & present == {report.node} else 0
 
     def _is_recorded(self, report: WorkerReport) -> bool:

@@ -336,7 +336,7 @@ class SchedulerLeader:
         machine = self._cluster.machine
         gone = {member.node for member in self._members() if member.state in GONE_STATES}
         workers = {w.node for record in machine.registry.all_versions() for w in record.workers if w.state == "ready"}
-        present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
+        present = set(machine.roster.present_nodes())
         return (workers & present) - gone
 
     def _on_worker_lost(self, node: NodeId, why: str) -> None:

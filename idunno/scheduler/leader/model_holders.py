@@ -102,7 +102,7 @@ class ModelHolders:
         if not self.due:
             return
         machine = self._cluster.machine
-        present = {record.node for record in machine.roster.nodes() if record.presence == "present"}
+        present = set(machine.roster.present_nodes())
         eligible, load = self.eligible(), self._assigned.load()
         busy = {subject[1] for subject in self._proposals.in_flight if subject[0] == "deploy"}
         for model in list(islice(self.due, MODELS_PER_TURN)):

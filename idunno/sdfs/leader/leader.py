@@ -215,7 +215,7 @@ class Leading:
         return self._locator
 
     def _present(self) -> list[NodeId]:
-        return [n.node for n in self._coordinator.machine.roster.nodes() if n.presence == "present"]
+        return self._coordinator.machine.roster.present_nodes()
 
     def _look_for_room(self) -> str:
         """Why no contents may be taken now; "" when they may.

@@ -76,7 +76,7 @@ class Where:
         """The present nodes that hold each block, as far as the leader knows, and whether it is
         recovering."""
         roster = self._coordinator.machine.roster
-        present = {n.node for n in roster.nodes() if n.presence == "present"}
+        present = set(roster.present_nodes())
         found: dict[BlockId, list[NodeId]] = {}
         recovering = False
         asked = list(dict.fromkeys(blocks))
@@ -126,7 +126,7 @@ class Where:
     def everybody(self, block: BlockId) -> list[NodeId]:
         """All present nodes, in the order in which this node asks for the block."""
         roster = self._coordinator.machine.roster
-        return self.order(block, [n.node for n in roster.nodes() if n.presence == "present"])
+        return self.order(block, roster.present_nodes())
 
     def order(self, block: BlockId, nodes: Sequence[NodeId]) -> list[NodeId]:
         """This node first; the others by a draw of block, reader and node, so that readers spread

@@ -192,7 +192,7 @@ class Views:
         record, roster = machine.namespace.latest(name), machine.roster
         recovering = False
         if record.small:  # it came with the log, to every node
-            present = [n.node for n in roster.nodes() if n.presence == "present"]
+            present = roster.present_nodes()
             found = {block.block: present for block in record.blocks}
         else:
             found, recovering = await self._where.known([block.block for block in record.blocks], left_s(call))

@@ -43,6 +43,7 @@ from idunno.sdfs.core.api import (
 from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.node.file_queries import check_present
 from idunno.wire.calls import Actor, Call, Peers, Registrar, Role, left_s
+from idunno.wire.fan_out import ask_all
 
 ROWS_MAX: Final = 1_000
 VERSIONS_TOLD_MAX: Final = 100
@@ -146,23 +147,18 @@ class Keeping:
             actor = None if call.actor.role is Role.NODE else call.actor
             timeout_s = min(ASK_S, left_s(call))
             return await self._peers.to(node.node).call(SCRUB, Scrub(node.node), timeout_s=timeout_s, actor=actor)
-        present = [record for record in roster.nodes() if record.presence == "present"]
-        responses = await asyncio.gather(*(self._ask_scrub(record.node, left_s(call)) for record in present))
-        begun = [record.name for record, why in zip(present, responses, strict=True) if not why]
-        failed = [f"{record.name}: {why}" for record, why in zip(present, responses, strict=True) if why]
+        begun, silent = await ask_all(
+            roster.present_nodes(), lambda node: self._ask_scrub(node, min(ASK_S, left_s(call)))
+        )
+        failed = [f"{roster.name(node)}: {error}" for node, error in silent.items()]
         failed += [f"{away.name}: it is {away.presence}" for away in roster.nodes() if away.presence != "present"]
-        return ScrubResponse(begun, failed)
+        return ScrubResponse(list(map(roster.name, begun)), failed)
 
-    async def _ask_scrub(self, node: NodeId, left_s: float) -> str:
-        """Why the node did not begin a scrub, "" when it did."""
+    async def _ask_scrub(self, node: NodeId, timeout_s: float) -> None:
         if node == self._me:
             self._begin_scrub()
-            return ""
-        try:
-            await self._peers.to(node).call(SCRUB, Scrub(node), timeout_s=min(ASK_S, left_s))
-        except IdunnoError as error:
-            return str(error)
-        return ""
+        else:
+            await self._peers.to(node).call(SCRUB, Scrub(node), timeout_s=timeout_s)
 
 
 async def entries_behind(machine: ClusterStateMachine, after: int) -> AsyncIterator[TrashEntry]:

@@ -17,6 +17,7 @@ from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.sandbox.host.limits import DISK_QUOTA_MIN, DISK_RESERVE, megabytes
 from idunno.sdfs.client.download import Sink
 from idunno.sdfs.client.file_client import source_of
+from idunno.sdfs.core.api import DeleteResponse
 from idunno.worker.storage.cache import Fetcher
 from idunno.worker.storage.signatures import STORE_S, Store
 
@@ -27,6 +28,8 @@ T = TypeVar("T")
 
 class Files(Store, Fetcher, Protocol):
     """The part of FileClient (sdfs/client/file_client.py) that is used here."""
+
+    async def delete(self, name: str, *, timeout_s: float | None = None) -> DeleteResponse: ...
 
 
 async def on_disk(work: Callable[[], T]) -> T:

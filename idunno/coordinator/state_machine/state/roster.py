@@ -142,6 +142,10 @@ class Roster:
         """All nodes, in the order in which they joined."""
         return list(self._nodes.values())
 
+    def present_nodes(self) -> list[NodeId]:
+        """Those that the log lists as neither failed nor stopped, in the same order."""
+        return [node for node, record in self._nodes.items() if record.presence == "present"]
+
     def user(self, name: str) -> UserRecord | None:
         return self._users.get(name)
 

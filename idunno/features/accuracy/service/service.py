@@ -22,7 +22,6 @@ from idunno.coordinator.applier import Applier
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.schema.effects import Effect, FileDeleted, RosterChanged, VersionMade
 from idunno.coordinator.state_machine.schema.names import ACCURACY, tracking_name
-from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.features.accuracy import api
 from idunno.features.accuracy.api import Accuracy, AccuracyDay, Scored, Segments
 from idunno.features.accuracy.core import sheets
@@ -30,11 +29,12 @@ from idunno.features.accuracy.core.sheets import DAY_MS, JOB_ROWS, JOBS, REQUEST
 from idunno.features.accuracy.service.segments import SegmentWriter
 from idunno.features.accuracy.service.store import PREDICTIONS, Store, folder
 from idunno.features.dashboard.api import METRICS_MODELS_MAX, Metric, Metrics
-from idunno.features.training.service.records import Files
 from idunno.node.gateway.serving import Serving
 from idunno.scheduler.api.calls import ByModel
 from idunno.sdfs.core.block_id import Offload
 from idunno.wire.calls import BODY_BYTES_MAX, Actor, Call, Empty, Method, Peers, Registrar, Role, left_s
+from idunno.wire.fan_out import ask_all
+from idunno.worker.storage.stored_files import Files
 
 log = logging.getLogger("idunno.node")
 
@@ -151,22 +151,19 @@ class AccuracyService:
     async def _segments(self, call: Call[api.ListSegments]) -> Segments:
         (model, state), unreachable = await self._tracked(call), []
         if call.request.flush:
-            nodes = list(self._coordinator.machine.roster.nodes())
-            flushed = await asyncio.gather(*(self._ask_to_flush(node, model) for node in nodes))
-            unreachable = [node.name for node, has in zip(nodes, flushed, strict=True) if not has]
+            # A stopped node has stored everything. A failed one may be back, and serve requests,
+            # before the roster says so.
+            nodes = {
+                one.node: one.name for one in self._coordinator.machine.roster.nodes() if one.presence != "stopped"
+            }
+            _, silent = await ask_all(
+                nodes, lambda node: self._peers.to(node).call(FLUSH, ByModel(model), timeout_s=FLUSH_S)
+            )
+            unreachable = [nodes[node] for node in silent]
             await self._coordinator.read(left_s(call))
         below, after_ms = folder(model, state, PREDICTIONS), self._closed_ms(state, REQUESTS)
         names = [name.removeprefix(below) for name in self._store.sizes(below) if sheets.time_of(name) > after_ms]
         return Segments(state.tracking, names, unreachable)
-
-    async def _ask_to_flush(self, node: NodeRecord, model: str) -> bool:
-        if node.presence == "stopped":  # it has stored everything
-            return True
-        try:  # even if it has failed: it may be back, and serve requests, before the roster says so
-            await self._peers.to(node.node).call(FLUSH, ByModel(model), timeout_s=FLUSH_S)
-        except IdunnoError:  # the response names the node
-            return False
-        return True
 
     async def _flush(self, call: Call[ByModel]) -> Empty:
         await self._serving.stats.requests(limit=0)  # the gateway first sends what it has collected

@@ -22,9 +22,9 @@ from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.names import ACCURACY, tracking_name
 from idunno.features.accuracy.core import sheets
 from idunno.features.accuracy.core.sheets import JOBS, REQUESTS, Errors, SheetSums, State, Sums, time_of
-from idunno.features.training.service.records import Files
 from idunno.sdfs.core.block_id import Offload
 from idunno.worker.storage import stored_files
+from idunno.worker.storage.stored_files import Files
 
 READ_S: Final = 10.0
 ATTEMPTS: Final = 20

@@ -7,6 +7,8 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.ids import NodeId
+
 STEP_S: Final = 600
 STEPS: Final = 144
 STEPS_OWED: Final = 6
@@ -95,7 +97,7 @@ class Day(msgspec.Struct):
         }
         return self.owed
 
-    def reported(self, step: int, parts: Mapping[str, Traffic]) -> None:
+    def reported(self, step: int, parts: Mapping[NodeId, Traffic]) -> None:
         """`parts`: by the ids of the nodes that have reported a step of `due`."""
         self.others[step] = together([self.others.get(step, Traffic()), *parts.values()])
         self.owed[step] = [node for node in self.owed[step] if node not in parts]

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -17,11 +18,12 @@ import msgspec
 from idunno.base.disk import Disk
 from idunno.base.errors import IdunnoError, Incompatible, NotFound, NotReady
 from idunno.base.ids import Index, NodeId
-from idunno.coordinator.api import Member
+from idunno.coordinator.api import Member, active
 from idunno.coordinator.state_machine.schema.effects import Effect, TaskCompleted
 from idunno.features.dashboard.core.traffic import Day, Traffic, together
 from idunno.gateway.inference.core.stats import Counts
 from idunno.wire.calls import Call, Method, Peers, Registrar, Role
+from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
 
@@ -107,10 +109,10 @@ class History:
     async def _collect(self) -> None:
         others = [one for one in self._members() if one.id != self._me]
         for step, owing in self.day.due([one.id for one in others], self._now_s()).items():
-            asked = [one.id for one in others if one.state == "active" and one.id in owing]
+            asked = [node for node in active(others) if node in owing]
             if asked or step not in self.day.others:
-                parts = zip(asked, await asyncio.gather(*(self._call(node, step) for node in asked)), strict=True)
-                self.day.reported(step, {node: part for node, part in parts if part is not None})
+                parts, _ = await ask_all(asked, partial(self._ask, Step(step)))  # silent nodes still owe it
+                self.day.reported(step, parts)
                 self._is_dirty = True
 
     async def save(self) -> None:
@@ -130,14 +132,11 @@ class History:
             log.warning("history cannot be read, and is reset", extra={"error": str(error)})
         self._is_read = True
 
-    async def _call(self, node: NodeId, step: int) -> Traffic | None:
-        """None: retry later."""
+    async def _ask(self, step: Step, node: NodeId) -> Traffic:
         try:
-            return await self._peers.to(node).call(STEP, Step(step), timeout_s=TIMEOUT_S)
+            return await self._peers.to(node).call(STEP, step, timeout_s=TIMEOUT_S)
         except Incompatible:  # an earlier release keeps no history
             return Traffic()
-        except IdunnoError:
-            return None
 
     async def _step(self, call: Call[Step]) -> Traffic:
         if not self._is_read:

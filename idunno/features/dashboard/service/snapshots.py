@@ -17,7 +17,7 @@ import msgspec
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
-from idunno.coordinator.api import STATUS, Member, Status, StatusResponse
+from idunno.coordinator.api import STATUS, Member, Status, StatusResponse, active
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.dashboard.api import WATCH, Viewer, Watch
 from idunno.features.dashboard.core.snapshot import (
@@ -42,6 +42,7 @@ from idunno.node.gateway.user_calls import ANONYMOUS_READER
 from idunno.node.services.status import StatusService
 from idunno.sdfs.core.api import REPAIR, Repair
 from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Call, Empty, Peers, Registrar, Role
+from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
 
@@ -130,7 +131,7 @@ class Snapshots:
         status, members, vitals = await asyncio.gather(
             self._peers.to(self._me).call(STATUS, Status(), timeout_s=STATUS_S, actor=READER),
             self._with_http(members),
-            self._vitals([member for member in members if member.state == "active"]),
+            self._vitals(members),
         )
         missing = await self._missing(status)
         now_s, rows, rates = self._now_s(), self._rows, self._statuses.job_rates()
@@ -178,35 +179,31 @@ class Snapshots:
             self._shortfall = loop_s + SHORTFALL_S, found
         return self._shortfall[1]
 
-    async def _vitals(self, active: list[Member]) -> dict[str, Vitals]:
+    async def _vitals(self, members: list[Member]) -> dict[str, Vitals]:
         """Also collects their tasks and requests."""
-        loop_s = asyncio.get_running_loop().time()
-        responses = await asyncio.gather(*(self._call(member, len(active), loop_s) for member in active))
-        new = {
-            member.name: reported for member, reported in zip(active, responses, strict=True) if reported is not None
-        }
-        self._reports = {one.name: self._reports[one.name] for one in active if one.name in self._reports}
+        loop_s, names = asyncio.get_running_loop().time(), {node: one.name for node, one in active(members).items()}
+        responses, silent = await ask_all(names, lambda node: self._call(node, names[node], len(names), loop_s))
+        for node, error in silent.items():  # it is busy, or has just ended
+            log.debug("no vitals from a node", extra={"member": names[node], "error": str(error)})
+        new = {names[node]: reported for node, reported in responses.items()}
+        self._reports = {name: self._reports[name] for name in names.values() if name in self._reports}
         self._reports.update((name, (loop_s, reported)) for name, reported in new.items())
         self._tasks = followed(self._tasks, (bar for reported in new.values() for bar in reported.tasks), self._now_s())
         if requests := {request.request: request for reported in new.values() for request in reported.requests}:
             requests.update((request.request, request) for request in self._requests)
             self._requests = sorted(requests.values(), key=lambda request: -request.at)[:REQUESTS_KEPT]
         return {
-            one.name: kept[1] for one in active if (kept := self._reports.get(one.name)) and kept[0] > loop_s - LATE_S
+            name: kept[1] for name in names.values() if (kept := self._reports.get(name)) and kept[0] > loop_s - LATE_S
         }
 
-    async def _call(self, member: Member, nodes: int, loop_s: float) -> Vitals | None:
+    async def _call(self, node: NodeId, name: str, nodes: int, loop_s: float) -> Vitals:
         requests = max(2, 2 * REQUESTS_SHOWN // nodes)
         asked = AskVitals(SHOWN_S, 0, requests)
-        if (kept := self._reports.get(member.name)) is not None:
+        if (kept := self._reports.get(name)) is not None:
             asked = AskVitals(
                 loop_s - kept[0] + TIMEOUT_S, kept[1].newest if kept[0] > loop_s - LATE_S else 0, requests
             )
-        try:
-            return await self._peers.to(member.id).call(VITALS, asked, timeout_s=TIMEOUT_S)
-        except IdunnoError as error:  # it is busy, has just ended, or is of an earlier release
-            log.debug("no vitals from a node", extra={"member": member.name, "error": str(error)})
-            return None
+        return await self._peers.to(node).call(VITALS, asked, timeout_s=TIMEOUT_S)
 
     def _day(self, others: Mapping[str, Vitals], now_s: float) -> Charts:
         if self._charts is None or abs(now_s - self._charts[0]) >= CHARTS_S:

@@ -36,8 +36,8 @@ from idunno.features.streams.service.owners import owners_of
 from idunno.features.streams.service.processes import Processes
 from idunno.features.streams.service.records import FOLDER, Records, Settings, Stream
 from idunno.features.streams.service.reports import REPORT, WAIT_STOPPED, Report
-from idunno.features.training.service.records import Files
 from idunno.wire.calls import Call, Empty, Peers, Registrar, left_s
+from idunno.worker.storage.stored_files import Files
 
 log = logging.getLogger("idunno.node")
 
@@ -142,7 +142,7 @@ class StreamService:
         asked = [holder for _, holder in held if holder is not None]
         if any(holder is None and not one.is_paused for one, holder in held):
             asked += working
-        heard = await reports.ask(self._peers, dict.fromkeys(node.node for node in asked))
+        heard = await reports.ask(self._peers, [node.node for node in asked])
         return [reports.info_of(one, holder, working, heard) for one, holder in held]
 
     def _owners(self, model: str) -> list[str]:

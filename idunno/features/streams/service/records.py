@@ -7,28 +7,24 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import Corrupt, NotFound
+from idunno.base.errors import NotFound
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import SYSTEM
 from idunno.features.streams.api import StreamSpec
-from idunno.features.training.service.records import Files
-from idunno.worker.storage import stored_files
+from idunno.worker.storage.stored_files import Files
+from idunno.worker.storage.versioned_records import Versioned, VersionedRecords
 
 FOLDER: Final = f"{SYSTEM}streams/"
 CLAIMS_KEPT: Final = 32
 
 
-class _Record(msgspec.Struct, frozen=True, kw_only=True):
-    version: int = 0  # of the file that this was read from
-
-
-class Settings(_Record, frozen=True, kw_only=True):
+class Settings(Versioned, frozen=True, kw_only=True):
     spec: StreamSpec
     cluster: str  # the id of the one in which it may run
     owners: list[str]  # see owners.py
@@ -36,15 +32,12 @@ class Settings(_Record, frozen=True, kw_only=True):
     paused: bool = False
 
 
-class Claim(_Record, frozen=True, kw_only=True):
+class Claim(Versioned, frozen=True, kw_only=True):
     node: NodeId | None = None
     boot: int = 0
     attempt: int = 0  # the log index at the time of the claim; 0: it was never claimed
     takeovers: int = 0
     failures: int = 0  # how many nodes in a row could not run it
-
-
-R = TypeVar("R", bound=_Record)
 
 
 class Stream(msgspec.Struct, frozen=True):
@@ -67,43 +60,41 @@ class Records:
 
     def __init__(self, files: Files, machine: ClusterStateMachine) -> None:
         self._files, self._machine = files, machine
-        self._cached: dict[str, _Record] = {}
+        self._records = VersionedRecords(files, machine)
         self.last: list[Stream] = []
         """The last result of `all`, for those who cannot wait for a quorum."""
 
     def names(self) -> list[str]:
-        files = self._machine.namespace.below(FOLDER)
-        return sorted(file.removeprefix(FOLDER).removesuffix(".json") for file in files if file.endswith(".json"))
+        return self._records.names(FOLDER)
 
     async def all(self) -> list[Stream]:
         """At least as new as this node's state machine."""
         found = [await self.find(name) for name in self.names()]
-        self._cached = {file: one for file, one in self._cached.items() if self._machine.namespace.find(file)}
         self.last = [one for one in found if one is not None]
         return self.last
 
     async def find(self, name: str) -> Stream | None:
-        settings = await self._read(_settings_file(name), Settings)
+        settings = await self._records.find(_settings_file(name), Settings)
         if settings is None:
             return None
         return Stream(settings, await self.claim(name), settings.cluster != self._machine.roster.cluster)
 
     async def claim(self, name: str) -> Claim:
-        return await self._read(_claim_file(name), Claim) or Claim()
+        return await self._records.find(_claim_file(name), Claim) or Claim()
 
     async def put_settings(self, settings: Settings) -> None:
         """Raises Conflict if its version is not the newest."""
-        await self._write(_settings_file(settings.spec.name), settings)
+        await self._records.write(_settings_file(settings.spec.name), settings)
 
     async def put_claim(self, name: str, claim: Claim) -> None:
         """Raises Conflict if its version is not the newest."""
         file = _claim_file(name)
         is_full = len(self._machine.namespace.history(file)) >= CLAIMS_KEPT
-        await self._write(file, claim)
+        await self._records.write(file, claim)
         # No process runs under the new claim yet, so another node may safely get in between.
         if is_full:
             await self.remove_claim(name)
-            await self._write(file, replace(claim, version=0))
+            await self._records.write(file, replace(claim, version=0))
 
     async def remove_settings(self, name: str) -> None:
         await self._files.delete(_settings_file(name))
@@ -111,24 +102,6 @@ class Records:
     async def remove_claim(self, name: str) -> None:
         with suppress(NotFound):  # no node has claimed it
             await self._files.delete(_claim_file(name))
-
-    async def _read(self, file: str, kind: type[R]) -> R | None:
-        current, cached = self._machine.namespace.find(file), self._cached.get(file)
-        if current is None:
-            return None
-        if isinstance(cached, kind) and cached.version == current.version:
-            return cached
-        try:
-            content, version = await stored_files.read(self._files, file)
-            self._cached[file] = record = replace(msgspec.json.decode(content, type=kind), version=version)
-        except NotFound:  # it was removed a moment ago
-            return None
-        except msgspec.DecodeError as error:
-            raise Corrupt(f"{file} cannot be read: {error}") from error
-        return record
-
-    async def _write(self, file: str, record: _Record) -> None:
-        await stored_files.write(self._files, file, msgspec.json.encode(record), if_version=record.version)
 
 
 def _settings_file(name: str) -> str:

@@ -1,14 +1,12 @@
 # What nodes tell each other about their streams, and a stream's state as users see it.
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.connectors.registry import CONNECTORS
 from idunno.coordinator.state_machine.schema.records import NodeRecord
@@ -16,6 +14,7 @@ from idunno.features.streams.api import ByName, Progress, StreamInfo, StreamSpec
 from idunno.features.streams.core.specs import connectors_of
 from idunno.features.streams.service.records import Stream
 from idunno.wire.calls import Empty, Method, Peers, Role
+from idunno.wire.fan_out import ask_all
 
 log = logging.getLogger("idunno.node")
 
@@ -34,15 +33,9 @@ WAIT_STOPPED: Final = Method("stream.wait_stopped", ByName, Empty, Role.NODE, pr
 
 async def ask(peers: Peers, nodes: Iterable[NodeId]) -> dict[NodeId, Report]:
     """Without the nodes that do not respond, or run a release without streams."""
-    reports = {}
-
-    async def one(node: NodeId) -> None:
-        try:
-            reports[node] = await peers.to(node).call(REPORT, Empty(), timeout_s=ASK_S)
-        except IdunnoError as error:
-            log.debug("no report of streams", extra={"node_id": node, "error": str(error)})
-
-    await asyncio.gather(*map(one, nodes))
+    reports, silent = await ask_all(nodes, lambda node: peers.to(node).call(REPORT, Empty(), timeout_s=ASK_S))
+    for node, error in silent.items():
+        log.debug("no report of streams", extra={"node_id": node, "error": str(error)})
     return reports
 
 

@@ -24,10 +24,10 @@ from idunno.features.tracing.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, 
 from idunno.features.tracing.core.propagation import checked, is_sampled, long_id, parse_traceparent
 from idunno.features.tracing.core.spans import context_of, span_id, with_stages
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
-from idunno.grep.query import is_alive
 from idunno.membership.core.messages import MemberView
 from idunno.scheduler.handlers.jobs import visible
 from idunno.wire.calls import A, Actor, Call, Empty, Method, Peers, Q, Registrar, Role, left_s
+from idunno.wire.fan_out import ask_all
 from idunno.worker.core.task_times import TaskTimes
 
 TIMEOUT_S: Final = 3.0
@@ -267,14 +267,11 @@ class TraceService:
             )
 
     async def _ask_all(self, method: Method[Q, A], request: Q, silent: dict[str, str]) -> Sequence[A]:
-        async def ask(member: MemberView) -> A | None:
-            try:
-                if is_alive(member) and member.name not in silent:
-                    return await self._peers.to(member.node).call(method, request, timeout_s=TIMEOUT_S)
-                silent.setdefault(member.name, member.state)
-            except IdunnoError as error:
-                silent[member.name] = str(error)[:200]
-            return None
-
-        responses = await asyncio.gather(*(ask(member) for member in self._members() if member.state != "left"))
-        return [response for response in responses if response is not None]
+        members = [member for member in self._members() if member.state != "left" and member.name not in silent]
+        silent |= {member.name: member.state for member in members if not member.is_alive}
+        names = {member.node: member.name for member in members if member.is_alive}
+        responses, errors = await ask_all(
+            names, lambda node: self._peers.to(node).call(method, request, timeout_s=TIMEOUT_S)
+        )
+        silent |= {names[node]: str(error)[:200] for node, error in errors.items()}
+        return list(responses.values())

@@ -6,18 +6,19 @@
 from __future__ import annotations
 
 import logging
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Corrupt, IdunnoError, NotFound
+from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.training.api import CONVERSION, ENDED, Printed
 from idunno.scheduler.api.calls import FileVersion
-from idunno.sdfs.core.api import DeleteResponse
 from idunno.sdfs.core.training_names import given_folder, printed_name, record_name, records_folder
 from idunno.worker.storage import stored_files
+from idunno.worker.storage.stored_files import Files
+from idunno.worker.storage.versioned_records import Versioned, VersionedRecords
 
 log = logging.getLogger("idunno.worker")
 
@@ -26,11 +27,7 @@ ENDED_MAX: Final = 200
 """This many finished trainings are kept."""
 
 
-class Files(stored_files.Files, Protocol):
-    async def delete(self, name: str, *, timeout_s: float | None = None) -> DeleteResponse: ...
-
-
-class Training(msgspec.Struct, frozen=True, kw_only=True):
+class Training(Versioned, frozen=True, kw_only=True):
     training: str
     model: str
     owner: str
@@ -44,12 +41,11 @@ class Training(msgspec.Struct, frozen=True, kw_only=True):
     boot: int = 0
     attempt: int = 0
     kind: str = ""
-    made: list[FileVersion] = []  # the files of the model, once they are stored
+    made: list[FileVersion] = msgspec.field(default_factory=list)  # the files of the model, once they are stored
     model_version: int = 0
     finished_ms: int = 0
     reason: str = ""
     digest: str = ""  # of all that determines the result of a conversion
-    version: int = 0  # of the file that this was read from
 
     @property
     def has_ended(self) -> bool:
@@ -65,42 +61,26 @@ class Records:
 
     def __init__(self, files: Files, machine: ClusterStateMachine) -> None:
         self._files, self._machine = files, machine
-        self._known: dict[str, dict[str, Training]] = {}
+        self._records = VersionedRecords(files, machine)
 
     async def read(self, training: str) -> Training:
         try:
-            content, version = await stored_files.read(self._files, record_name(training))
-            return msgspec.structs.replace(msgspec.json.decode(content, type=Training), version=version)
+            return await self._records.read(record_name(training), Training)
         except NotFound:
             raise NotFound(f"there is no training {training}: see `idunno trainings`") from None
-        except msgspec.DecodeError as error:
-            raise Corrupt(f"the record of training {training} cannot be read: {error}") from error
 
     async def all(self, prefix: str) -> list[Training]:
         """The trainings or the conversions, by the prefix of an id, that this node's state machine
         knows, the oldest first."""
-        folder = records_folder(prefix)
-        known: dict[str, Training] = {}
-        for name in self._machine.namespace.below(folder):
-            current = self._machine.namespace.find(name)
-            if current is None or not name.endswith(".json"):
-                continue
-            found = self._known.get(folder, {}).get(name)
-            try:
-                if found is None or found.version < current.version:
-                    found = await self.read(name.removeprefix(folder).removesuffix(".json"))
-            except NotFound:  # it was forgotten a moment ago
-                continue
-            known[name] = found
-        self._known[folder] = known
-        return sorted(known.values(), key=lambda one: (one.submitted_ms, one.training))
+        found = [
+            await self._records.find(record_name(name), Training)
+            for name in self._records.names(records_folder(prefix))
+        ]
+        return sorted(filter(None, found), key=lambda one: (one.submitted_ms, one.training))
 
     async def change(self, old: Training, **changes: object) -> Training:
         """Raises Conflict if `old` is not the newest."""
-        new = msgspec.structs.replace(old, **changes)
-        content = msgspec.json.encode(new)
-        version = await stored_files.write(self._files, record_name(old.training), content, if_version=old.version)
-        return msgspec.structs.replace(new, version=version)
+        return await self._records.write(record_name(old.training), msgspec.structs.replace(old, **changes))
 
     async def end(
         self, old: Training, state: str, now_ms: int, *, reason: str = "", model_version: int = 0
