@@ -32,7 +32,7 @@ from typing import Any
 
 from idunno.node.admin.up_and_down import down, existing_nodes, up
 from idunno.node.directory.identity import running_pid
-from idunno.node.system.loop_delay import percentile_ms
+from tests.support.loops import percentile_ms
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 LOST_BYTES = 40_000_000

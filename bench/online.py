@@ -31,7 +31,7 @@ import numpy as np
 from online_load import DIGITS, PATH, ROOT, HttpCluster, Target, in_turn, median
 from online_net import SHAPE, save_net
 
-from idunno.node.system.loop_delay import percentile_ms
+from tests.support.loops import percentile_ms
 
 JOB_ROWS = 1_000_000
 

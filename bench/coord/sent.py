@@ -29,7 +29,8 @@ from idunno.coordinator.state_machine.schema.records import Block
 from idunno.node.admin.new_cluster import write_log
 from idunno.node.admin.survivors import newest, read_survivor
 from idunno.node.system.disk import RealDisk, ThreadOffload
-from idunno.node.system.loop_delay import BOUNDS_MS, percentile_ms
+from idunno.node.system.loop_delay import BOUNDS_MS
+from tests.support.loops import percentile_ms
 
 FILE_BYTES: Final = 300_000
 QUIET_S: Final = 10.0

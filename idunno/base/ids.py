@@ -11,7 +11,6 @@ NodeId = NewType("NodeId", str)  # 16 hex digits, minted once per data directory
 BlockId = NewType("BlockId", str)  # 64 hex digits: the BLAKE3 of the block's content
 Term = NewType("Term", int)  # Raft's term; orders to nodes carry it
 Index = NewType("Index", int)  # position in the replicated log, from 1
-RequestId = NewType("RequestId", str)  # made by the client once per intention; equal on every retry
 
 NAME_BYTES_MAX: Final = 512
 """The length of a file's name, in UTF-8. It is enough for paths, and a listing of 1,000 names stays

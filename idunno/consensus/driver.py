@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from idunno.base.disk import Disk
-from idunno.base.errors import Conflict, DeadlineExceeded, NotLeader, Unconfirmed
+from idunno.base.errors import Conflict, NotLeader, Unconfirmed
 from idunno.base.ids import Index, NodeId, Term
 from idunno.consensus.core.config import RaftConfig
 from idunno.consensus.core.events import (
@@ -25,7 +25,6 @@ from idunno.consensus.core.events import (
     Propose,
     Received,
     SetMembers,
-    Transfer,
 )
 from idunno.consensus.core.messages import RaftMessage
 from idunno.consensus.core.raft import Raft
@@ -179,11 +178,6 @@ class RaftDriver:
         """On a leader: how many entries each other node has yet to sync. Empty on other nodes."""
         return {node: self.last_index - seen.match for node, seen in self.followers().items()}
 
-    def answering(self) -> int:
-        """On a leader: how many voters, itself included, responded to one of its last three
-        heartbeats."""
-        return self._opened().core.answering(3)
-
     @property
     def voters(self) -> frozenset[NodeId]:
         """The voters that this node's log names, committed or not."""
@@ -324,23 +318,6 @@ class RaftDriver:
         if core.terms.term(index) != term:
             raise Unconfirmed(f"leadership was lost before entry {index} was committed")
         return term, index
-
-    async def hand_over(self, timeout_s: float) -> None:
-        """Give the leadership to the voter that is furthest along. Raises Conflict when there is
-        none, DeadlineExceeded."""
-        if not self.is_leader:
-            return
-        replica = self._opened()
-        if self.voters <= {self.me}:
-            raise Conflict(f"{self.me} is the only voter, so no other node can take over")
-        replica.step(Transfer())
-        try:
-            async with asyncio.timeout(timeout_s):
-                while self.is_leader:
-                    replica.role_changed.clear()
-                    await replica.role_changed.wait()
-        except TimeoutError:
-            raise DeadlineExceeded(f"no voter took over from {self.me} within {timeout_s:g} s") from None
 
     # -- what callers ask --------------------------------------------------------------------------
 

@@ -238,9 +238,6 @@ class Membership:
         1 s at most."""
         await self._announce(State.STOPPED)
 
-    async def announce_left(self) -> None:
-        await self._announce(State.LEFT)
-
     def subscribe(self, callback: Callable[[Changed], None]) -> None:
         """Call `callback` for every change of a member's state, in order. An exception in a
         callback is logged."""

@@ -7,7 +7,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
@@ -37,8 +36,6 @@ from idunno.scheduler.leader.leader import SchedulerLeader
 from idunno.scheduler.leader.long_polls import Waiters
 from idunno.scheduler.state.views import Work, job_waits_for
 from idunno.wire.calls import Registrar
-
-log = logging.getLogger("idunno.scheduler")
 
 JOBS_CHECKED: Final = 200
 """The most jobs that `status` examines: about 1 ms."""

@@ -68,13 +68,6 @@ def frame_head(kind: Kind, request: int, header_bytes: int, body_bytes: int) -> 
     return _HEAD.pack(MAGIC, VERSION, kind, request, header_bytes, body_bytes)
 
 
-def encode_frame(frame: Frame) -> bytes:
-    """A whole frame as bytes."""
-    return b"".join(
-        (frame_head(frame.kind, frame.request, len(frame.header), len(frame.body)), frame.header, frame.body)
-    )
-
-
 def frozen(body: Buffer) -> bytes | memoryview:
     """`body` as bytes that no code writes to. That is `body` itself if it is bytes or a read-only
     view, and otherwise a copy.

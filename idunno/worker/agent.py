@@ -44,7 +44,6 @@ from idunno.scheduler.core.common.messages import (
     Assignment,
     Demand,
     Demands,
-    Held,
     Lease,
     LoadedModel,
     Poll,
@@ -285,20 +284,10 @@ class Agent:
 
         self._demand.submit([with_limit(demand) for demand in demands])
 
-    @property
-    def running(self) -> list[Held]:
-        """The tasks that this worker holds, for the node's status."""
-        return [work.held for work in self._running.values()]
-
     def task_times(self, since_s: float = -math.inf) -> list[TaskTimes]:
         """The times of recent tasks that ended after `since_s`, oldest first, then running ones."""
         ended = list(takewhile(lambda times: times.ended_s > since_s, reversed(self._history)))
         return [*reversed(ended), *(work.times for work in self._running.values())]
-
-    @property
-    def models(self) -> list[tuple[str, int, str]]:
-        """(model, version, state) of each model that the scheduler assigned to this worker."""
-        return [(*key, host.state) for key, host in self._hosts.items()]
 
     # -- polling -----------------------------------------------------------------------------------
 

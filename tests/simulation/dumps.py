@@ -31,6 +31,7 @@ from tests.simulation.fakes.disk import DiskView
 from tests.simulation.fakes.signatures import CA_KEY
 from tests.simulation.machine import BOOT_FILE, CLUSTER, EPOCH_MS, SEGMENT_BYTES, certificate_of
 from tests.simulation.world import _TOKEN, World
+from tests.support.state_machine import machine_from
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +49,7 @@ class Loaded:
     def machine(self) -> ClusterStateMachine:
         """A new one each time. Raises AssertionError when the dump holds only a part of it."""
         assert self.manifest["complete"], "only the beginning of the machine is in this dump"
-        return ClusterStateMachine.restore(self.files[f"{self.manifest['node']}/{MACHINE_FILE}"])
+        return machine_from(self.files[f"{self.manifest['node']}/{MACHINE_FILE}"])
 
     @property
     def term(self) -> int:

@@ -7,11 +7,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import selectors
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
 import uvloop
+
+from idunno.node.system.loop_delay import BOUNDS_MS
 
 T = TypeVar("T")
 
@@ -68,3 +71,13 @@ def run(work: Coroutine[Any, Any, T], loop: str = "asyncio", timeout_s: float | 
         result = runner.run(guarded())
     assert not behind, behind
     return result
+
+
+def percentile_ms(counts: dict[str, int], share: float) -> float:
+    """The bound at the quantile `share`: infinite beyond the last, 0 without samples."""
+    wanted, seen = share * sum(counts.values()), 0
+    for bound in BOUNDS_MS:
+        seen += counts.get(str(bound), 0)
+        if seen >= wanted:
+            return float(bound) if wanted else 0.0
+    return math.inf

@@ -9,6 +9,7 @@ from blake3 import blake3
 
 from idunno.base.ids import BlockId, Index, NodeId
 from idunno.base.latency import Timing, timing_of
+from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import Applied, ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import (
@@ -136,3 +137,13 @@ def done(job: str, task: int, queries: int, errors: int = 0, content: bytes = b"
 
 def timing(queries: int) -> Timing:
     return timing_of([(1_500, queries)]) if queries else Timing()
+
+
+def snapshot_of(machine: ClusterStateMachine) -> bytes:
+    return b"".join(machine.capture())
+
+
+def machine_from(snapshot: bytes | memoryview) -> ClusterStateMachine:
+    reader = snapshots.Reader()
+    reader.feed(snapshot)
+    return ClusterStateMachine.restored(reader)

@@ -210,3 +210,12 @@ def rng() -> random.Random:
 def output_under_way(directory: Path) -> list[Path]:
     """The files into which the processes of a node's directory are writing the outputs of tasks."""
     return list(directory.glob("sandboxes/*/own/*.jsonl"))
+
+
+def held_tasks(agent):
+    return [work.held for work in agent._running.values()]
+
+
+def assigned_models(agent):
+    """(model, version, state) of each model that the scheduler has assigned to this worker."""
+    return [(*key, host.state) for key, host in agent._hosts.items()]

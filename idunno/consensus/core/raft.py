@@ -129,10 +129,6 @@ class Raft:
         return self.named.now
 
     @property
-    def learners(self) -> frozenset[NodeId]:
-        return self.members - self.voters
-
-    @property
     def is_leader(self) -> bool:
         return self.role is RaftRole.LEADER
 

@@ -145,16 +145,6 @@ class ClusterStateMachine(MachineState):
         rows = [part.capture() for part in parts]
         return snapshots.encode(head, chain.from_iterable(rows), seen)
 
-    def snapshot(self) -> bytes:
-        return b"".join(self.capture())
-
-    @classmethod
-    def restore(cls, data: bytes | memoryview) -> ClusterStateMachine:
-        """Restore a snapshot. Raises Corrupt, Incompatible, DecodeError."""
-        reader = snapshots.Reader()
-        reader.feed(data)
-        return cls.restored(reader)
-
     @classmethod
     def restored(cls, reader: snapshots.Reader, supports: int = STATE_MACHINE_VERSION) -> ClusterStateMachine:
         """Restore a snapshot that was read to its end. Raises Corrupt, DecodeError,

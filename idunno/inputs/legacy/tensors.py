@@ -36,11 +36,6 @@ class Input:
     dtype: np.dtype[Any]
     shape: tuple[int | None, ...]
 
-    @property
-    def row_bytes(self) -> int:
-        """The bytes of one row. A dynamic axis counts as 224, the side of a common image."""
-        return max(1, self.dtype.itemsize) * math.prod(224 if n is None else max(1, n) for n in self.shape)
-
     def __str__(self) -> str:
         axes = ", ".join("?" if n is None else str(n) for n in self.shape)
         return f"{self.name} {self.dtype}[N{', ' if axes else ''}{axes}]"

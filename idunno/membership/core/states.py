@@ -107,16 +107,3 @@ def runs_ahead(claimed: Version, known: Version) -> bool:
     # A boot begins with incarnation 0, and a rumour of the next boot must not bring an incarnation
     # to its end either.
     return far_above(claimed, known) or (claimed[0] > known[0] and claimed[1] > STEP_MAX)
-
-
-def diagram() -> str:
-    """TRANSITIONS as a Mermaid state diagram, for `idunno docs membership`. Steps from many states
-    are drawn from `any`."""
-    lines = ["stateDiagram-v2", "    direction LR", "    [*] --> unknown: named by the roster or by a member"]
-    for step in TRANSITIONS:
-        if len(step.olds) > 3:
-            lines.append(f"    any --> {step.new.value}: {step.when}")
-        else:
-            lines += [f"    {old.value} --> {step.new.value}: {step.when}" for old in step.olds]
-    lines.append("    note right of any: any other state, as the table in states.py says")
-    return "\n".join(lines)

@@ -7,7 +7,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from bisect import bisect_left
 from collections.abc import Callable
 from typing import Final
@@ -41,16 +40,6 @@ class LoopDelay:
         than the bound before. "inf" is beyond all bounds."""
         names = [*map(str, BOUNDS_MS), "inf"]
         return {name: count for name, count in zip(names, self._counts, strict=True) if count}
-
-
-def percentile_ms(counts: dict[str, int], share: float) -> float:
-    """The bound at the quantile `share`: infinite beyond the last, 0 without samples."""
-    wanted, seen = share * sum(counts.values()), 0
-    for bound in BOUNDS_MS:
-        seen += counts.get(str(bound), 0)
-        if seen >= wanted:
-            return float(bound) if wanted else 0.0
-    return math.inf
 
 
 async def watch(loop_delay: LoopDelay, pause_s: Callable[[], float]) -> None:

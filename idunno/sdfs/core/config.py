@@ -10,7 +10,6 @@ from idunno.base.errors import InvalidArgument
 FILE_BLOCKS_MAX: Final = 4_096
 """Blocks of one version, 32 GiB: its list, with the holders of each block, still fits one message
 header (1 MiB)."""
-FILE_SYSTEM_PREFIX: Final = ".idunno/"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

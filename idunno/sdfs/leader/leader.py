@@ -193,19 +193,10 @@ class Leading:
         finally:
             work.cancel()
 
-    def undrain(self, node: NodeId) -> None:
-        """The node stays after all."""
-        if self._repairing is not None:
-            self._repairing.undrain(node)
-
     def _leading_repair(self) -> Repairing:
         self._leading()
         assert self._repairing is not None, "who leads repairs"
         return self._repairing
-
-    def holders(self, block: BlockId) -> list[NodeId]:
-        """Nodes that are known to hold the block; [] where this node does not lead."""
-        return self._locator.holders(block) if self._locator is not None else []
 
     def _leading(self) -> Locator:
         if self._locator is None:

@@ -11,7 +11,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable
 from typing import Final, TypeVar
 
@@ -35,8 +34,6 @@ from idunno.sdfs.core.config import SdfsConfig
 from idunno.sdfs.core.messages import COPY, DROP, HAVE_BLOCK, Copy, CopyResponse, Drop, HaveBlock, HaveBlockResponse
 from idunno.sdfs.store.blocks import BlockStore, BlockWriter
 from idunno.wire.calls import Call, Empty, Lane, Peers, Registrar
-
-log = logging.getLogger("idunno.sdfs")
 
 T = TypeVar("T")
 

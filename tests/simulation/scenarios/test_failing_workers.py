@@ -13,6 +13,7 @@ from idunno.scheduler.core.dispatch.health import Exclusion
 from tests.simulation.scenario import Cluster, make
 from tests.simulation.world import World
 from tests.support.seeds import cases
+from tests.support.worker import assigned_models
 
 PAUSE_MAX_MS = 40_000
 """Shorter than the product's, because the world has to wait for so long."""
@@ -71,7 +72,10 @@ def test_a_worker_unloads_a_model_rather_than_load_one_into_the_memory_that_its_
         assert await client.inside(lambda: client.deploy("first"))
         assert await client.inside(lambda: client.deploy("second"))
         await asyncio.sleep(5)
-        assert {model: state for model, _, state in node.agent.models} == {"first": "asleep", "second": "ready"}
+        assert {model: state for model, _, state in assigned_models(node.agent)} == {
+            "first": "asleep",
+            "second": "ready",
+        }
         await cluster.end()
 
     cluster.world.run(story)

@@ -146,7 +146,7 @@ async def test_a_leader_that_hears_no_majority_appends_nothing_and_says_no_quoru
         leader = await cluster.elected()
         await leader.propose(b"x", WAIT_S)
         cluster.cut.update(n for n in cluster.voters if n != leader.me)
-        await until(lambda: leader.answering() == 1)
+        await until(lambda: leader._opened().core.answering(3) == 1)
         before = leader.last_index
         error = await outcome(leader.propose(b"y", WAIT_S))
         assert isinstance(error, NoQuorum)

@@ -9,7 +9,6 @@ import sys
 from blake3 import blake3
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.names import output_name
@@ -26,7 +25,9 @@ from tests.support.state_machine import (
     block,
     done,
     key,
+    machine_from,
     node,
+    snapshot_of,
     timing,
     token,
     user,
@@ -169,8 +170,8 @@ def main(seed: int, length: int) -> None:
     world = history(seed, length)
     counted = world.machine.recount()
     assert counted == world.machine.references
-    snapshot = world.machine.snapshot()
-    assert ClusterStateMachine.restore(snapshot).snapshot() == snapshot
+    snapshot = snapshot_of(world.machine)
+    assert snapshot_of(machine_from(snapshot)) == snapshot
     log = blake3(b"".join(world.log)).hexdigest()
     sys.stdout.write(f"{log} {world.machine.digest().hex()} {blake3(snapshot).hexdigest()}\n")
 

@@ -12,7 +12,7 @@ from idunno.coordinator import backup_file as b
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.sdfs.core.block_id import block_id
-from tests.support.state_machine import ADMIN, SYSTEM, World, token, user
+from tests.support.state_machine import ADMIN, SYSTEM, World, machine_from, token, user
 
 PASSPHRASE = "correct horse battery"
 
@@ -58,7 +58,7 @@ def read(data: bytes) -> list[tuple[bytes, bytes]]:
 def test_what_was_written_is_read() -> None:
     machine = a_world().machine
     found = read(written(machine))
-    back = ClusterStateMachine.restore(b"".join(payload for kind, payload in found if kind == b.MACHINE))
+    back = machine_from(b"".join(payload for kind, payload in found if kind == b.MACHINE))
     assert back.digest() == b.without_secrets(machine).digest()
     assert [name for name, _ in back.namespace.each()] == [name for name, _ in machine.namespace.each()]
     (smalls,) = (payload for kind, payload in found if kind == b.SMALL)

@@ -7,12 +7,11 @@ from msgspec.structs import replace
 from idunno.coordinator import owners
 from idunno.coordinator.api import Owned
 from idunno.coordinator.backup_file import without_secrets
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.wire.calls import Actor, Role
-from tests.support.state_machine import ADMIN, BOB, SYSTEM, World, key, user
+from tests.support.state_machine import ADMIN, BOB, SYSTEM, World, key, machine_from, snapshot_of, user
 
 
 def team():
@@ -38,7 +37,7 @@ async def test_all_that_a_name_owns_is_counted(monkeypatch):
 
 
 def test_a_backup_without_keys_tells_whom_to_reserve_and_what_to_create_again():
-    machine = ClusterStateMachine.restore(without_secrets(team()).snapshot())
+    machine = machine_from(snapshot_of(without_secrets(team())))
     reserved = [(one.name, one.role) for one in owners.reserved_owners(machine)]
     assert reserved == [("alice", "user"), ("bob", "user"), ("carol", "user"), ("shop", "admin")]
     assert [one.name for one in owners.revoked_users(machine)] == ["left"]

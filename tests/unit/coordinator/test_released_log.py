@@ -12,6 +12,7 @@ from idunno.base.ids import Index
 from idunno.consensus.core.voters import names_voters
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
+from tests.support.state_machine import machine_from, snapshot_of
 
 LOG = Path(__file__).parent / "data" / "version-4.log.xz"
 """Entries as commit c815427 wrote them: a random history, and every command once from each role."""
@@ -48,7 +49,7 @@ def test_a_log_makes_the_machine_that_its_own_release_made(path, digests, versio
         restored.apply(Index(index), payload)
         if index in digests:
             assert whole.digest().hex() == digests[index], f"behind entry {index}"
-            restored = ClusterStateMachine.restore(restored.snapshot())
+            restored = machine_from(snapshot_of(restored))
             assert restored.digest().hex() == digests[index], f"restored behind entry {index}"
     assert whole.index == max(digests)
     assert whole.roster.machine_version == version

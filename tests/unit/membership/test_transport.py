@@ -189,7 +189,7 @@ async def test_a_bad_subscriber_stops_neither_the_detector_nor_the_others() -> N
 
         nodes[0].subscribe(bad)
         nodes[0].subscribe(seen.append)
-        await nodes[1].announce_left()
+        await nodes[1]._announce(State.LEFT)
         await until(lambda: bool(seen))
         assert seen[0].new is State.LEFT
 
@@ -279,7 +279,7 @@ async def test_who_answers_only_over_tcp_lives_and_hears_all_by_exchanges() -> N
     await until(lambda: asked.count(third.me.node) >= 8)
     assert "failed" not in states(first).values()
     assert any("only over TCP" in view.problem for view in first.view())
-    await second.announce_left()
+    await second._announce(State.LEFT)
     await second.stop()
     await until(lambda: states(third)["n2"] == "left")
     for node in (first, third):

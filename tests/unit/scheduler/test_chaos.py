@@ -12,6 +12,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.scheduler.api.calls import DEPLOY, DeployModel, FileVersion
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.messages import ATTEMPT_FAILED, WORKER_REPORT, AttemptFailed, Lease, WorkerReport
+from tests.support.queues import is_ready
 from tests.support.seeds import seeds
 from tests.support.state_machine import block
 from tests.unit.scheduler.cluster import ANN, World, node_id
@@ -90,7 +91,7 @@ class Chaos:
         owners = {key: lease.node for key, lease in leading.dispatch.leases.items() if not lease.ended}
         for node, worker in leading.dispatch.workers.items():
             assert all(owners[key] == node for key in worker.leases)
-        return [f"{key}" for key in owners if leading.dispatch.queues.is_ready(*key)]
+        return [f"{key}" for key in owners if is_ready(leading.dispatch.queues, *key)]
 
 
 @pytest.mark.parametrize("seed", seeds(40))

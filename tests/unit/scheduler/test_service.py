@@ -14,7 +14,6 @@ from idunno.base.errors import (
     PermissionDenied,
 )
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import TaskRecord
 from idunno.coordinator.state_machine.state import ledger
@@ -52,7 +51,7 @@ from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.handlers import jobs as job_calls
 from idunno.scheduler.state import views
 from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Empty, Role, pack
-from tests.support.state_machine import done
+from tests.support.state_machine import done, machine_from, snapshot_of
 from tests.unit.scheduler.cluster import ANN, BOB, ROOT, World, node_id, until
 from tests.unit.scheduler.users import deploy, deployed, info, planned, put, ready, submitted
 
@@ -509,7 +508,7 @@ async def test_a_snapshot_that_is_taken_in_tells_which_models_have_work_now() ->
         for model in ("digits", "letters"):
             await deployed(world, model)
         await planned(world, 10)
-        there = ClusterStateMachine.restore(world.machine.snapshot())
+        there = machine_from(snapshot_of(world.machine))
         world.do(c.CancelJob("j1"), ANN)
         await submitted(world, "j2", model="letters")
         world.do(c.PlanJob("j2", 10, 10), world.node)

@@ -17,6 +17,7 @@ from idunno.base.errors import NotFound
 from idunno.base.ids import NodeId
 from idunno.wire import certificates
 from idunno.wire.calls import Actor, Call, Empty, Method, Peer, Reply, Role
+from idunno.wire.frames import Frame, frame_head
 from idunno.wire.rpc import Limits, Server
 from tests.support import loops
 
@@ -205,3 +206,10 @@ async def serving_tls(
         yield port, server, story
     finally:
         await server.close(0)
+
+
+def encode_frame(frame: Frame) -> bytes:
+    """A whole frame as bytes."""
+    return b"".join(
+        (frame_head(frame.kind, frame.request, len(frame.header), len(frame.body)), frame.header, frame.body)
+    )

@@ -25,7 +25,7 @@ from idunno.base.errors import (
 from idunno.base.ids import NodeId
 from idunno.wire.calls import BODY_BYTES_MAX, Actor, Empty, Method, Peer, Role
 from idunno.wire.codec import Greeting, RequestHead, encode
-from idunno.wire.frames import Frame, Kind, encode_frame
+from idunno.wire.frames import Frame, Kind
 from idunno.wire.rpc import Connection, LocalCaller, Server, connect_tcp, connect_unix
 from tests.unit.wire.callers import WAYS, calling
 from tests.unit.wire.support import (
@@ -38,6 +38,7 @@ from tests.unit.wire.support import (
     TOLD,
     WHO,
     Text,
+    encode_frame,
     run,
     serving_unix,
     until,

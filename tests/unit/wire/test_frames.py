@@ -10,8 +10,9 @@ from hypothesis import strategies as st
 
 from idunno.base.errors import DecodeError
 from idunno.wire.calls import BODY_BYTES_MAX, HEADER_BYTES_MAX
-from idunno.wire.frames import HEAD_BYTES, RECEIVE_BYTES, Frame, FrameDecoder, Kind, encode_frame, frozen
+from idunno.wire.frames import HEAD_BYTES, RECEIVE_BYTES, Frame, FrameDecoder, Kind, frozen
 from tests.support.seeds import examples
+from tests.unit.wire.support import encode_frame
 
 
 def feed(decoder: FrameDecoder, data: bytes) -> list[Frame]:

@@ -10,10 +10,10 @@ import pytest
 from idunno.base.errors import DecodeError
 from idunno.wire.calls import BODY_BYTES_ASSUMED, BODY_BYTES_MAX, Empty, Method, Role
 from idunno.wire.codec import Greeting, decode, encode
-from idunno.wire.frames import Frame, FrameDecoder, Kind, encode_frame
+from idunno.wire.frames import Frame, FrameDecoder, Kind
 from idunno.wire.rpc import connect_tcp, connect_unix
 from idunno.wire.streams import parts
-from tests.unit.wire.support import ECHO, LOOPS, Text, cluster, serving_tls
+from tests.unit.wire.support import ECHO, LOOPS, Text, cluster, encode_frame, serving_tls
 
 TAKE = Method("test.take", Empty, Empty, Role.ANYONE)
 

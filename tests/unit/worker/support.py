@@ -33,7 +33,7 @@ from idunno.scheduler.core.common.messages import (
 from idunno.wire.calls import Empty, Method
 from idunno.worker.agent import Agent, WorkerConfig
 from idunno.worker.hosting.process import ModelDied, Runner, RunnerFactory
-from tests.support.worker import MemoryFiles, rng, until
+from tests.support.worker import MemoryFiles, assigned_models, rng, until
 
 ME = NodeId("00000000000000aa")
 
@@ -273,7 +273,7 @@ async def world(
             (folder / "m").mkdir()
             (folder / "m" / "m.onnx").write_bytes(b"weights")
             scheduler.assign(files.model("m", folder / "m"))
-            await until(lambda: agent.models == [("m", 1, "ready")] and bool(scheduler.reports))
+            await until(lambda: assigned_models(agent) == [("m", 1, "ready")] and bool(scheduler.reports))
         yield World(folder, agent, scheduler, files)
         await agent.stop(5.0)
     finally:

@@ -26,7 +26,7 @@ from idunno.worker import agent
 from idunno.worker.hosting import host
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.hosting.process import ChildFactory
-from tests.support.worker import EXAMPLES, labels, until
+from tests.support.worker import EXAMPLES, assigned_models, held_tasks, labels, until
 from tests.unit.worker.support import ME, Processes, world
 
 
@@ -37,7 +37,7 @@ async def test_an_assigned_model_is_fetched_set_up_and_reported_and_one_not_assi
         await until(lambda: w.scheduler.polls[-1].ready == [("m", 1)])
         assert w.scheduler.polls[-1].free == 2  # the slot, and one ahead
         w.scheduler.assign()
-        await until(lambda: w.agent.models == [] and processes.closed == 1)
+        await until(lambda: assigned_models(w.agent) == [] and processes.closed == 1)
 
 
 async def test_a_model_that_cannot_be_set_up_is_reported_and_tried_again_when_it_stays_assigned(tmp_path: Path) -> None:
@@ -153,7 +153,7 @@ async def test_a_dead_process_is_replaced_with_back_off_and_tasks_wait_at_the_sc
         w.scheduler.lend(w.lease(0))
         await until(lambda: len(processes.running) == 1)
         processes.die(processes.runners[-1])
-        await until(lambda: w.agent.models == [("m", 1, "restarting")])
+        await until(lambda: assigned_models(w.agent) == [("m", 1, "restarting")])
         await until(lambda: w.scheduler.polls[-1].ready == [])
         await until(lambda: w.scheduler.polls[-1].ready == [("m", 1)])
         assert processes.loads == ["m", "m"]
@@ -183,7 +183,7 @@ async def test_a_small_output_rides_in_the_report_and_a_large_one_is_stored_unde
         w.scheduler.lend(w.lease(2))
         await until(lambda: len(w.scheduler.done) == 3)
         assert w.files.uploads[w.scheduler.done[2][0].put] == b"x" * 100_000
-        await until(lambda: w.agent.running == [] and list((tmp_path / "node" / "tmp").iterdir()) == [])
+        await until(lambda: held_tasks(w.agent) == [] and list((tmp_path / "node" / "tmp").iterdir()) == [])
 
 
 async def test_while_one_task_computes_the_next_ones_input_is_fetched_and_no_more(tmp_path: Path) -> None:
@@ -214,7 +214,7 @@ async def test_short_tasks_of_a_job_are_answered_together_and_reported_each_by_i
         await until(lambda: len(w.scheduler.done) == 1)
         processes.automatic = False
         w.scheduler.lend(*(w.lease(task) for task in range(1, 21)))
-        await until(lambda: len(processes.running) == 1 and len(w.agent.running) == 20)
+        await until(lambda: len(processes.running) == 1 and len(held_tasks(w.agent)) == 20)
         processes.automatic = True
         processes.finish(processes.runners[-1], 10)
         await until(lambda: len(w.scheduler.done) == 21)
@@ -244,7 +244,7 @@ async def test_a_process_that_dies_while_it_has_no_task_is_replaced(tmp_path: Pa
     processes = Processes()
     async with world(tmp_path, processes) as w:
         processes.die_idle()
-        await until(lambda: processes.spawned == 2 and w.agent.models == [("m", 1, "ready")])
+        await until(lambda: processes.spawned == 2 and assigned_models(w.agent) == [("m", 1, "ready")])
         w.scheduler.lend(w.lease(0))
         await until(lambda: len(w.scheduler.done) == 1)
     assert processes.closed == 2
@@ -296,7 +296,7 @@ async def test_the_answer_of_a_deposed_scheduler_is_ignored(tmp_path: Path) -> N
         w.scheduler.lend(w.lease(0))
         heard = len(w.scheduler.polls)
         await until(lambda: len(w.scheduler.polls) > heard and not w.scheduler.leases)
-        assert w.agent.running == []
+        assert held_tasks(w.agent) == []
         assert processes.running == []
 
 
@@ -308,7 +308,7 @@ async def test_what_the_scheduler_drops_is_stopped_and_the_model_is_there_again_
         await until(lambda: len(processes.running) == 1)
         w.scheduler.void(Held("job", 0, 0))
         await until(lambda: processes.running == [] and processes.closed == 1)
-        await until(lambda: w.agent.models == [("m", 1, "ready")])
+        await until(lambda: assigned_models(w.agent) == [("m", 1, "ready")])
         processes.automatic = True
         w.scheduler.lend(w.lease(1))
         await until(lambda: len(w.scheduler.done) == 1)
@@ -320,7 +320,7 @@ async def test_a_report_that_will_never_be_taken_ends_the_task(tmp_path: Path) -
     async with world(tmp_path) as w:
         w.scheduler.refusals = [NotFound("no job job")]
         w.scheduler.lend(w.lease(0))
-        await until(lambda: w.scheduler.refusals == [] and w.agent.running == [])
+        await until(lambda: w.scheduler.refusals == [] and held_tasks(w.agent) == [])
         assert (w.scheduler.done, w.scheduler.failed) == ([], [])
 
 
@@ -337,7 +337,7 @@ async def test_an_input_that_nobody_has_fails_the_attempt_with_its_name(tmp_path
 async def test_a_task_of_a_model_not_held_here_is_given_back_uncounted(tmp_path: Path) -> None:
     async with world(tmp_path) as w:
         w.agent._begin(w.lease(0, model="other"))
-        await until(lambda: w.agent.running == [])
+        await until(lambda: held_tasks(w.agent) == [])
         heard = len(w.scheduler.polls)  # one that went before may still name the task
         w.agent.leader_changed()
         await until(lambda: len(w.scheduler.polls) > heard)
@@ -349,7 +349,7 @@ async def test_stopping_lets_a_task_end_and_gives_the_rest_back(tmp_path: Path) 
     async with world(tmp_path, processes) as w:
         processes.automatic = False
         w.scheduler.lend(w.lease(0), w.lease(1))
-        await until(lambda: len(processes.running) == 1 and len(w.agent.running) == 2)
+        await until(lambda: len(processes.running) == 1 and len(held_tasks(w.agent)) == 2)
         stopping = asyncio.create_task(w.agent.stop(0.2))
         await asyncio.sleep(0)
         processes.finish(processes.runners[-1], 10)
@@ -368,7 +368,7 @@ async def test_one_warm_process_waits_and_is_replaced_when_it_is_taken(tmp_path:
         (tmp_path / "m").mkdir()
         (tmp_path / "m" / "m.onnx").write_bytes(b"weights")
         w.scheduler.assign(w.files.model("m", tmp_path / "m"))
-        await until(lambda: w.agent.models == [("m", 1, "ready")] and processes.spawned == 2)
+        await until(lambda: assigned_models(w.agent) == [("m", 1, "ready")] and processes.spawned == 2)
     assert processes.closed == 2
 
 
@@ -378,7 +378,7 @@ async def test_the_digits_are_served_by_a_real_process(tmp_path: Path) -> None:
         (tmp_path / "m").mkdir()
         (tmp_path / "m" / "digits.onnx").write_bytes((EXAMPLES / "digits.onnx").read_bytes())
         w.scheduler.assign(w.files.model("digits", tmp_path / "m"))
-        await until(lambda: w.agent.models == [("digits", 1, "ready")])
+        await until(lambda: assigned_models(w.agent) == [("digits", 1, "ready")])
         content = (EXAMPLES / "digits.zip").read_bytes()
         blocks: list[Block] = list(w.files.add(content))
 

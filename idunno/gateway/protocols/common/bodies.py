@@ -52,11 +52,6 @@ def content_of(
     return attach(service, endpoint, _body(request, form, endpoint.route.signature), offered)
 
 
-def body_of(request: Request, signature: Signature | None) -> Body:
-    """Raises InvalidArgument if there is none, and DecodeError for a damaged form."""
-    return _body(request, _form(request), signature)
-
-
 def _form(request: Request) -> list[Field]:
     """Empty if the body is not a form."""
     kind = request.headers.get(b"content-type", b"")

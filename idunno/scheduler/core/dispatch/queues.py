@@ -167,11 +167,6 @@ class Queues:
         known = self._jobs.get(job)
         return known.head if known is not None else None
 
-    def is_ready(self, job: str, task: int) -> bool:
-        """Whether the task is queued or withheld."""
-        known = self._jobs.get(job)
-        return known is not None and task not in known.taken and self._ready.attempts(job, task) >= 0
-
     def ready_of_job(self, job: str) -> int:
         """How many tasks and plannings are queued or withheld. A job that was not added yet counts
         too."""

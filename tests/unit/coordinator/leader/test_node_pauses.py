@@ -9,11 +9,10 @@ from idunno.base.errors import Conflict, ConnectionLost, InvalidArgument, NotFou
 from idunno.base.times import iso_time
 from idunno.coordinator import api
 from idunno.coordinator.leader.node_pauses import NodePauses
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, Pause, may_work
 from idunno.wire.calls import Actor, Role
-from tests.support.state_machine import ADMIN, HOUR_MS, N1, N2, N3, SYSTEM, World, node
+from tests.support.state_machine import ADMIN, HOUR_MS, N1, N2, N3, SYSTEM, World, machine_from, node, snapshot_of
 from tests.unit.coordinator.fakes import FakeCluster
 
 
@@ -55,7 +54,7 @@ def test_a_pause_outlives_the_process_and_snapshots_and_goes_with_the_node() -> 
     world.do(c.PauseNode(N2, True), ADMIN)
     world.do(c.SetPresence(N2, "stopped", 0, "was stopped"), SYSTEM)
     world.do(c.UpdateNode(N2, "h:1", 5, 1, "", ""), Actor(N2, Role.NODE))
-    world.machine = ClusterStateMachine.restore(world.machine.snapshot())
+    world.machine = machine_from(snapshot_of(world.machine))
     assert not works(world)
     newcomer = node(4)
     for _ in range(2):

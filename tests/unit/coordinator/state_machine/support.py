@@ -7,10 +7,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from idunno.base.errors import InvalidArgument
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.state.block_checks import small_block
-from tests.support.state_machine import N2, SYSTEM, World, done
+from tests.support.state_machine import N2, SYSTEM, World, done, machine_from, snapshot_of
 
 
 def fail(job: str, task: int, attempt: int, error: str = "it broke", *, fatal: bool = False) -> c.FailAttempt:
@@ -83,7 +82,7 @@ class Jobs(RuleBasedStateMachine):
 
     @rule()
     def restart_from_a_snapshot(self) -> None:
-        restored = ClusterStateMachine.restore(self.world.machine.snapshot())
+        restored = machine_from(snapshot_of(self.world.machine))
         assert restored.digest() == self.world.machine.digest()
         for job in restored.ledger.jobs():
             assert restored.ledger.counts(job.job) == self.world.machine.ledger.counts(job.job)

@@ -4,7 +4,6 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged
@@ -12,7 +11,7 @@ from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.coordinator.state_machine.state.registry import VERSIONS_KEPT
 from idunno.coordinator.state_machine.state.registry_state import FAILURES_ALLOWED, Rollout
 from idunno.node.services.status import unready_models
-from tests.support.state_machine import ADMIN, BOB, N1, SYSTEM, World, block
+from tests.support.state_machine import ADMIN, BOB, N1, SYSTEM, World, block, machine_from, snapshot_of
 
 
 def application(*variants, name="app", mode="split", **more):
@@ -37,7 +36,7 @@ def test_a_named_version_stays_until_nobody_names_it() -> None:
     assert effects == (ModelChanged("digits"), ApplicationChanged("app"))
     for _ in range(VERSIONS_KEPT + 2):
         world.deployed()
-    restored = ClusterStateMachine.restore(world.machine.snapshot())
+    restored = machine_from(snapshot_of(world.machine))
     assert restored.digest() == world.machine.digest()
     assert (kept(world)[0], restored.pinned_versions("digits")) == (1, [1])
     with pytest.raises(Conflict, match="application app names version 1 of model digits"):
@@ -104,7 +103,7 @@ def test_a_version_on_trial_serves_only_when_it_is_promoted() -> None:
     assert on_trial(world, 10) == 2
     assert (registry.get("digits").version, world.machine.pinned_versions("digits")) == (1, [2])
     world.do(c.Promote("digits", 50))
-    assert ClusterStateMachine.restore(world.machine.snapshot()).registry.rollout("digits") == Rollout(2, 50)
+    assert machine_from(snapshot_of(world.machine)).registry.rollout("digits") == Rollout(2, 50)
     world.do(c.Promote("digits", 100))
     assert (registry.get("digits").version, registry.get("digits").before, registry.rollout("digits")) == (2, 1, None)
     with pytest.raises(NotFound, match="digits has no canary"):
@@ -173,7 +172,7 @@ def test_rule_and_evidence_survive_a_new_share_and_a_snapshot():
     world = ruled()
     world.do(judgement(world), SYSTEM)
     world.do(c.Promote("digits", 50))
-    rollout = ClusterStateMachine.restore(world.machine.snapshot()).registry.rollout("digits")
+    rollout = machine_from(snapshot_of(world.machine)).registry.rollout("digits")
     assert (rollout.percent, rollout.rule, rollout.evidence) == (50, b"rule", b"evidence")
 
 
@@ -183,7 +182,7 @@ def test_a_decision_is_applied_and_kept(promote):
     with pytest.raises(PermissionDenied):
         world.do(judgement(world, report=b"why", promote=promote), ADMIN)
     world.do(judgement(world, report=b"why", promote=promote), SYSTEM)
-    registry = ClusterStateMachine.restore(world.machine.snapshot()).registry
+    registry = machine_from(snapshot_of(world.machine)).registry
     assert (registry.get("digits").version, kept(world)) == ((2, [1, 2]) if promote else (1, [1]))
     assert (registry.decision("digits").report, len(list(registry.rolled_back()))) == (b"why", not promote)
     world.deployed()

@@ -20,10 +20,10 @@ from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
-from tests.support.state_machine import World
+from tests.support.state_machine import World, machine_from, snapshot_of
 from tests.unit.coordinator.replay import history
 
-SNAPSHOT = history(5, 200).machine.snapshot()
+SNAPSHOT = snapshot_of(history(5, 200).machine)
 
 
 def test_the_random_log_does_something_of_every_kind() -> None:
@@ -45,10 +45,10 @@ def test_two_machines_and_one_restored_half_way_are_equal(seed: int) -> None:
     other = ClusterStateMachine()
     for index, payload in enumerate(world.log, 1):
         if index % 97 == 0:
-            other = ClusterStateMachine.restore(other.snapshot())
+            other = machine_from(snapshot_of(other))
         other.apply(Index(index), payload)
     assert other.digest() == world.machine.digest()
-    assert other.snapshot() == world.machine.snapshot()
+    assert snapshot_of(other) == snapshot_of(world.machine)
 
 
 @pytest.mark.slow
@@ -78,20 +78,20 @@ def test_a_digest_sees_one_changed_byte_and_one_more_entry() -> None:
 
 
 def test_a_damaged_snapshot_is_refused() -> None:
-    good = history(5, 100).machine.snapshot()
+    good = snapshot_of(history(5, 100).machine)
     for at in range(0, len(good), 97):
         bad = bytearray(good)
         bad[at] ^= 1
         with pytest.raises((Corrupt, DecodeError)):
-            ClusterStateMachine.restore(bytes(bad))
+            machine_from(bytes(bad))
     with pytest.raises(Corrupt):
-        ClusterStateMachine.restore(good[:-1])
+        machine_from(good[:-1])
 
 
 @given(st.binary(max_size=200))
 def test_what_is_no_snapshot_or_entry_is_a_decode_error(data: bytes) -> None:
     with pytest.raises((DecodeError, Corrupt)):
-        ClusterStateMachine.restore(data)
+        machine_from(data)
     with pytest.raises(DecodeError):
         c.decode_entry(data)
     with pytest.raises(DecodeError):
@@ -101,15 +101,15 @@ def test_what_is_no_snapshot_or_entry_is_a_decode_error(data: bytes) -> None:
 def test_a_newer_snapshot_is_incompatible() -> None:
     head = snapshots.Head(snapshots.FORMAT, STATE_MACHINE_VERSION, 1, 0)
     with pytest.raises(Incompatible, match="upgrade"):
-        ClusterStateMachine.restore(b"".join(snapshots.encode(head, [("colour", "red", 1)])))
+        machine_from(b"".join(snapshots.encode(head, [("colour", "red", 1)])))
     for changed in (msgspec.structs.replace(head, format=3), msgspec.structs.replace(head, machine_version=99)):
         with pytest.raises(Incompatible, match="upgrade"):
-            ClusterStateMachine.restore(b"".join(snapshots.encode(changed, [])))
+            machine_from(b"".join(snapshots.encode(changed, [])))
     data = b"".join(snapshots.encode(head, [("roster", {"cluster": "x", "colour": "red"}, 1)]))
     with pytest.raises(DecodeError, match="not one that this version knows"):
-        ClusterStateMachine.restore(data)
+        machine_from(data)
     with pytest.raises(DecodeError, match="0 rows of kind roster, not one"):
-        ClusterStateMachine.restore(b"".join(snapshots.encode(head, [])))
+        machine_from(b"".join(snapshots.encode(head, [])))
 
 
 def test_a_capture_gives_the_machine_as_it_was_whatever_is_applied_meanwhile() -> None:
@@ -125,7 +125,7 @@ def test_a_capture_gives_the_machine_as_it_was_whatever_is_applied_meanwhile() -
 
     while log:
         apply(rng.randrange(300))
-        expected, taken = plain.snapshot(), []
+        expected, taken = snapshot_of(plain), []
         for piece in machine.capture():
             taken.append(piece)
             apply(rng.randrange(30))
@@ -139,13 +139,13 @@ def test_a_snapshot_comes_in_pieces_of_any_size(cuts: list[int]) -> None:
     reader = snapshots.Reader()
     for begin, end in pairwise([0, *sorted(cuts), len(SNAPSHOT)]):
         reader.feed(SNAPSHOT[begin:end])
-    assert ClusterStateMachine.restored(reader).snapshot() == SNAPSHOT
+    assert snapshot_of(ClusterStateMachine.restored(reader)) == SNAPSHOT
 
 
 @given(st.binary(max_size=300), st.integers(0, 10_000))
 def test_whatever_follows_a_good_beginning_is_refused_with_a_known_error(rest: bytes, cut_at: int) -> None:
     with pytest.raises((Corrupt, DecodeError, Incompatible)):
-        ClusterStateMachine.restore(SNAPSHOT[: cut_at % len(SNAPSHOT)] + rest + b"x")
+        machine_from(SNAPSHOT[: cut_at % len(SNAPSHOT)] + rest + b"x")
 
 
 @pytest.mark.slow
@@ -156,7 +156,7 @@ def test_files_with_many_versions_and_jobs_with_many_tasks_are_cut_into_pages_an
     pieces = list(world.machine.capture())
     assert len(pieces) >= 4
     assert max(len(piece) for piece in pieces) < 1024 * 1024
-    restored = ClusterStateMachine.restore(b"".join(pieces))
+    restored = machine_from(b"".join(pieces))
     assert restored.namespace.state() == world.machine.namespace.state()
     assert len(restored.namespace.history("one/file")) == 5_000
 

@@ -4,12 +4,11 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, Exhausted, NotFound, PermissionDenied
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.names import description_name, input_name, output_name
 from idunno.coordinator.state_machine.state import ledger
 from idunno.coordinator.state_machine.state.block_checks import small_block
-from tests.support.state_machine import ADMIN, BOB, SYSTEM, World, done
+from tests.support.state_machine import ADMIN, BOB, SYSTEM, World, done, machine_from, snapshot_of
 
 
 def put(world: World, name: str, *actor) -> None:
@@ -39,7 +38,7 @@ def test_a_request_is_made_once_answered_once_and_forgotten_after_a_day(world: W
         request(world, "r3", "nothing")
     assert world.do(done("r1", 0, 1), SYSTEM).counted
     assert not world.do(done("r1", 0, 1), SYSTEM).counted
-    for machine in (world.machine, ClusterStateMachine.restore(world.machine.snapshot())):
+    for machine in (world.machine, machine_from(snapshot_of(world.machine))):
         assert [(job.job, job.number) for job in machine.ledger.open_requests(9)] == [("r2", 1)]
         assert [job.job for job in machine.ledger.unfinished()] == ["job1"]  # no worker gets a lease
         assert machine.ledger.unfinished_tasks() == before

@@ -6,11 +6,21 @@ import pytest
 
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
 from idunno.coordinator.backup_file import for_a_report, without_secrets
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import RosterChanged
 from idunno.coordinator.state_machine.state import roster as r
-from tests.support.state_machine import ADMIN, ALICE, HOUR_MS, SYSTEM, World, key, token, user
+from tests.support.state_machine import (
+    ADMIN,
+    ALICE,
+    HOUR_MS,
+    SYSTEM,
+    World,
+    key,
+    machine_from,
+    snapshot_of,
+    token,
+    user,
+)
 
 SHOP = user("shop", i=60)
 
@@ -25,7 +35,7 @@ def test_a_key_brings_its_user_whose_name_nobody_else_gets() -> None:
         world.do(c.AddUser(user("shop", i=62), "t-user"), SYSTEM)
     with pytest.raises(Conflict, match="shop has the role user here"):
         world.do(c.AddKey(key("k3", "shop"), user("shop", "admin")), ADMIN)
-    back = ClusterStateMachine.restore(world.machine.snapshot()).roster
+    back = machine_from(snapshot_of(world.machine)).roster
     assert [(one.token, one.user, one.created_by) for one in back.tokens()[2:]] == [
         ("k1", "shop", "root"),
         ("k2", "shop", "root"),
@@ -86,4 +96,4 @@ def test_neither_backups_nor_reports_hold_a_hash() -> None:
     world = World.newest()
     world.do(c.AddKey(key("k1", "shop", b"secret hash of a key, 32 bytes.."), SHOP), ADMIN)
     for machine in (without_secrets(world.machine), for_a_report(world.machine)):
-        assert b"secret hash" not in machine.snapshot()
+        assert b"secret hash" not in snapshot_of(machine)

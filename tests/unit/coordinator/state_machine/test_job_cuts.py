@@ -5,11 +5,10 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.coordinator.state_machine.state.ledger import Counts
-from tests.support.state_machine import ADMIN, SYSTEM, World, done
+from tests.support.state_machine import ADMIN, SYSTEM, World, done, machine_from, snapshot_of
 from tests.unit.coordinator.state_machine.support import fail
 
 
@@ -30,7 +29,7 @@ def test_a_job_that_is_cut_anew_answers_each_query_once() -> None:
         world.do(c.CutJob("job1", 1, 0, 0), SYSTEM)
     world.do(c.CutJob("job1", 1, 27, 20), SYSTEM)
     world.do(done("job1", 29, 8), SYSTEM)
-    for machine in (world.machine, ClusterStateMachine.restore(world.machine.snapshot())):
+    for machine in (world.machine, machine_from(snapshot_of(world.machine))):
         ledger = machine.ledger
         tasks = [(task.task, task.first, task.last) for task in ledger.tasks("job1")]
         assert tasks == [(0, 0, 4), (1, 4, 8), (2, 8, 12), (25, 12, 42), (26, 42, 72), (28, 72, 92), (29, 92, 100)]
@@ -56,6 +55,6 @@ def test_a_task_that_shows_that_the_job_was_split_wrongly_discards_all_results()
     world.do(done("job1", 0, 4), SYSTEM)
     world.do(replace(fail("job1", 1, 0), ends_job=True), SYSTEM)
     assert not world.do(done("job1", 2, 4), SYSTEM).counted
-    for machine in (world.machine, ClusterStateMachine.restore(world.machine.snapshot())):
+    for machine in (world.machine, machine_from(snapshot_of(world.machine))):
         assert (machine.ledger.job("job1").state, list(machine.ledger.ended("job1"))) == ("failed", [])
         assert machine.ledger.unfinished_tasks().ready == 0

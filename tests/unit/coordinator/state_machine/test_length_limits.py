@@ -13,7 +13,7 @@ from idunno.base.errors import Exhausted, InvalidArgument
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, ModelFile
-from tests.support.state_machine import ADMIN, ALICE, N1, SYSTEM, World, block
+from tests.support.state_machine import ADMIN, ALICE, N1, SYSTEM, World, block, snapshot_of
 from tests.unit.coordinator.state_machine.every_command import COMMANDS, alices_world, tag
 
 LONG = 300_000
@@ -42,9 +42,9 @@ def test_no_text_of_a_command_is_kept_at_any_length(command: c.Command) -> None:
         for actor in (ADMIN, SYSTEM, ALICE):
             world = alices_world()
             world.do(c.RaiseVersion(STATE_MACHINE_VERSION), ADMIN)
-            size = len(world.machine.snapshot())
+            size = len(snapshot_of(world.machine))
             world.apply(one, actor, request)
-            assert len(world.machine.snapshot()) < size + 10_000, (actor.name, request[:5])
+            assert len(snapshot_of(world.machine)) < size + 10_000, (actor.name, request[:5])
 
 
 def test_apply_looks_at_lengths_too() -> None:

@@ -8,12 +8,24 @@ import pytest
 
 from idunno.base.errors import NotFound, PermissionDenied
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, ModelFile
 from idunno.coordinator.state_machine.state.registry import VERSIONS_KEPT
 from tests.support.seeds import seeds
-from tests.support.state_machine import ADMIN, ALICE, BOB, N1, N2, N3, SYSTEM, World, block, done
+from tests.support.state_machine import (
+    ADMIN,
+    ALICE,
+    BOB,
+    N1,
+    N2,
+    N3,
+    SYSTEM,
+    World,
+    block,
+    done,
+    machine_from,
+    snapshot_of,
+)
 
 
 def deploy(world: World, request: str, assign: tuple[NodeId, ...] = (N1,)) -> int:
@@ -194,5 +206,5 @@ def test_once_a_model_serves_nothing_but_lost_workers_or_an_undeploy_ends_that(s
         assert {job.model_version for job in world.machine.ledger.unfinished()} <= versions
         assert kept(world) == sorted(versions)
     assert world.machine.references == world.machine.recount()
-    snapshot = world.machine.snapshot()
-    assert ClusterStateMachine.restore(snapshot).snapshot() == snapshot
+    snapshot = snapshot_of(world.machine)
+    assert snapshot_of(machine_from(snapshot)) == snapshot

@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, PermissionDenied, Unauthenticated
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged
@@ -14,7 +13,19 @@ from idunno.coordinator.state_machine.schema.records import deployer_of, is_rese
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.node.services.status import broken_applications
 from idunno.wire.calls import Actor, Role
-from tests.support.state_machine import ADMIN, ALICE, BOB, N1, SYSTEM, World, key, token, user
+from tests.support.state_machine import (
+    ADMIN,
+    ALICE,
+    BOB,
+    N1,
+    SYSTEM,
+    World,
+    key,
+    machine_from,
+    snapshot_of,
+    token,
+    user,
+)
 from tests.unit.coordinator.state_machine.every_command import FILES
 
 SHOP = Actor("shop", Role.USER)
@@ -41,7 +52,7 @@ def with_ensemble(version=7, mode="join"):
 
 
 def awaited(world):
-    world.machine = ClusterStateMachine.restore(world.machine.snapshot())
+    world.machine = machine_from(snapshot_of(world.machine))
     return [model for model, _ in world.machine.applications.get("both").awaited]
 
 

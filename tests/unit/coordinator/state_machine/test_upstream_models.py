@@ -4,12 +4,11 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import PermissionDenied
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models.kinds import upstream
-from tests.support.state_machine import ADMIN, ALICE, N1, SYSTEM, World, block, node
+from tests.support.state_machine import ADMIN, ALICE, N1, SYSTEM, World, block, machine_from, node, snapshot_of
 
 
 def deploy(world, actor, *, stored_by=None, trial=None, assign=(N1,)):
@@ -24,7 +23,7 @@ def test_an_admin_must_store_and_deploy_the_addresses(actor, stored_by):
     with pytest.raises(PermissionDenied):
         deploy(world, actor, stored_by=stored_by)
     deploy(world, ADMIN)
-    assert ClusterStateMachine.restore(world.machine.snapshot()).registry.get("digits").is_upstream
+    assert machine_from(snapshot_of(world.machine)).registry.get("digits").is_upstream
 
 
 def test_what_an_earlier_leader_has_accepted_has_no_mark():

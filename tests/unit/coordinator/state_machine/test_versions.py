@@ -14,7 +14,7 @@ from idunno.coordinator.state_machine.schema.effects import RosterChanged
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION_MIN
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.coordinator.state_machine.state.roster import RosterState
-from tests.support.state_machine import ADMIN, BOB, World, genesis
+from tests.support.state_machine import ADMIN, BOB, World, genesis, machine_from, snapshot_of
 from tests.unit.coordinator.replay import history
 
 
@@ -47,8 +47,8 @@ def test_a_release_that_does_not_know_a_command_applies_nothing_of_it(command: c
 def test_a_newer_cluster_is_refused_from_its_first_entry_and_from_its_snapshot() -> None:
     world = World.newest()
     with pytest.raises(Incompatible, match="machine version 7"):
-        ClusterStateMachine.restored(_read(world.machine.snapshot()), supports=6)
-    assert ClusterStateMachine.restored(_read(world.machine.snapshot()), supports=7).roster.machine_version == 7
+        ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=6)
+    assert ClusterStateMachine.restored(_read(snapshot_of(world.machine)), supports=7).roster.machine_version == 7
     first = c.Entry(c.FORMAT, 0, "init", "node", "", msgspec.structs.replace(genesis(), machine_version=5))
     with pytest.raises(Incompatible):
         ClusterStateMachine(supports=4).apply(Index(1), c.encode_entry(first))
@@ -124,7 +124,7 @@ def test_a_put_that_is_retried_behind_two_deletes_makes_no_second_version() -> N
             world.do(c.DeleteFile("f"), BOB)
         world.do(put("last"), BOB)
         versions.append(world.do(put("lost"), BOB).version)
-        world.machine = ClusterStateMachine.restore(world.machine.snapshot())
+        world.machine = machine_from(snapshot_of(world.machine))
         versions.append(world.do(put("lost"), BOB).version)
         world.do(c.RestoreTrash("f"), BOB)
         versions.append(world.do(put("lost"), BOB).version)
@@ -142,6 +142,6 @@ def test_who_replayed_the_raise_and_who_has_a_snapshot_from_behind_it_agree() ->
         whole.apply(Index(index), payload)
         restored.apply(Index(index), payload)
         if whole.roster.machine_version != version:
-            restored = ClusterStateMachine.restore(whole.snapshot())
+            restored = machine_from(snapshot_of(whole))
     assert whole.roster.machine_version > STATE_MACHINE_VERSION_MIN
     assert restored.digest() == whole.digest()

@@ -9,6 +9,7 @@ import pytest
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.tables import in_slices
 from idunno.coordinator.tables.in_slices import free, in_order
+from tests.support.state_machine import machine_from, snapshot_of
 from tests.unit.coordinator.replay import history
 
 
@@ -55,10 +56,10 @@ def test_what_is_freed_is_empty() -> None:
 
 
 def test_a_machine_whose_place_was_taken_is_not_the_one_that_is_freed() -> None:
-    wanted = history(1, 300).machine.snapshot()
+    wanted = snapshot_of(history(1, 300).machine)
     machine = ClusterStateMachine()
-    assert machine.become(ClusterStateMachine.restore(wanted)).namespace.files == 0
-    was = machine.become(ClusterStateMachine.restore(wanted))
+    assert machine.become(machine_from(wanted)).namespace.files == 0
+    was = machine.become(machine_from(wanted))
     was.free()
-    assert machine.snapshot() == wanted
+    assert snapshot_of(machine) == wanted
     assert (len(was.references), list(was.namespace.each())) == (0, [])

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from idunno.gateway.inference.core.request import Body
-from idunno.gateway.protocols.common.bodies import FORM, body_of
+from idunno.gateway.protocols.common.bodies import FORM, _body, _form
 from idunno.models.signature import Signature, TensorSpec
 
 
@@ -31,5 +31,6 @@ def test_a_typed_line_is_one_text(meaning, body, text):
     signature = Signature(
         "python", (TensorSpec("x", "text" if meaning == "text" else "json", (None,), 0, meaning),), ()
     )
-    found = body_of(SimpleNamespace(body=body, headers={b"content-type": FORM}), signature)
+    request = SimpleNamespace(body=body, headers={b"content-type": FORM})
+    found = _body(request, _form(request), signature)
     assert found == (Body(body) if text is None else Body(json.dumps(text).encode(), "json"))

@@ -6,7 +6,8 @@ import asyncio
 import math
 import time
 
-from idunno.node.system.loop_delay import BUSY_S, LoopDelay, percentile_ms, watch
+from idunno.node.system.loop_delay import BUSY_S, LoopDelay, watch
+from tests.support.loops import percentile_ms
 
 
 def test_counts_are_by_upper_bound_and_can_be_subtracted() -> None:

@@ -8,6 +8,7 @@ import pytest
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import Held, LoadedModel
 from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult
+from tests.support.queues import is_ready
 from tests.unit.scheduler.core.support import World, drops, ends, leases
 
 QUERY_US = 50_000  # a task has ten queries
@@ -203,7 +204,7 @@ class Workers(World):
         for node, worker in self.dispatch.workers.items():
             assert all(lease.node == node and key in leases for key, lease in worker.leases.items())
         for key, lease in leases.items():
-            assert not self.dispatch.queues.is_ready(*key)
+            assert not is_ready(self.dispatch.queues, *key)
             if not lease.ended and not lease.reporting:
                 assert self.dispatch.workers[lease.node].leases[key] is lease
 

@@ -110,7 +110,7 @@ async def test_a_node_that_leaves_gives_its_copies_away_first() -> None:
         assert len(others) == 4
         await world.put(content_of(UNIT, 5), "g")
         assert block_id(content_of(UNIT, 5)) not in leaving.blocks  # nothing new goes there
-        world.leading.undrain(leaving.id)
+        world.leading._repairing.undrain(leaving.id)
         await asyncio.sleep(60)
         assert len(held(world, BLOCKS[0])) == 4
 

@@ -83,7 +83,7 @@ async def test_the_blocks_of_an_aborted_put_go() -> None:
         await asyncio.sleep(60)
         assert files(world) == 0
         await asyncio.sleep(15)
-        assert world.leading.holders(BLOCKS[0]) == []
+        assert world.leading._locator.holders(BLOCKS[0]) == []
 
 
 @pytest.mark.slow
@@ -191,7 +191,7 @@ async def _put_while_all_sweep(steps: Steps) -> None:
         await asyncio.gather(*sweeps)
         world.before = None
         for block in BLOCKS:
-            holders = world.leading.holders(block)
+            holders = world.leading._locator.holders(block)
             good = {node.id for node in world.durable(block) if block in node.blocks}
             assert len(good) >= 4, f"committed with {len(good)} of 4 copies"
             assert set(holders) <= good | set(world.nodes)

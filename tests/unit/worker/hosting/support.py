@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from idunno.models.signature import Signature
-from tests.support.worker import until
+from tests.support.worker import assigned_models, until
 from tests.unit.worker.support import Processes, World, world
 
 NEED = 100_000_000
@@ -32,4 +32,4 @@ async def full_world(
 
 
 def states(w: World) -> dict[str, str]:
-    return {model: state for model, _, state in w.agent.models}
+    return {model: state for model, _, state in assigned_models(w.agent)}

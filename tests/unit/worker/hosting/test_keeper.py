@@ -10,7 +10,7 @@ from idunno.scheduler.core.common.messages import Kept
 from idunno.worker.core.cores import Cores, cores_of
 from idunno.worker.core.model_memory import ModelMemory
 from idunno.worker.hosting import keeper
-from tests.support.worker import until
+from tests.support.worker import held_tasks, until
 from tests.unit.worker.hosting.support import full_world, states
 from tests.unit.worker.support import Processes
 
@@ -41,7 +41,7 @@ async def test_tasks_get_as_many_processes_as_fill_the_cores(tmp_path: Path, use
     processes.cores_used, processes.automatic = used, False
     async with full_world(tmp_path, processes, "a", room_for=9, slots=4, threads=0) as w:
         w.scheduler.lend(*(w.lease(task, model="a") for task in range(9)))
-        await until(lambda: len(processes.running) == at_once and len(w.agent.running) == at_once + 1)
+        await until(lambda: len(processes.running) == at_once and len(held_tasks(w.agent)) == at_once + 1)
         assert processes.threads == [4] + [round(used)] * (at_once - 1)
         processes.automatic = True  # else the agent waits for its tasks when it stops
         for runner in processes.runners[-at_once:]:

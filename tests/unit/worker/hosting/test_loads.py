@@ -11,7 +11,7 @@ import pytest
 from idunno.base.errors import ModelFailed, NotReady
 from idunno.scheduler.core.common.messages import Lease, LoadedModel
 from idunno.worker.hosting import host, loads
-from tests.support.worker import until
+from tests.support.worker import assigned_models, held_tasks, until
 from tests.unit.worker.hosting.support import NEED, full_world, states
 from tests.unit.worker.support import FakeRunner, Processes, World
 
@@ -40,7 +40,7 @@ async def test_polls_say_what_is_loaded_what_it_costs_and_how_much_room_there_is
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=3) as w:
         w.scheduler.lend(w.lease(0, model="a"))
-        await until(lambda: len(w.scheduler.done) == 1 and w.agent.running == [])
+        await until(lambda: len(w.scheduler.done) == 1 and held_tasks(w.agent) == [])
         w.scheduler.assign(*w.scheduler.assignments)  # so that it polls again
         await until(lambda: w.scheduler.polls[-1].held == [])
         told = w.scheduler.polls[-1]
@@ -71,10 +71,10 @@ async def test_a_busy_model_is_unloaded_between_two_tasks_when_another_has_waite
         w.scheduler.lend(w.lease(0, model="a"))
         await until(lambda: len(processes.running) == 1)
         w.scheduler.lend(w.lease(1, model="b"))
-        await until(lambda: len(w.agent.running) == 2)
+        await until(lambda: len(held_tasks(w.agent)) == 2)
         for task in range(2, 100):  # the scheduler sends more and more for a
             processes.finish(processes.runners[-1], 10)
-            await until(lambda task=task: len(w.scheduler.done) == task - 1 and len(w.agent.running) == 1)
+            await until(lambda task=task: len(w.scheduler.done) == task - 1 and len(held_tasks(w.agent)) == 1)
             w.scheduler.lend(w.lease(task, model="a"))
             await until(lambda: len(processes.running) == 1)
             if processes.running == [(10, 20)]:
@@ -83,7 +83,7 @@ async def test_a_busy_model_is_unloaded_between_two_tasks_when_another_has_waite
         assert processes.running == [(10, 20)]
         processes.automatic = True
         processes.finish(processes.runners[-1], 10)
-        await until(lambda: len(w.agent.running) == 0)
+        await until(lambda: len(held_tasks(w.agent)) == 0)
         assert w.scheduler.failed == []
 
 
@@ -125,7 +125,7 @@ async def test_a_second_process_is_started_only_into_free_memory_else_the_task_w
     async with full_world(tmp_path, processes, "a", room_for=1, slots=2) as w:
         processes.automatic = False
         w.scheduler.lend(w.lease(0, model="a"), w.lease(1, model="a"))
-        await until(lambda: len(w.agent.running) == 2 and len(processes.running) == 1)
+        await until(lambda: len(held_tasks(w.agent)) == 2 and len(processes.running) == 1)
         assert processes.spawned == 1
         processes.finish(processes.runners[-1], 10)
         await until(lambda: processes.running == [(10, 20)])
@@ -139,8 +139,8 @@ async def test_a_task_that_is_dropped_while_its_model_is_loaded_does_not_disturb
         leases: list[Lease] = [w.lease(task, model="b") for task in range(2)]
         processes.automatic = False
         w.scheduler.lend(*leases)
-        await until(lambda: len(w.agent.running) == 2)
-        w.scheduler.void(w.agent.running[0])
+        await until(lambda: len(held_tasks(w.agent)) == 2)
+        w.scheduler.void(held_tasks(w.agent)[0])
         await until(lambda: processes.running == [(10, 20)])
         processes.finish(processes.runners[-1], 10)
         await until(lambda: len(w.scheduler.done) >= 1)
@@ -197,7 +197,7 @@ async def test_a_version_rolls_where_there_is_no_room_for_two(tmp_path: Path) ->
         w.scheduler.assign(old, msgspec.structs.replace(new, load=False))  # another worker goes first
         w.scheduler.lend(w.lease(1, model="a"))
         await until(lambda: len(w.scheduler.done) == 2)
-        assert sorted(w.agent.models) == [("a", 1, "ready"), ("a", 2, "fetching")]
+        assert sorted(assigned_models(w.agent)) == [("a", 1, "ready"), ("a", 2, "fetching")]
 
         processes.load_errors = [ModelFailed("no such operator")]
         w.scheduler.assign(old, new)  # now it is this worker's turn: the old version has to go
@@ -208,7 +208,7 @@ async def test_a_version_rolls_where_there_is_no_room_for_two(tmp_path: Path) ->
 
         w.scheduler.assign(old, new)
         await until(lambda: w.scheduler.polls[-1].ready == [("a", 1), ("a", 2)])
-        assert len([state for _, _, state in w.agent.models if state == "ready"]) == 1
+        assert len([state for _, _, state in assigned_models(w.agent) if state == "ready"]) == 1
         assert {one.version for one in w.scheduler.reports if one.displaced_ms} == {2}
 
 
@@ -242,7 +242,7 @@ async def test_a_version_that_comes_back_is_ready_only_when_one_worker_has_loade
         back = msgspec.structs.replace(w.scheduler.assignments[0], is_untried=True)
         for error, told in (("its library is gone", back), ("", msgspec.structs.replace(back, is_untried=False))):
             w.scheduler.assign()
-            await until(lambda: not w.agent.models)
+            await until(lambda: not assigned_models(w.agent))
             w.scheduler.reports.clear()
             processes.load_errors = [ModelFailed("its library is gone")]
             w.scheduler.assign(msgspec.structs.replace(back, load=False))  # another worker goes first

@@ -9,7 +9,7 @@ import pytest
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.models.signature import Signature, TensorSpec, decode, encode, rules_of, signature_name
 from idunno.worker.storage.signatures import StoredSignature
-from tests.support.worker import MemoryFiles, until
+from tests.support.worker import MemoryFiles, assigned_models, until
 from tests.unit.worker.support import Processes, world
 
 X = TensorSpec("x", "float32", (None, 4), 0)
@@ -145,4 +145,4 @@ async def test_a_model_that_made_up_queries_kill_is_loaded_without_them(tmp_path
     processes.signature, processes.made_up_kills = OPEN, True
     async with world(tmp_path, processes) as w:
         assert processes.loads == ["m", "m"]
-        assert w.agent.models == [("m", 1, "ready")]
+        assert assigned_models(w.agent) == [("m", 1, "ready")]

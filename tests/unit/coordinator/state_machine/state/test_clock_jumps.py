@@ -7,7 +7,6 @@ import pytest
 
 from idunno.base.errors import Conflict, PermissionDenied, Unauthenticated
 from idunno.base.ids import Index
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.state.leaps import (
     LEAP_MS,
@@ -19,7 +18,7 @@ from idunno.coordinator.state_machine.state.leaps import (
     with_leap,
 )
 from idunno.coordinator.state_machine.state.trash import RetentionRule, expired
-from tests.support.state_machine import ADMIN, ALICE, HOUR_MS, SYSTEM, World, token, user
+from tests.support.state_machine import ADMIN, ALICE, HOUR_MS, SYSTEM, World, machine_from, snapshot_of, token, user
 
 DAY, YEAR = 24 * HOUR_MS, 365 * 24 * HOUR_MS
 
@@ -155,7 +154,7 @@ def test_a_time_that_was_set_back_goes_on_however_long_the_cluster_is_idle(ahead
 def test_a_snapshot_from_any_moment_around_it_makes_the_same_machine() -> None:
     world = ahead()
     world.do(c.SetTimeBack(101 * DAY), ADMIN)
-    restored = ClusterStateMachine.restore(world.machine.snapshot())
+    restored = machine_from(snapshot_of(world.machine))
     at = len(world.log)
     world.put("f", "on its way")
     world.now_ms = 102 * DAY

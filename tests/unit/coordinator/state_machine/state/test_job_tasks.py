@@ -6,14 +6,13 @@ import pytest
 from hypothesis import settings
 
 from idunno.base.errors import Conflict
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import FileDeleted, JobChanged
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import KEPT_MS
 from tests.support.seeds import examples
-from tests.support.state_machine import ADMIN, N2, SYSTEM, World, block, done
+from tests.support.state_machine import ADMIN, N2, SYSTEM, World, block, done, machine_from, snapshot_of
 from tests.unit.coordinator.state_machine.support import Jobs, fail
 
 
@@ -40,7 +39,7 @@ def test_a_task_that_succeeded_at_once_costs_a_byte_and_others_keep_what_they_ha
                 world.do(done("job1", task, 2, errors=int(task == 9)), SYSTEM)
         assert world.machine.ledger.counts("job1") == old.machine.ledger.counts("job1")
         assert world.machine.ledger.job("job1").reason == "1 of 1000 tasks failed: bad"
-    for machine in (new.machine, ClusterStateMachine.restore(new.machine.snapshot())):
+    for machine in (new.machine, machine_from(snapshot_of(new.machine))):
         [job] = machine.ledger.state().jobs
         assert [task.task for task in job.tasks] == [7, 8, 9]
         assert len(job.states) == 1_000

@@ -11,7 +11,6 @@ from hypothesis import HealthCheck, settings
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, NotReady, PermissionDenied
 from idunno.base.latency import Timing
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import (
     FileDeleted,
@@ -27,7 +26,19 @@ from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.coordinator.state_machine.state.job_tasks import PART_TASKS
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from tests.support.seeds import examples
-from tests.support.state_machine import ADMIN, BOB, N1, N2, SYSTEM, World, block, done, timing
+from tests.support.state_machine import (
+    ADMIN,
+    BOB,
+    N1,
+    N2,
+    SYSTEM,
+    World,
+    block,
+    done,
+    machine_from,
+    snapshot_of,
+    timing,
+)
 from tests.unit.coordinator.state_machine.support import Jobs, fail
 
 
@@ -223,14 +234,14 @@ def test_a_million_tasks_are_cheap_until_something_happens_to_them() -> None:
         world.do(done("job1", task, 1), SYSTEM)
     assert (ledger.next_ready("job1"), ledger.next_ready("job1", 999_997)) == (2, 999_999)
     assert ledger.next_ready("job1", 999_999) == -1
-    assert len(world.machine.snapshot()) < 10_000
+    assert len(snapshot_of(world.machine)) < 10_000
 
 
 def test_totals_are_of_the_unfinished_jobs_of_all_models() -> None:
     world = World()
 
     def totals() -> tuple[int, int, int, int, int]:
-        ledger = ClusterStateMachine.restore(world.machine.snapshot()).ledger
+        ledger = machine_from(snapshot_of(world.machine)).ledger
         assert ledger.unfinished_tasks() == world.machine.ledger.unfinished_tasks()
         assert ledger.pending_rows("digits") == world.machine.ledger.pending_rows("digits")
         tasks = ledger.unfinished_tasks()
@@ -281,7 +292,7 @@ def test_the_newest_jobs_of_all_and_of_one_client() -> None:
     world.do(c.SubmitJob("bobs", "digits", "in", 1, "lines"), BOB)
     world.do(c.CancelJob("job3"))
     world.do(c.ForgetJob("job3"), request="f1")
-    for ledger in (world.machine.ledger, ClusterStateMachine.restore(world.machine.snapshot()).ledger):
+    for ledger in (world.machine.ledger, machine_from(snapshot_of(world.machine)).ledger):
         assert ledger.newest(3) == ["job2", "job4", "bobs"]
         assert (ledger.newest(2, "alice"), ledger.newest(9, "bob")) == (["job2", "job4"], ["bobs"])
         assert ledger.newest(9, "nobody") == []
@@ -367,7 +378,7 @@ def test_a_submit_that_comes_again_when_its_job_was_forgotten_runs_nothing() -> 
     for _ in range(2):
         assert world.do(submit, request="J") == JobResult("J", "", changed=False)
         assert world.machine.ledger.find("J") is None
-        world.machine = ClusterStateMachine.restore(world.machine.snapshot())
+        world.machine = machine_from(snapshot_of(world.machine))
     assert world.do(msgspec.structs.replace(submit, job="K"), request="K").changed
 
 

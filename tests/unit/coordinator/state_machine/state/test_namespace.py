@@ -12,14 +12,13 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from idunno.base.errors import Conflict, DecodeError, Exhausted, InvalidArgument, NotFound
 from idunno.base.ids import BlockId, Index
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import FileDeleted, KeepSmall, VersionMade
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.coordinator.state_machine.state import namespace as ns
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.support.seeds import examples
-from tests.support.state_machine import ADMIN, ALICE, BOB, SYSTEM, World, block
+from tests.support.state_machine import ADMIN, ALICE, BOB, SYSTEM, World, block, machine_from, snapshot_of
 from tests.unit.coordinator.state_machine.support import small
 
 
@@ -68,7 +67,7 @@ def test_a_retry_of_any_of_the_last_puts_before_a_delete_finds_its_version(count
     world = World.newest()
     made = [world.do(small(f"p{number}", "a")) for number in range(count)]
     world.do(c.DeleteFile("a"), request="r1")
-    restored = ClusterStateMachine.restore(world.machine.snapshot())
+    restored = machine_from(snapshot_of(world.machine))
     for number, done in enumerate(made):
         assert world.do(small(f"p{number}", "a")) == done
         assert restored.namespace.made(f"p{number}") == ("a", done.version)
@@ -90,7 +89,7 @@ def test_a_retried_put_whose_version_has_expired_is_not_done_again() -> None:
     first = world.do(small("p1", "a"))
     world.put("a")
     world.do(c.Expire("a", (1,)), SYSTEM)
-    for machine in (world.machine, ClusterStateMachine.restore(world.machine.snapshot())):
+    for machine in (world.machine, machine_from(snapshot_of(world.machine))):
         world.machine = machine
         assert world.do(small("p1", "a")) == first
         assert world.do(c.BeginPut("p1", "a")).committed.blocks == ()
@@ -266,7 +265,7 @@ def test_nobody_takes_the_open_puts_or_rules_of_the_others(monkeypatch: pytest.M
             world.do(c.SetRetention("a9", 1, 0))
         world.do(c.BeginPut("b1", "b"), BOB)
         world.do(c.SetRetention("b", 1, 0), BOB)
-        world.machine = ClusterStateMachine.restore(world.machine.snapshot())
+        world.machine = machine_from(snapshot_of(world.machine))
     world.do(c.AbortPut("p0", ""))
     world.do(c.BeginPut("p9", "a"))
     world.do(c.SetRetention("a0", 0, 0))
@@ -443,7 +442,7 @@ class Histories(RuleBasedStateMachine):
 
     @rule()
     def restart_from_a_snapshot(self) -> None:
-        restored = ClusterStateMachine.restore(self.world.machine.snapshot())
+        restored = machine_from(snapshot_of(self.world.machine))
         assert restored.digest() == self.world.machine.digest()
         self.world.machine = restored
 

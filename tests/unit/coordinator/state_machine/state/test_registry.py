@@ -7,12 +7,11 @@ import pytest
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, NotReady
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import BlocksFreed, FileDeleted, ModelChanged
 from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord
 from idunno.coordinator.state_machine.state import registry
-from tests.support.state_machine import ALICE, N1, N2, N3, SYSTEM, World, block, done
+from tests.support.state_machine import ALICE, N1, N2, N3, SYSTEM, World, block, done, machine_from, snapshot_of
 
 
 def record(world: World) -> ModelRecord:
@@ -207,7 +206,7 @@ def test_a_model_is_of_any_kind_from_version_five_on() -> None:
     with pytest.raises(InvalidArgument, match="`idunno upgrade` raises it"):
         old.do(later)
     new.do(later)
-    restored = ClusterStateMachine.restore(new.machine.snapshot())
+    restored = machine_from(snapshot_of(new.machine))
     assert restored.registry.get("digits").runtime == "cobol"
 
 
@@ -236,8 +235,8 @@ def test_the_model_undeployed_the_longest_time_ago_makes_room_and_versions_go_on
         world.deploy("d")
     for model in ("b", "a"):
         world.do(c.Undeploy(model), request=f"u-{model}")
-    world.machine = ClusterStateMachine.restore(world.machine.snapshot())
+    world.machine = machine_from(snapshot_of(world.machine))
     assert world.deploy("d") == 3  # behind b's: workers may hold files of version 2 of any name
     assert [state.model for state in world.machine.registry.state().models] == ["c", "a", "d"]
-    world.machine = ClusterStateMachine.restore(world.machine.snapshot())
+    world.machine = machine_from(snapshot_of(world.machine))
     assert (world.deploy("b"), world.deploy("c")) == (3, 2)

@@ -13,7 +13,20 @@ from idunno.coordinator.state_machine.schema.effects import RosterChanged
 from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.coordinator.state_machine.state import roster as r
 from idunno.wire.calls import Actor, Role
-from tests.support.state_machine import ADMIN, HOUR_MS, N1, N2, SYSTEM, World, genesis, node, token, user
+from tests.support.state_machine import (
+    ADMIN,
+    HOUR_MS,
+    N1,
+    N2,
+    SYSTEM,
+    World,
+    genesis,
+    machine_from,
+    node,
+    snapshot_of,
+    token,
+    user,
+)
 
 
 def update(i: int, boot: int, address: str = "127.0.0.1:9000") -> c.UpdateNode:
@@ -173,7 +186,7 @@ def test_a_revoked_name_and_its_files_are_nobody_elses_until_it_is_freed() -> No
     for _ in range(2):
         with pytest.raises(Conflict, match="a second time"):
             world.do(c.AddUser(thief, "t-user"), SYSTEM)
-        world.machine = ClusterStateMachine.restore(world.machine.snapshot())
+        world.machine = machine_from(snapshot_of(world.machine))
     assert [(u.name, u.fingerprint) for u in world.machine.roster.users() if u.name == "carol"] == [("carol", b"")]
     assert world.machine.roster.peer(b"") is None
     assert world.do(c.RevokeUser("carol"), ADMIN, "r2").changed
@@ -244,4 +257,4 @@ def test_copies_count_present_nodes_of_the_roster() -> None:
     assert (roster.acknowledge_copies(), roster.copies_wanted(), roster.present) == (1, 4, 0)
     world.do(c.SetPresence(N2, "present", 1, "heard again"), SYSTEM)
     assert roster.present == 1
-    assert ClusterStateMachine.restore(world.machine.snapshot()).roster.present == 1
+    assert machine_from(snapshot_of(world.machine)).roster.present == 1

@@ -9,12 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from idunno.base.errors import NotFound, PermissionDenied
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import BlocksFreed, RetentionChanged
 from idunno.coordinator.state_machine.state import namespace as ns
 from idunno.coordinator.state_machine.state import trash
-from tests.support.state_machine import ADMIN, ALICE, BOB, SYSTEM, World, block, user
+from tests.support.state_machine import ADMIN, ALICE, BOB, SYSTEM, World, block, machine_from, snapshot_of, user
 from tests.unit.coordinator.state_machine.support import small
 
 
@@ -50,7 +49,7 @@ def test_one_gets_back_what_is_ones_own_whoever_used_the_name_since() -> None:
     assert world.do(c.RestoreTrash("notes"), BOB, "r3").versions == 1
     world.do(c.DeleteFile("notes"), BOB, "d4")
     assert world.do(c.RestoreTrash("notes"), ADMIN, "r4").versions == 2  # everybody's
-    assert ClusterStateMachine.restore(world.machine.snapshot()).digest() == world.machine.digest()
+    assert machine_from(snapshot_of(world.machine)).digest() == world.machine.digest()
 
 
 def test_the_puts_that_deletions_know_are_bounded_and_one_that_was_forgotten_counts_once() -> None:
@@ -79,7 +78,7 @@ def test_a_put_that_is_retried_when_its_version_has_expired_and_was_purged_overw
         assert world.do(small("p1", "a")) == old
         assert world.do(c.BeginPut("p1", "a")).committed.version == 1
         assert world.machine.namespace.latest("a").version == new.version
-        world.machine = ClusterStateMachine.restore(world.machine.snapshot())
+        world.machine = machine_from(snapshot_of(world.machine))
     world.do(c.DeleteFile("a"), request="r1")
     assert world.do(small("p1", "a")) == old
     world.do(c.RestoreTrash("a"), request="r2")
@@ -106,7 +105,7 @@ def test_the_puts_of_purged_versions_are_bounded_the_oldest_versions_are_forgott
     world.do(c.Expire("a", tuple(range(2, ns.GONE_PUTS_KEPT + 3))), SYSTEM)
     world.do(c.Purge((2,)))
     world.do(c.Purge((1,)))  # younger ones went before
-    made = ClusterStateMachine.restore(world.machine.snapshot()).namespace.made
+    made = machine_from(snapshot_of(world.machine)).namespace.made
     assert [made(f"p{number}") for number in range(4)] == [None, None, ("a", 3), ("a", 4)]
     assert [world.machine.namespace.made(f"p{number}") for number in range(3)] == [None, None, ("a", 3)]
 
