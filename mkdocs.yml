@@ -99,18 +99,26 @@ nav:
       - concepts/roles.md
   - Reference:
       - reference/cli.md
-      - reference/hub-models.md
       - reference/json-output.md
       - reference/python-api.md
       - reference/http-api.md
+      - reference/http-requests.md
       - reference/node-toml.md
       - reference/model-toml.md
       - reference/environment.md
+      - reference/table-models.md
+      - reference/model-py.md
+      - reference/hub-sources.md
+      - reference/hub-models.md
+      - reference/chat-models.md
+      - reference/rollouts.md
       - reference/input-formats.md
+      - reference/jobs.md
       - reference/errors.md
       - reference/metrics.md
       - reference/limits.md
       - reference/plugins.md
+      - reference/nodes.md
       - reference/platforms.md
       - reference/benchmarks.md
   - Internals:

@@ -5,7 +5,6 @@ import re
 import shutil
 import subprocess
 import sys
-import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -49,9 +48,9 @@ def test_the_http_examples_print_what_the_pages_show(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    with zipfile.ZipFile(DIGITS / "digits.zip") as archive:
-        Path("image.png").write_bytes(archive.read("images/0000.png"))
+    shutil.copy(DIGITS / "seven.png", tmp_path)
     cluster.command("deploy", "digits", str(DIGITS / "digits.onnx"))
+    cluster.command("deploy", "iris", "example:iris")
     (member,) = cluster.json("members")
     examples = "".join(blocks("guides/http.md") + blocks("guides/open-inference-protocol.md"))
     found = re.findall(r"^(curl .*)\n# (.*)$", examples, re.MULTILINE)

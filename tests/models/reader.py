@@ -54,7 +54,7 @@ def follow(page: str, section: str, address: str = ADDRESS, *, check: bool = Fal
     """
     names: dict[str, Any] = {}
     for language, code in fenced(page, section):
-        if file := re.match(r"(?:#|//) (\S+\.(toml|py|txt|java))\n", code):
+        if file := re.match(r"(?:#|//) (\S+\.(toml|py|txt|csv|java))\n", code):
             Path(file[1]).parent.mkdir(parents=True, exist_ok=True)
             Path(file[1]).write_text(code.removeprefix(file[0]), encoding="utf-8")
         elif language == "bash":
@@ -65,6 +65,12 @@ def follow(page: str, section: str, address: str = ADDRESS, *, check: bool = Fal
             assert language == "python", f"{page}: cannot run {code}"
             exec(compile(code, f"{page}: {section}", "exec"), names)
     return names
+
+
+def follow_all(page: str, address: str = ADDRESS) -> None:
+    """Run and check every section of a page."""
+    for section in sections(page):
+        follow(page, section, address, check=True)
 
 
 def answers(file: str = "predictions.jsonl") -> list[Any]:

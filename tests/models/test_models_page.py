@@ -5,19 +5,23 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import numpy as np
+import pandas
 import pytest
 
 from tests.cluster.serving.support import post, tensors
-from tests.models.reader import answers, blocks, follow, sections
-from tests.models.samples import from_hub, iris, passengers, photos
+from tests.models.reader import DOCS, answers, blocks, follow, follow_all, sections
+from tests.models.samples import from_hub, iris, photos
 from tests.support.python_models import write
 
 pytestmark = pytest.mark.usefixtures("folder")
+
+EXAMPLES = DOCS.parent / "examples"
 
 
 @pytest.fixture
@@ -25,37 +29,72 @@ def address(cluster):
     return cluster.json("members")[0]["http"]
 
 
-def test_scikit_learn(cluster, compare):
-    passengers().to_csv("passengers.csv", index=False)
-    said = follow("guides/scikit-learn.md", "Deploy a pipeline")
-    model, table, found = said["model"], said["table"], answers()
-    assert [answer["label"] for answer in found] == model.predict(table).tolist()
-    compare("skops", [answer["probabilities"] for answer in found], model.predict_proba(table))
+@pytest.fixture
+def _passengers(folder):
+    shutil.copy(EXAMPLES / "passengers.csv", ".")
+
+
+def scored(*columns):
+    return pandas.read_csv("scored.csv")[list(columns)].to_numpy()
+
+
+@pytest.mark.usefixtures("_passengers")
+def test_scikit_learn(cluster, compare, address):
+    said = follow("guides/scikit-learn.md", "Deploy a pipeline", check=True)
+    follow("guides/scikit-learn.md", "Test it on real rows")
+    follow("guides/scikit-learn.md", "Choose the method", check=True)
     assert cluster.json("models", "survival")["batched"] is not False
 
-
-def test_xgboost(compare):
-    iris().iloc[:, ::-1].to_csv("iris.csv", index=False)
-    said = follow("guides/xgboost-and-lightgbm.md", "XGBoost")
-    expected = said["model"].predict_proba(said["columns"])
-    assert [answer["label"] for answer in answers()] == expected.argmax(1).tolist()
-    compare("XGBoost's file", [answer["probabilities"][0]["score"] for answer in answers()], expected.max(1))
-    follow("concepts/models.md", "model.toml")
-
-
-def test_lightgbm(compare):
-    passengers().to_csv("passengers.csv", index=False)
-    said = follow("guides/xgboost-and-lightgbm.md", "LightGBM")
-    compare("LightGBM's file", answers(), said["model"].predict(said["columns"]))
-
-
-def test_catboost(compare):
-    passengers().to_csv("passengers.csv", index=False)
-    said = follow("guides/xgboost-and-lightgbm.md", "CatBoost")
+    follow_all("guides/tables.md", address)  # it and the next page go on with this model
+    follow_all("guides/canary-and-rollback.md", address)
     model, table = said["model"], said["table"]
+    assert scored("label").ravel().tolist() == model.predict(table).tolist()
+    compare("joblib", scored("probability_no", "probability_yes"), model.predict_proba(table))
+
+
+@pytest.mark.usefixtures("_passengers")
+def test_xgboost(compare):
+    said = follow("guides/xgboost-and-lightgbm.md", "XGBoost", check=True)
+    compare("XGBoost's file", scored("probability_no", "probability_yes"), said["model"].predict_proba(said["columns"]))
+
+
+@pytest.mark.usefixtures("_passengers")
+def test_lightgbm(compare):
+    said = follow("guides/xgboost-and-lightgbm.md", "LightGBM", check=True)
+    compare("LightGBM's file", scored("output").ravel(), said["model"].predict(said["columns"]))
+
+
+@pytest.mark.usefixtures("_passengers")
+def test_catboost(compare):
+    said = follow("guides/xgboost-and-lightgbm.md", "CatBoost", check=True)
     compare(
-        "CatBoost's file", [row["probabilities"] for row in answers()], model.predict_proba(table[model.feature_names_])
+        "CatBoost's file", scored("probability_no", "probability_yes"), said["model"].predict_proba(said["columns"])
     )
+
+
+def test_model_toml(cluster):
+    from xgboost import XGBClassifier
+
+    table = iris().iloc[:, ::-1]
+    table.to_csv("iris.csv", index=False)
+    XGBClassifier().fit(table.drop(columns="species"), table["species"].factorize()[0]).save_model("iris.ubj")
+    cluster.command("deploy", "iris", str(Path("iris.ubj").resolve()))
+    follow("concepts/models.md", "model.toml")
+    (output,) = cluster.json("predict", "iris", "[5.1, 3.5, 1.4, 0.2]")["outputs"]
+    assert [best["label"] for best in output["probabilities"]] == ["setosa"]
+
+
+def test_batch_jobs():
+    shutil.copytree(EXAMPLES / "digits", ".", dirs_exist_ok=True)
+    follow_all("guides/batch-jobs.md")
+    assert len(answers()) == 1797
+
+
+def test_python_models():
+    *plain, pipeline, _ = sections("guides/python-models.md")
+    assert pipeline == "Serve a Hugging Face pipeline"  # recipes/test_plain_node.py follows it
+    for section in plain:
+        follow("guides/python-models.md", section, check=True)
 
 
 def test_pytorch(compare):
@@ -210,4 +249,4 @@ def test_each_section_of_the_pages_is_followed(page):
     commands = {section: "".join(blocks(page, section, "bash")).splitlines() for section in sections(page)}
     # The tests share a running cluster, so they cannot follow a section that only starts one.
     with_examples = [name for name, lines in commands.items() if any(not one.startswith("idunno up ") for one in lines)]
-    assert [section for section in with_examples if f'follow("{page}", "{section}")' not in source] == []
+    assert [section for section in with_examples if f'follow("{page}", "{section}"' not in source] == []

@@ -1,4 +1,4 @@
-# How users name a model on the Hugging Face Hub (docs/guides/hugging-face.md).
+# How users name a model on the Hugging Face Hub (docs/reference/hub-sources.md).
 #
 # Rule 1: only a string with a prefix names the hub. A Path never does, so nothing that a gateway or
 #         a watched folder deploys makes a node download, and neither does a misspelt path.

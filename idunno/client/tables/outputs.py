@@ -1,4 +1,4 @@
-# Turns a model's outputs into named, typed columns (docs/guides/tables.md).
+# Turns a model's outputs into named, typed columns (docs/reference/jobs.md).
 #
 # Rule 1: the columns follow from the *form* of all outputs together, not from one block's. Arrays
 #         and their JSON have the same form, except for the precision of floats.

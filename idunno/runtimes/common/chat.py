@@ -1,5 +1,5 @@
 # Makes a Predictor of the handlers for chat and completions, so that such a model also serves
-# `predict`, jobs, streams and applications (docs/guides/chat.md).
+# `predict`, jobs, streams and applications (docs/reference/chat-models.md).
 #
 # Rule 1: each row is a request of its own to these handlers.
 # Rule 2: an output has its finish reason, so a text that was cut off never looks complete.

@@ -1,4 +1,4 @@
-# Selects one model among the GGUF files of a repository (docs/guides/chat.md).
+# Selects one model among the GGUF files of a repository (docs/reference/chat-models.md).
 #
 # Rule 1: a choice among several quantisations is announced.
 # Rule 2: files on this machine are checked before they are uploaded. Those of the hub can be
