@@ -170,7 +170,6 @@ class Process:
     async def _drain(self, grace_s: float) -> None:
         def fail_all() -> None:
             stopping = Stopping("this node is stopping: send the request to another one")
-            self.service.streams.fail_all(stopping)
             self.service.calls.fail_all(stopping)
             self.dispatcher.fail_all(stopping)
 

@@ -1,5 +1,5 @@
-# Requests of the OpenAI API (*calls*) between a gateway and a model's process. They travel as the
-# data of a StreamRequest whose options name an endpoint: "open" has a call, and "next" a Poll.
+# The messages of calls, which are all responses that take steps. They are the data of a
+# StreamRequest: an Opening if its options name an endpoint, else a generator's input; later a Poll.
 # Each is answered by one line, a list of Progress.
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from idunno.base.errors import DecodeError
 Count = Annotated[int, msgspec.Meta(ge=0)]
 NO_JSON: Final = msgspec.Raw()
 """Only this very object is left out of a message."""
+LOST_STREAM: Final = "the model's process has lost this stream: send the request again"
 
 
 class Opening(msgspec.Struct, frozen=True, gc=False):
@@ -20,7 +21,7 @@ class Opening(msgspec.Struct, frozen=True, gc=False):
 
 
 class Poll(msgspec.Struct, frozen=True, gc=False):
-    """All calls that one gateway has in one process."""
+    """The calls that one gateway has in one process, or one generator."""
 
     wanted: dict[int, Count]  # by id: how many events have arrived, so that a lost response is repeated
     paused: list[int] = []  # their clients have no room
@@ -53,6 +54,7 @@ class Progress(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 encode: Final = msgspec.msgpack.Encoder().encode
+decode_poll: Final = msgspec.msgpack.Decoder(Poll).decode
 _PROGRESS: Final = msgspec.json.Decoder(list[Progress])
 
 

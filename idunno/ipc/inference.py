@@ -66,20 +66,21 @@ class BodiesWithOptions(BodyRequest, frozen=True, gc=False, tag="bodies-with-opt
 
 
 Step: TypeAlias = Literal["open", "try", "next", "close"]
-""""try" is "open", but what cannot be streamed gets an ordinary response instead of an error."""
+""""try" is "open", but what cannot be streamed gets an ordinary response. The other two poll."""
 
 
 class StreamRequest(BodyRequest, frozen=True, gc=False, kw_only=True, tag="stream"):
-    """One step of a stream, which returns at most one chunk. Only the first step has data."""
+    """One step of calls (calls.py): it opens the call `stream`, or polls some."""
 
     stream: int
     step: Step
-    sequence: int
-    """The number of the chunk. A repeated request gets the same chunk again."""
     keep_s: float
-    """If no further step comes within this time, the stream is closed."""
+    """If no poll comes within this time, its calls are closed."""
     process: int = 0
-    """The number of the channel whose process has the stream. 0: the first step, for any."""
+    """The number of the channel whose process has the calls. 0: the first step, for any."""
+    # Only the `compat` modules of the gateway and the runner use these.
+    sequence: int = 0
+    reads_progress: bool = False
 
 
 class Refusal(msgspec.Struct, frozen=True, gc=False):
@@ -108,6 +109,7 @@ class CallLoad(msgspec.Struct, frozen=True, gc=False):
     busy_s: Seconds
     waited_s: Seconds
     """Calls do not queue, but share their process. So all but one count as waiting."""
+    chunks: Annotated[int, msgspec.Meta(ge=0, le=ROWS_MAX)] = 0  # of generators; each counts as a row
 
 
 class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
@@ -128,9 +130,9 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """Each request that is not refused has `outputs` of its own, since their types or shapes
     differ."""
     streamed: bool = False
-    """The one row is a chunk of a stream. Without a row, the stream is complete."""
+    """The one row is the progress of calls, and no output."""
     open_streams: int = 0
-    """The number of streams open in the process after this response."""
+    """The number of calls open in the process after this response."""
     calls: CallLoad | None = None
 
 

@@ -84,7 +84,7 @@ class Reply:
     completion_tokens: int = 0
 
 
-Steps: TypeAlias = Generator[dict[str, Any] | str | Wait | None, None, Reply]
+Steps: TypeAlias = Generator[dict[str, Any] | str | msgspec.Raw | Wait | None, None, Reply]
 """It yields an event of a streamed response, WAIT, or None after a part of its computation."""
 Handler: TypeAlias = Callable[[Call], Steps]
 

@@ -8,12 +8,10 @@
 #         check their own rows, and only their verdict is stored.
 from __future__ import annotations
 
-import dataclasses
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 import msgspec
 import numpy as np
@@ -22,13 +20,12 @@ from idunno.base.errors import (
     Conflict,
     DeadlineExceeded,
     DecodeError,
-    IdunnoError,
     InvalidArgument,
     ModelFailed,
     TooLarge,
     from_code,
 )
-from idunno.base.text import join_notes, one_line
+from idunno.base.text import one_line
 from idunno.inputs.common.rows import Array, Bad
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.activity import Activity
@@ -38,7 +35,6 @@ from idunno.ipc.inference import (
     BatchRequest,
     BatchResponse,
     BodyRequest,
-    CallLoad,
     Output,
     Refusal,
     RowsRequest,
@@ -48,19 +44,16 @@ from idunno.ipc.inference import (
 )
 from idunno.ipc.packets import Bytes, Packets, close_all
 from idunno.models import options, parameters
-from idunno.models.openai import PREDICT, ApiError, Call, Handler, Reply, Steps, status_of
 from idunno.models.signature import TEXT, Signature, batching_note, rules_of
 from idunno.runner import invocations, tensors
 from idunno.runner.batching import merging
 from idunno.runner.batching.merging import Groups
-from idunno.runner.bodies import BodyReader, parse_body
-from idunno.runner.interface.calls import Calls, handler_of
+from idunno.runner.bodies import BodyReader
+from idunno.runner.compat import CompatCallServer
 from idunno.runner.interface.model import Model, Resized, RowOutput
 from idunno.runner.interface.outputs import json_rows
 from idunno.runner.jobs.time_slicer import CHUNK_S
-from idunno.runner.predictor.model import PredictorModel
-from idunno.runner.request_batch import SIZE_HINT, Batch, row_error
-from idunno.runner.streams import Streams
+from idunno.runner.request_batch import SIZE_HINT, Batch
 
 RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
 ENCODE_ERRORS: Final = TypeError, ValueError, UnicodeEncodeError, RecursionError
@@ -80,8 +73,9 @@ class RequestHandler:
         self._verdict: tuple[Signature, Signature] | None = None  # as stored, and with the last verdict
         self._pass_count = 0.0
         self._deadline_s = math.inf  # of the current batch
-        self._bodies, self._chunk_size, self._streams = BodyReader(), ChunkSize(), Streams()
-        self._calls = Calls(lambda: activity.begin(time.monotonic()))  # the model's timeout is for each step
+        self._bodies, self._chunk_size = BodyReader(), ChunkSize()
+        # The model's timeout is for each step.
+        self._calls = CompatCallServer(model, self._run_batch, lambda: activity.begin(time.monotonic()))
         self._json = msgspec.json.Encoder()
 
     def fileno(self) -> int:
@@ -98,11 +92,11 @@ class RequestHandler:
         began_s = time.monotonic()
         self._activity.begin(began_s)
         if type(message) is StreamRequest:
-            response, data = self._stream(message, packet.data, began_s)
+            response, data = self._calls.serve(message, packet.data)
         else:
             response, data = self._run_batch(message, packet.data, began_s)
-        if self._streams or self._calls:
-            response = msgspec.structs.replace(response, open_streams=self._expire(began_s))
+        if self._calls:
+            response = msgspec.structs.replace(response, open_streams=self._calls.expire(began_s))
         self._activity.end(time.monotonic() - began_s)
         # A gateway that does not read has ended or hangs, so its clients get no response anyway.
         self._packets.send(encode(response), data)
@@ -110,17 +104,11 @@ class RequestHandler:
 
     def expire_streams(self) -> bool:
         """Call this now and then while no request comes. Returns whether any stream is open."""
-        if self._streams or self._calls:
+        if self._calls:
             self._activity.begin(time.monotonic())  # closing a generator may hang
-            self._expire(time.monotonic())
+            self._calls.expire(time.monotonic())
             self._activity.end(0.0)
-        return bool(self._streams or self._calls)
-
-    def _expire(self, now_s: float) -> int:
-        """Returns how many streams and calls stay open."""
-        self._streams.expire(now_s)
-        self._calls.expire(now_s)
-        return len(self._streams) + len(self._calls)
+        return bool(self._calls)
 
     def _run_batch(
         self, message: BatchRequest, data: memoryview, began_s: float
@@ -149,54 +137,6 @@ class RequestHandler:
             rows = [0 if i in errors else count for i, count in enumerate(rows)]
         took_s, is_split = time.monotonic() - began_s, len(outputs) > len(stored.outputs)
         return BatchResponse(message.id, rows, took_s, refusals, outputs, batch.notes, apart=is_split), parts
-
-    def _stream(
-        self, request: StreamRequest, data: memoryview, began_s: float
-    ) -> tuple[BatchResponse, Sequence[Bytes]]:
-        model, notes, chunk = self._model(), dict[int, str](), None
-        try:
-            if request.options and (api := options.decode(request.options).api):
-                return self._serve_calls(request, data, api, began_s)
-            if request.step in ("open", "try"):
-                batch = self._read_batch(request, data, model)
-                if batch.errors:
-                    raise batch.errors[0]
-                if model.signature.streams and batch.rows == [1] and not model.signature.stepwise:
-                    self._streams.open(request.stream, model.stream(batch.groups[0][0]), began_s)
-                    notes = batch.notes
-                elif request.step == "try":  # fall back to an ordinary response
-                    return self._run_batch(request, data, began_s)
-                elif model.signature.stepwise:
-                    raise InvalidArgument("a node of an earlier release cannot stream from this model: ask another")
-                elif model.signature.streams:
-                    raise InvalidArgument(f"a stream takes one input, but the request has {batch.rows[0]}")
-                else:
-                    raise InvalidArgument("the model does not stream: it has no `stream` generator")
-            if request.step == "close":
-                self._streams.close(request.stream)
-            else:
-                chunk = self._streams.chunk(request.stream, request.sequence, began_s + request.keep_s)
-        except IdunnoError as error:
-            refusal = Refusal(0, error.code, one_line(str(error), characters_max=1000))
-            return BatchResponse(request.id, [0], time.monotonic() - began_s, [refusal]), ()
-        rows, lines = ([0], []) if chunk is None else ([1], [chunk, b"\n"])
-        return BatchResponse(request.id, rows, time.monotonic() - began_s, notes=notes, streamed=True), lines
-
-    def _serve_calls(
-        self, request: StreamRequest, data: memoryview, api: str, began_s: float
-    ) -> tuple[BatchResponse, Sequence[Bytes]]:
-        """Raises IdunnoError."""
-        model, cpu_s = self._model(), time.process_time()
-        handler: Handler
-        if api == PREDICT and model.signature.stepwise:
-            handler = partial(_predict_in_steps, model, options.decode(request.options))
-        else:
-            handler = handler_of(model.handlers if isinstance(model, PredictorModel) else {}, api)
-        line, ended = self._calls.serve(request, data, handler)
-        took_s = time.monotonic() - began_s
-        busy_s = min(took_s, time.process_time() - cpu_s)  # waiting for another server is no load
-        load = CallLoad(ended, busy_s, busy_s * max(0, len(self._calls) - 1))
-        return BatchResponse(request.id, [1], took_s, streamed=True, calls=load), [line, b"\n"]
 
     def _record_verdict(self, stored: Signature, checked: Signature, took_s: float) -> None:
         """A request's few rows may pass by chance, so a pass is kept only after PASSES_NEEDED."""
@@ -393,33 +333,6 @@ class RequestHandler:
                 last = min(last, len(indices))
                 self._chunk_size.took(last - first, time.monotonic() - began_s)
                 first = last
-
-
-def _predict_in_steps(model: Model, chosen: options.Options, call: Call) -> Steps:
-    """`call` has the body of an ordinary request as its file."""
-    assert isinstance(model, PredictorModel)
-    declared, step = model.signature.parameters, call.body.get("step")
-    model.params = parameters.of_request(declared, chosen)
-    groups, note = parse_body(memoryview(call.file), str(call.body.get("kind", "")), model, chosen)
-    note = "; ".join(filter(None, (note, parameters.ignored_note((one.name for one in declared), chosen.offered))))
-    rows = model.stepwise_rows(groups)
-    count = len(rows.rows)
-
-    def fail(row: int, error: IdunnoError) -> NoReturn:
-        raise ApiError(row_error(str(error), row, count), status_of(error)) from error
-
-    if step is not None and model.signature.streams and count == 1:
-        try:
-            reply = yield from rows.stream(call)
-        except IdunnoError as error:
-            fail(0, error)
-        return dataclasses.replace(reply, body=None, note=join_notes(note, reply.note))
-    if step == "open":
-        raise InvalidArgument(f"a stream takes one input, but the request has {count}")
-    replies = [reply for _, reply in sorted((yield from rows.replies(call, fail)).items())]
-    tokens = sum(one.prompt_tokens for one in replies), sum(one.completion_tokens for one in replies)
-    note = one_line(join_notes(note, *(one.note for one in replies)), characters_max=1000)
-    return Reply({"outputs": [one.body for one in replies]}, note, *tokens)
 
 
 def _encode_resized(

@@ -19,7 +19,7 @@ import msgspec
 from idunno.base.errors import IdunnoError
 from idunno.base.ids import Index
 from idunno.client.serving.predictions import Predictions
-from idunno.gateway.inference.core.stream import PAUSE_S
+from idunno.gateway.inference.core.calls import PAUSE_S
 from idunno.node.node import Node
 from tests.simulation.clients import Client
 from tests.simulation.fakes.models import BROKEN

@@ -24,10 +24,11 @@ from blake3 import blake3
 from idunno.base.errors import IdunnoError, StaleTerm
 from idunno.base.ids import BlockId, Term
 from idunno.consensus.apply_loop import Applying
+from idunno.gateway.inference.core.calls import OpenCall, Outcome
 from idunno.gateway.inference.core.request import Chunk
-from idunno.gateway.inference.core.stream import Stream
 from idunno.node.node import Node
-from idunno.runner.streams import Streams
+from idunno.runner.calls import CallServer
+from idunno.runner.interface.calls import OpenCall as RunnerCall
 from idunno.sdfs.core.messages import Attest, AttestResponse, Drop
 from idunno.sdfs.leader.repair import Repairing
 from idunno.sdfs.node.attestation import Witness
@@ -158,28 +159,25 @@ def _no_look_at_the_term() -> Iterator[None]:
 @contextlib.contextmanager
 def _repeated_step_advances() -> Iterator[None]:
     """A step that is sent again, because its response was lost, gets the next chunk."""
-    chunk = Streams.chunk
+    pull = CallServer._pull
 
-    def always_next(self: Streams, stream_id: int, sequence: int, expires_s: float) -> bytes | None:
-        stream = self._open.get(stream_id)
-        return chunk(self, stream_id, stream.sequence + 1 if stream else sequence, expires_s)
+    def always_next(self: CallServer, generator: RunnerCall) -> int:
+        generator.events.clear()
+        return pull(self, generator)
 
-    with patch.object(Streams, "chunk", always_next):
+    with patch.object(CallServer, "_pull", always_next):
         yield
 
 
 @contextlib.contextmanager
 def _broken_stream_ends() -> Iterator[None]:
     """A stream whose step has failed ends like a complete one."""
-    on_step_failed = Stream.on_step_failed
+    finish = OpenCall.finish
 
-    def complete(self: Stream, error: IdunnoError) -> None:
-        if self.chunks and not self.request.finished:
-            self._end()
-            self.request.done(Chunk(self._version))
-        on_step_failed(self, error)
+    def complete(self: OpenCall, outcome: Outcome) -> None:
+        finish(self, Chunk(self.request.version) if self.events and isinstance(outcome, IdunnoError) else outcome)
 
-    with patch.object(Stream, "on_step_failed", complete):
+    with patch.object(OpenCall, "finish", complete):
         yield
 
 

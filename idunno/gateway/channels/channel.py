@@ -32,6 +32,7 @@ from idunno.base.errors import (
     from_code,
 )
 from idunno.base.safe_logs import kind_of
+from idunno.gateway.channels import compat
 from idunno.gateway.channels.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
 from idunno.gateway.inference.core.queue import Subqueue
 from idunno.gateway.inference.core.request import (
@@ -39,7 +40,6 @@ from idunno.gateway.inference.core.request import (
     Chunk,
     InferenceRequest,
     Outputs,
-    Pin,
     Relayed,
     RoundTrip,
     StreamStep,
@@ -206,6 +206,8 @@ class Channel:
                 first.finished = True
                 first.forward(head, content)
             return
+        if response.streamed and response.calls is None:
+            response, content = compat.as_progress(first, response, content)
         try:
             outputs = _split_response(response, content, len(requests), self.key[1])
         except (ValueError, LookupError) as error:
@@ -299,7 +301,8 @@ def _batch_request(number: int, batch: list[InferenceRequest], now: float) -> tu
     tensors = not first.values
     if isinstance(content, Body):
         if isinstance(content, StreamStep):
-            return _stream_request(number, content, first.pin, left_s), [content.content]
+            message = msgspec.structs.replace(content.message, id=number, left_s=left_s)
+            return compat.for_any_release(message, content.content), [content.content]
         files = list(map(_FILE, batch))
         return BodyRequest(number, content.kind, list(map(len, files)), tensors, left_s, True, content.options), files
     if len(batch) == 1:
@@ -311,18 +314,6 @@ def _batch_request(number: int, batch: list[InferenceRequest], now: float) -> tu
     sizes = [sum(map(len, column)) for column in columns]
     rows = list(map(_ROWS, batch))
     return RowsRequest(number, content.digest, rows, sizes, tensors, left_s, True, content.options), sum(columns, ())
-
-
-def _stream_request(number: int, step: StreamStep, pin: Pin | None, left_s: float) -> StreamRequest:
-    return StreamRequest(
-        *(number, step.kind, [len(step.content)], False, left_s),
-        options=step.options,
-        stream=step.stream,
-        step=step.step,
-        sequence=step.sequence,
-        keep_s=step.keep_s,
-        process=pin.process if pin else 0,
-    )
 
 
 def _split_response(response: BatchResponse, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:

@@ -25,6 +25,7 @@ from idunno.gateway.channels.inbound import InboundPeers
 from idunno.gateway.channels.links import ProcessList
 from idunno.gateway.channels.node_link import NodeLink, RelayChannel
 from idunno.gateway.channels.outbound import OutboundPeers
+from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.demand import Meter
 from idunno.gateway.inference.core.parts import RequestPart
 from idunno.gateway.inference.core.queue import BATCH_S
@@ -39,7 +40,6 @@ from idunno.gateway.inference.core.request import (
     digest,
 )
 from idunno.gateway.inference.core.routing import PeakLatency
-from idunno.gateway.inference.core.stream import StepRequest
 from idunno.gateway.inference.pool import BYPASS_AFTER, ReplicaPool
 from idunno.ipc.inference import BatchResponse
 from idunno.ipc.packets import Packets
@@ -214,6 +214,7 @@ class Dispatcher:
         if response.calls is None:
             self._meter.add_computed(channel.key, sum(response.rows), response.took_s)
         else:
+            self._meter.add_computed(channel.key, response.calls.chunks, response.took_s)
             self._meter.add_calls(channel.key, response.calls)
 
     def on_round_trip(self, channel: Channel, trip: RoundTrip) -> None:

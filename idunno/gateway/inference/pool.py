@@ -15,9 +15,9 @@ from idunno.gateway.channels.channel import Channel, ChannelOwner, LocalChannel,
 from idunno.gateway.channels.node_link import NodeLink, RelayChannel
 from idunno.gateway.channels.outbound import OutboundPeers, PeerChannel, Replica
 from idunno.gateway.inference.core import routing
+from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.queue import Queue
 from idunno.gateway.inference.core.request import Body, InferenceRequest, PackedRows
-from idunno.gateway.inference.core.stream import StepRequest
 
 RELAYS_MAX: Final = 2
 """The limit on one model's batches in flight through the nodes."""

@@ -1,10 +1,10 @@
 # The inference service: the only way to get a prediction. HTTP, gRPC and the node's RPCs each
 # subclass ClientRequest and call `InferenceService.submit`, which knows no transport.
 #
-# Rule 1: the service decides between application, rollout, stream, cache and circuit breaker, and
+# Rule 1: the service decides between application, rollout, call, cache and circuit breaker, and
 #         records the statistics. The backend (dispatcher.py) queues, routes and retries.
 # Rule 2: a request that was packed for a version which has since been replaced is packed again.
-# Rule 3: streams and calls (core/calls.py) bypass the cache, and are not replayed on shadows.
+# Rule 3: streams and other calls (core/calls.py) bypass the cache and shadows.
 from __future__ import annotations
 
 import asyncio
@@ -24,12 +24,20 @@ from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.runs import INVALID_ERRORS, Applications, Run
 from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache
-from idunno.gateway.inference.core.calls import Answered, Calls, OpenCall, check_api, serves
+from idunno.gateway.inference.core.calls import Answered, Calls, OpenCall, Timer, check_api, serves
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, Entry, History
 from idunno.gateway.inference.core.packing import packer
-from idunno.gateway.inference.core.request import Backend, Body, ModelRoute, Outputs, PackedRows, RoundTrip, deadline_s
+from idunno.gateway.inference.core.request import (
+    Backend,
+    Body,
+    InferenceRequest,
+    ModelRoute,
+    Outputs,
+    PackedRows,
+    RoundTrip,
+    deadline_s,
+)
 from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, Counts, RequestStats
-from idunno.gateway.inference.core.stream import Stream, StreamedRequest, Streams, Timer
 from idunno.ipc.inference import Step
 from idunno.models.openai import PREDICT
 from idunno.scheduler.api.calls import Streaming
@@ -111,7 +119,6 @@ class InferenceService:
         self.history = History(clock, time.time, rng.getrandbits(32))
         self.kept = Collector(self.history.prefix, _later)
         self.applications = Applications(backend, self.cache, clock, _later)
-        self.streams = Streams(backend, clock, _later, rng.getrandbits(62))
         self.calls = Calls(backend, clock, _later, rng.getrandbits(62))
         backend.run_in_steps = self.calls.predict
         self.clashes: frozenset[tuple[str, str]] = frozenset()
@@ -125,7 +132,9 @@ class InferenceService:
         endpoint = request.endpoint
         try:
             if streaming != "no" and endpoint.may_stream:
-                self._stream(request, "open" if streaming == "required" else "try")
+                self.call(
+                    request, PREDICT if endpoint.is_stepwise else "", "open" if streaming == "required" else "try"
+                )
             elif streaming == "required":
                 raise InvalidArgument(f"{request.model} does not stream: only a model with a `stream` generator does")
             elif endpoint.is_stepwise:
@@ -144,34 +153,22 @@ class InferenceService:
             request.finished = True
             request.refuse(error)
 
-    def _stream(self, request: ClientRequest, step: Step) -> None:
-        if request.endpoint.is_stepwise:
-            self.call(request, PREDICT, step)
-            return
-        endpoint, body, version = request.endpoint, request.content, request.version
-        assert isinstance(body, Body), "the model's process reads the input of a stream"
-        if endpoint.plan is not None and not version:
-            version = self.applications.next_version(endpoint.plan, lambda signature: signature.streams)
-        elif not request.skips_breaker:
-            endpoint.breaker.check(request.model, request.started)
-        request.operation = stream = self.streams.add(request, version)
-        stream.start(body, step)
-
     def call(self, request: ClientRequest, api: str, step: Step | None = None) -> None:
-        """Submit a request for this endpoint of the OpenAI API. It ends with an Answered."""
-        endpoint, version = request.endpoint, request.version
+        """Submit a request for this endpoint of the OpenAI API, which ends with an Answered.
+        Without an endpoint, it is for the model's generator. `step`: if it wants a stream."""
+        endpoint = request.endpoint
         try:
-            check_api(endpoint.route, api)
-            if endpoint.plan is not None and not version:
-                version = self.applications.next_version(endpoint.plan, partial(serves, api=api))
+            if api:
+                check_api(endpoint.route, api)
+            if endpoint.plan is not None and not request.version:
+                request.version = self.applications.next_version(endpoint.plan, partial(serves, api=api))
             elif not request.skips_breaker:
                 endpoint.breaker.check(request.model, request.started)
+            request.operation = call = self.calls.add(request, api, step)
         except IdunnoError as error:
             request.finished = True
             request.refuse(error)
         else:
-            request.version = version
-            request.operation = call = self.calls.add(request, api, version, step)
             call.start()
 
     def resolve(self, name: str) -> ModelEndpoint:
@@ -238,7 +235,7 @@ class InferenceService:
             raise NotReady(CATCHING_UP)
 
 
-class ClientRequest(StreamedRequest):
+class ClientRequest(InferenceRequest):
     """A request of a client. Its transport implements `respond` and `refuse`, of which exactly one
     is called, and `send_chunk` if it can stream."""
 
@@ -263,7 +260,7 @@ class ClientRequest(StreamedRequest):
         self.service, self.endpoint = service, endpoint
         self.caller, self.began, self.traceparent = caller, began, traceparent
         self.number = 0  # in the history, which derives the request's id from it
-        self.operation: Run | Stream | OpenCall | None = None
+        self.operation: Run | OpenCall | None = None
         # Calling the base class would take a twentieth of a small request's time.
         self.model, self.content, self.version, self.values = endpoint.route.model, content, version, values
         self.client, self.deadline = client, now + endpoint.deadline_s
@@ -291,7 +288,7 @@ class ClientRequest(StreamedRequest):
     # -- what a transport calls --------------------------------------------------------------------
 
     def resume(self) -> None:
-        if isinstance(self.operation, Stream | OpenCall):
+        if isinstance(self.operation, OpenCall):
             self.operation.resume()
 
     def cancel(self) -> None:
@@ -339,7 +336,7 @@ class ClientRequest(StreamedRequest):
     def failed(self, error: IdunnoError) -> None:
         if not isinstance(error, INVALID_ERRORS):
             self._pair(None)
-        if isinstance(self.operation, OpenCall) and self.endpoint.plan is not None:
+        if isinstance(self.operation, OpenCall) and not self.operation.is_generator and self.endpoint.plan is not None:
             self.service.applications.record(self.endpoint.plan, self.version, None)
         self.operation = None
         try:
@@ -373,10 +370,10 @@ class ClientRequest(StreamedRequest):
             self.service.kept.add(self.model, [(self.number, outputs.version, is_shadow, values, tensors)], size)
 
     def _pair(self, seconds: float | None) -> None:
-        """Report the end of a stream or a call to the rule of its rollout. None: it has failed."""
-        operation, plan = self.operation, self.endpoint.plan
-        if plan is not None and plan.pairs is not None and isinstance(operation, Stream | OpenCall):
-            plan.pairs.ended(operation.version if isinstance(operation, Stream) else self.version, seconds)
+        """Report the end of a call to the rule of its rollout. None: it has failed."""
+        plan = self.endpoint.plan
+        if plan is not None and plan.pairs is not None and isinstance(self.operation, OpenCall):
+            plan.pairs.ended(self.version, seconds)
 
     def _resubmit(self) -> bool:
         """Raises IdunnoError."""

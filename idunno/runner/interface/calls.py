@@ -1,4 +1,4 @@
-# Runs the open requests of the OpenAI API (*calls*) in a model's process, a step at a time.
+# Runs open calls in turn, a step at a time: those of gateways (runner/calls.py), or those of a job.
 #
 # Rule 1: handlers run only on the thread that makes all calls of the model, in turn. So a long
 #         request delays a short one by one step, and a timeout applies to each step.
@@ -12,40 +12,37 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import DecodeError, Exhausted, IdunnoError
+from idunno.base.errors import Exhausted, IdunnoError
 from idunno.base.text import one_line
-from idunno.ipc.calls import NO_JSON, Ending, Failure, Opening, Poll, Progress
-from idunno.ipc.inference import StreamRequest
+from idunno.ipc.calls import NO_JSON, Ending, Failure
 from idunno.models.openai import WAIT, ApiError, Call, Handler, Reply, Steps, status_of
 
 CALLS_MAX: Final = 256
 """The limit of open calls in one process."""
 SLICE_S: Final = 0.02
 """How long calls run, or wait for other threads, before the process takes the next request."""
-GATHER_S: Final = 0.05
-"""How long a poll gathers the events of streams that have begun. Each response wakes the gateway
-and the client, and while they run, all threads of an engine wait for the one that they displace."""
 SILENT_S: Final = 600.0
 """How long a call may wait without being woken: the timeout of OpenAI's clients."""
 _encode: Final = msgspec.json.Encoder().encode
 
 
+@dataclass(slots=True, eq=False)
 class OpenCall:
-    __slots__ = ("dropped", "ending", "events", "expires_s", "is_live", "opened_s", "stepped_s", "steps", "woken_s")
-
-    steps: Steps
-
-    def __init__(self, *, is_live: bool) -> None:
-        self.is_live = is_live
-        self.events: list[msgspec.Raw] = []  # not yet known to have arrived
-        self.dropped = 0  # the number of earlier events
-        self.ending: Ending | None = None
-        self.opened_s = self.stepped_s = self.woken_s = time.monotonic()  # `woken_s` is infinite while it waits
-        self.expires_s = math.inf
+    is_live: bool
+    is_generator: bool  # it takes one step for each poll, and no turns
+    opened_s: float
+    stepped_s: float
+    woken_s: float  # infinite while it waits
+    steps: Steps = field(init=False)
+    events: list[msgspec.Raw] = field(default_factory=list)  # not yet known to have arrived
+    dropped: int = 0  # the number of earlier events
+    ending: Ending | None = None
+    expires_s: float = math.inf
 
     @property
     def is_between_events(self) -> bool:
@@ -59,19 +56,29 @@ class Calls:
     def __init__(self, on_step: Callable[[], None] = lambda: None) -> None:
         self._job_stepped_s = 0.0  # a job's calls queue behind each other, so all count as heard with any
         self._open: dict[int, OpenCall] = {}
-        self._woken, self._on_step, self._opened_s = threading.Event(), on_step, 0.0
+        self._woken, self._on_step = threading.Event(), on_step
 
     def __len__(self) -> int:
         return len(self._open)
 
-    def open(self, number: int, handler: Handler, body: object, file: bytes = b"", *, is_live: bool = True) -> OpenCall:
+    def open(
+        self,
+        number: int,
+        handler: Handler,
+        body: object,
+        file: bytes = b"",
+        *,
+        is_live: bool = True,
+        is_generator: bool = False,
+    ) -> OpenCall:
         """Raises Exhausted."""
         if number in self._open:  # a retry continues the first attempt
             return self._open[number]
         if len(self._open) >= CALLS_MAX:
-            raise Exhausted(f"the model's process has {CALLS_MAX} open requests: try again later")
-        call = self._open[number] = OpenCall(is_live=is_live)
-        self._opened_s = call.stepped_s
+            kind = "streams" if is_generator else "requests"
+            raise Exhausted(f"the model's process has {CALLS_MAX} open {kind}: try again later")
+        now_s = time.monotonic()
+        call = self._open[number] = OpenCall(is_live, is_generator, now_s, now_s, now_s)
 
         def wake() -> None:
             call.woken_s = min(call.woken_s, time.monotonic())
@@ -93,10 +100,11 @@ class Calls:
             except Exception as error:  # noqa: BLE001 - no client waits for it
                 traceback.print_exception(error)
 
-    def expire(self, now_s: float) -> None:
-        """Close the calls of gateways that have gone."""
+    def expire(self, now_s: float) -> int:
+        """Close the calls of gateways that have gone. Returns how many stay open."""
         for number in [number for number, call in self._open.items() if call.expires_s < now_s]:
             self.close(number)
+        return len(self._open)
 
     def advance(self, calls: Collection[OpenCall], wait_s: float = SLICE_S, slice_s: float = 0.0) -> None:
         """Run these calls for about `slice_s` or SLICE_S, or until they wait. If none has anything
@@ -150,40 +158,6 @@ class Calls:
         call.stepped_s = time.monotonic()
         if not call.is_live and not is_silent:
             self._job_stepped_s = call.stepped_s
-
-    def serve(self, request: StreamRequest, data: memoryview, handler: Handler) -> tuple[bytes, list[float]]:
-        """The response to a gateway (ipc/calls.py), and the durations of the calls that it ends.
-        Raises IdunnoError."""
-        try:
-            if request.step == "open":
-                opening = msgspec.msgpack.decode(data, type=Opening)
-                self.open(request.stream, handler, msgspec.json.decode(opening.body), opening.file)
-                poll = Poll({request.stream: 0})
-            else:
-                poll = msgspec.msgpack.decode(data, type=Poll)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise DecodeError(f"the request is not valid JSON: {error}") from error
-        for number in poll.cancelled:
-            self.close(number)
-        progress = [Progress(number, is_lost=True) for number in poll.wanted if number not in self._open]
-        found = {number: self._open[number] for number in poll.wanted if number in self._open}
-        wanted = {number: call for number, call in found.items() if poll.wanted[number] >= call.dropped}  # else late
-        for number, call in wanted.items():
-            del call.events[: poll.wanted[number] - call.dropped]
-            call.dropped = poll.wanted[number]
-        # Requests come in bursts, and those behind a waiting poll could not be opened.
-        wait_s = 0.0 if request.step == "open" else min(SLICE_S, time.monotonic() - self._opened_s)
-        if wanted and all(one.is_between_events for one in wanted.values()):
-            time.sleep(min(GATHER_S, time.monotonic() - self._opened_s))
-        self.advance(wanted.values(), wait_s if wanted or poll.paused else 0.0)
-        for number in self._open.keys() & {*wanted, *poll.paused}:
-            self._open[number].expires_s = time.monotonic() + request.keep_s
-        for number, call in wanted.items():
-            if call.events or call.ending is not None:
-                progress.append(Progress(number, call.events, call.ending))
-            if call.ending is not None and request.step == "open":  # else it stays until its end has arrived
-                self.close(number)
-        return _encode(progress), [one.stepped_s - one.opened_s for one in wanted.values() if one.ending is not None]
 
 
 def handler_of(handlers: Mapping[str, Handler], endpoint: str) -> Handler:

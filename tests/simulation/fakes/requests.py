@@ -1,5 +1,5 @@
 # The part of a simulated model process that serves the gateway: batches, and the steps of streams
-# with the shipped runner/streams.py.
+# with the shipped runner/calls.py.
 #
 # Rule 1: a request is one row. Its output names the request and the version, so a checker can tell
 #         whose it is. It also has random bytes, so an output that was computed twice shows.
@@ -9,18 +9,18 @@ from __future__ import annotations
 import asyncio
 import random
 import zlib
-from collections.abc import Generator
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from types import SimpleNamespace
-from typing import Final
+from typing import Final, NoReturn
 
 import msgspec
 
-from idunno.base.errors import IdunnoError
-from idunno.ipc.inference import BatchRequest, BatchResponse, Refusal, StreamRequest, decode_request, encode
+from idunno.ipc.calls import Poll, decode_poll
+from idunno.ipc.inference import BatchRequest, BatchResponse, StreamRequest, decode_request, encode
 from idunno.ipc.packets import Packets
-from idunno.runner.streams import Streams
+from idunno.models.openai import Reply, Steps
+from idunno.runner.calls import CallServer
 from tests.simulation.fakes.loop import SimLoop
 from tests.simulation.fakes.packets import pair
 
@@ -35,6 +35,10 @@ def answer_to(line: bytes) -> int:
 
 def chunks_of(content: bytes, version: int) -> list[list[int]]:
     return [[answer_to(content), version, number] for number in range(1 + answer_to(content) % CHUNKS_MAX)]
+
+
+def _no_model(*arguments: object) -> NoReturn:
+    raise AssertionError("the channel opens the generators itself")
 
 
 @dataclass(slots=True)
@@ -63,7 +67,7 @@ class SimChannel:
         self.gateways, process = pair(loop)
         self.last_request_s = 0.0
         self._loop, self._rng, self._request_s, self._generated = loop, rng, request_s, generated
-        self._packets, self._streams = Packets(process), Streams()
+        self._packets, self._streams = Packets(process), CallServer(_no_model, _no_model)
         self._timer: asyncio.TimerHandle | None = None
         self.is_closed = False
         self._wait()
@@ -112,22 +116,18 @@ class SimChannel:
         return msgspec.json.encode([answer_to(content), self.version, self._rng.randbytes(8 + len(content) // 2).hex()])
 
     def _step(self, request: StreamRequest, data: bytes, took_s: float) -> tuple[BatchResponse, list[bytes]]:
-        chunk = None
-        try:
-            if request.step in ("open", "try"):
-                self._streams.open(request.stream, self._generate(data), self.last_request_s)
-            if request.step == "close":
-                self._streams.close(request.stream)
-            else:
-                chunk = self._streams.chunk(request.stream, request.sequence, self.last_request_s + request.keep_s)
-        except IdunnoError as error:
-            return BatchResponse(request.id, [0], took_s, [Refusal(0, error.code, str(error))]), []
-        lines = [] if chunk is None else [chunk]
-        return BatchResponse(request.id, [len(lines)], took_s, streamed=True), lines
+        poll = Poll({request.stream: 0}) if (is_opening := request.step in ("open", "try")) else decode_poll(data)
+        if is_opening:
+            self._streams.open(request.stream, lambda call: self._generate(data), {}, is_generator=True)
+        response, (line, _) = self._streams._poll(request, poll, 0.0, is_opening=is_opening)
+        for number in poll.wanted.keys() & self._streams._open.keys():  # by the world's clock
+            self._streams._open[number].expires_s = self.last_request_s + request.keep_s
+        return msgspec.structs.replace(response, took_s=took_s), [bytes(line)]
 
-    def _generate(self, content: bytes) -> Generator[bytes, None, None]:
+    def _generate(self, content: bytes) -> Steps:
         self._generated.append(generated := Generated(content, self))
         try:
-            yield from map(msgspec.json.encode, chunks_of(content, self.version))
+            yield from (msgspec.Raw(msgspec.json.encode(chunk)) for chunk in chunks_of(content, self.version))
+            return Reply()
         finally:
             generated.closed_s = self._loop.scheduler.now

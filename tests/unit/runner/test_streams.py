@@ -3,12 +3,14 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 
 import pytest
 
 from idunno.base.errors import DeadlineExceeded
-from idunno.ipc.inference import StreamRequest
-from idunno.runner import streams
+from idunno.ipc.calls import Poll, encode
+from idunno.ipc.inference import CallLoad, StreamRequest
+from idunno.runner.interface import calls
 from idunno.runner.predictor import batches
 from tests.support.python_models import Process, serve  # noqa: F401 - a fixture
 
@@ -26,18 +28,25 @@ def stream(query):
 
 class Steps:
     def __init__(self, served):
-        self.handler = Process(served.child.model()).handler
+        self.server = Process(served.child.model()).handler._calls
 
-    def __call__(self, step, sequence=0, query="q", stream=1, now_s=0.0):
+    def __call__(self, step, arrived=0, query="q", stream=1, keep_s=60):
         """The chunk in a list, [] at the end, or the error's code and text."""
-        body = json.dumps([query]).encode()
+        poll = Poll({stream: arrived}) if step == "next" else Poll({}, cancelled=[stream])
+        data = json.dumps([query]).encode() if step in ("open", "try") else encode(poll)
         request = StreamRequest(
-            1, "json", [len(body)], False, 1e12, stream=stream, step=step, sequence=sequence, keep_s=60
+            1, "json", [len(data)], False, 1e12, stream=stream, step=step, keep_s=keep_s, reads_progress=True
         )
-        response, data = self.handler._stream(request, memoryview(body), now_s)
-        if response.refused:
-            return f"{response.refused[0].code}: {response.refused[0].text}"
-        return [json.loads(line) for line in b"".join(data).splitlines()]
+        self.response, parts = self.server.serve(request, memoryview(data))
+        if self.response.refused:
+            return f"{self.response.refused[0].code}: {self.response.refused[0].text}"
+        lines = [json.loads(line) for line in b"".join(parts).splitlines()]
+        if not self.response.streamed:
+            return lines
+        progress = lines[0][0] if lines[0] else {}
+        if failure := progress.get("ending", {}).get("failure"):
+            return f"model-failed: {failure['message']}"
+        return "lost" if progress.get("is_lost") else progress.get("events", [])
 
     def all(self, query):
         chunks = self("open", query=query)
@@ -109,10 +118,10 @@ def test_an_asynchronous_generator_keeps_its_context_and_can_be_closed(serve):  
 
 
 def test_an_ordinary_request_to_an_endless_stream_ends_at_its_deadline(serve):  # noqa: F811
-    model, calls = serve(ENDLESS).child.model(), iter(range(3))
+    model, steps = serve(ENDLESS).child.model(), iter(range(3))
 
     def before_call():
-        if next(calls, None) is None:
+        if next(steps, None) is None:
             raise DeadlineExceeded("over")
 
     process = Process(model)
@@ -121,37 +130,32 @@ def test_an_ordinary_request_to_an_endless_stream_ends_at_its_deadline(serve):  
     assert sys.modules["model"].closed == ["q"]
 
 
-def test_a_repeated_step_gets_the_same_chunk_and_a_skipped_one_an_error(serve):  # noqa: F811
+def test_a_generator_makes_one_chunk_for_each_poll_also_if_a_step_is_repeated_or_late(serve):  # noqa: F811
     step = Steps(serve(ENDLESS))
     assert [step("open"), step("open"), step("next", 1), step("next", 1), step("next", 2)] == [[1], [1], [2], [2], [3]]
-    assert step("next", 4).startswith("model-failed")
-    assert step("next", 1, stream=2).startswith("model-failed")
+    assert [step("open"), step("next", 1), step("next", 3)] == [[], [], [4]]
+    assert step("next", 1, stream=2) == "lost"
 
 
-def test_a_late_copy_of_an_earlier_step_does_not_end_the_stream(serve):  # noqa: F811
-    step = Steps(serve(ENDLESS))
-    assert [step("open"), step("next", 1)] == [[1], [2]]
-    assert step("open").startswith("model-failed")
-    assert step("next", 2) == [3]
-
-
-def test_a_repeated_last_step_reports_the_end_again_only_for_a_complete_stream(serve):  # noqa: F811
+def test_the_end_of_a_stream_is_kept_until_it_has_arrived_and_only_chunks_count_as_load(serve):  # noqa: F811
     step = Steps(serve("def stream(query):\n yield 1\n assert query"))
-    assert [step("open"), step("next", 1), step("next", 1)] == [[1], [], []]
-    assert not step.handler._streams
+    assert (step("open"), step.response.calls) == ([1], CallLoad([], 0, 0, chunks=1))
+    assert [step("next", 1), step("next", 1), step.response.calls] == [[], [], CallLoad([], 0, 0)]
+    step("close")
+    assert not step.server
     assert step("open", query=0, stream=2) == [1]
-    assert all(step("next", 1, stream=2).startswith("model-failed") for _ in range(2))
+    assert all("AssertionError" in step("next", 1, stream=2) for _ in range(2))
 
 
 def test_a_generator_is_closed_on_request_or_when_its_gateway_is_silent(serve, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(streams, "STREAMS_MAX", 3)
+    monkeypatch.setattr(calls, "CALLS_MAX", 3)
     step = Steps(serve(ENDLESS))
-    for number, now_s in enumerate((0, 0, 50)):
-        step("open", query=number, stream=number, now_s=now_s)
+    for number, keep_s in enumerate((60, 60, 200)):
+        step("open", query=number, stream=number, keep_s=keep_s)
     assert step("open", stream=9).startswith("exhausted")
     assert step("open", stream=0) == [1]  # a retry needs no room
     assert step("close", stream=1) == []
-    step.handler._streams.expire(100)
+    step.server.expire(time.monotonic() + 100)
     assert sys.modules["model"].closed == [1, 0]
     assert step("next", 1, stream=2) == [2]
 

@@ -17,8 +17,8 @@ from idunno.models.kinds.repositories import Choices, Repository
 from idunno.models.openai import CHAT, COMPLETIONS, ApiError, Call
 from idunno.models.options import Options
 from idunno.models.request_fields import CONSTRAINTS, GENERATION
+from idunno.runner.calls import _predict_in_steps
 from idunno.runner.interface.calls import Calls
-from idunno.runner.requests import _predict_in_steps
 from idunno.runtimes.gguf import requests, sizes
 from idunno.runtimes.gguf.header import Header
 from idunno.runtimes.gguf.slots import WAITING_MAX, Slots, Work

@@ -20,10 +20,10 @@ from idunno.models.kinds.repositories import Choices, Repository
 from idunno.models.openai import TRANSCRIPTIONS, ApiError
 from idunno.models.options import Options
 from idunno.models.signature import SPEECH
+from idunno.runner.calls import _predict_in_steps
 from idunno.runner.interface.calls import Calls
 from idunno.runner.jobs.tasks import Tasks
 from idunno.runner.jobs.time_slicer import TimeSlicer
-from idunno.runner.requests import _predict_in_steps
 from idunno.runtimes.whisper import audio, handlers
 from idunno.runtimes.whisper.transcript import Word
 from idunno.runtimes.whisper.voices import Voice

@@ -36,6 +36,7 @@ from idunno.features.canary.core.pairs import Outcome, Pairs
 from idunno.gateway.applications.core import stage_rows
 from idunno.gateway.applications.core.plans import Plan, StageState, VariantState
 from idunno.gateway.inference.core.cache import Cache
+from idunno.gateway.inference.core.calls import Timer
 from idunno.gateway.inference.core.parameters import attach, declared_by, select
 from idunno.gateway.inference.core.request import (
     Backend,
@@ -48,7 +49,6 @@ from idunno.gateway.inference.core.request import (
     Stopping,
     deadline_s,
 )
-from idunno.gateway.inference.core.stream import Timer
 from idunno.models import envelopes, options
 from idunno.models.signature import Signature
 from idunno.scheduler.api.applications import Application, VariantStats, trial_of

@@ -1,15 +1,18 @@
-# Requests of the OpenAI API (*calls*), from their first step in a model's process to their end
-# (docs/internals/decisions/0030-models-answer-the-openai-api.md).
+# Calls, from their first step in a model's process to their end. A *call* is a response that takes
+# steps: a request of the OpenAI API, a stepwise model's prediction, or a Python generator's stream
+# (docs/internals/decisions/0024-streams-are-pulled.md).
 #
 # Rule 1: a call is opened by an ordinary request, which is queued, routed and retried like any
 #         other. If that does not end it, it is polled in that process.
-# Rule 2: one poll at a time carries all calls that this gateway has in a process.
+# Rule 2: one poll at a time carries all calls that this gateway has in a process. But a generator
+#         is polled alone, and only while its client has room, since its next chunk may take long.
 # Rule 3: a call whose process is lost begins again, unless its client has got an event.
-# Rule 4: the timeout is for each poll, not for the whole call.
+# Rule 4: the timeout is for each step, not for the whole call.
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
-from typing import Final, NamedTuple, cast
+from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -27,15 +30,26 @@ from idunno.gateway.inference.core.request import (
     StreamStep,
     Tensor,
 )
-from idunno.gateway.inference.core.stream import GRACE_S, PAUSE_S, StepRequest, StepSender, StreamedRequest, Timer
-from idunno.ipc.calls import Ending, Opening, Poll, Progress, decode_progress, encode
-from idunno.ipc.inference import Step
+from idunno.ipc.calls import LOST_STREAM, Ending, Opening, Poll, Progress, decode_progress, encode
+from idunno.ipc.inference import Step, StreamRequest
 from idunno.models import options
 from idunno.models.openai import PREDICT, ApiError
 from idunno.models.signature import Signature
 
 ATTEMPTS_MAX: Final = 2
 """The call itself may have killed the process."""
+PAUSE_S: Final = 60.0
+"""How long a client may leave no room for the next event."""
+GRACE_S: Final = 1.0
+"""After a step's deadline, the dispatcher has this long to report what the step waited for."""
+MISMATCH: Final = "the model's process sent a response that does not match the request"
+
+Outcome: TypeAlias = Outputs | IdunnoError
+PollerKey: TypeAlias = tuple[str, int, Pin, int]  # model, version, process, and a generator's id or 0
+
+
+class Timer(Protocol):
+    def cancel(self) -> None: ...
 
 
 class Answered(Outputs, frozen=True, gc=False, kw_only=True):
@@ -56,115 +70,170 @@ class Calls:
     ) -> None:
         self.backend, self.clock, self.later = backend, clock, later
         self.open: set[OpenCall] = set()
-        self.pollers: dict[tuple[str, int, Pin], Poller] = {}
-        self._last_id = salt  # random, because a process serves the calls of all gateways
+        self.pollers: dict[PollerKey, Poller] = {}
+        self.ids = itertools.count(salt + 1)  # random, because a process serves the calls of all gateways
 
-    def next_id(self) -> int:
-        self._last_id += 1
-        return self._last_id
-
-    def add(self, request: StreamedRequest, api: str, version: int, step: Step | None = None) -> OpenCall:
-        """`step`: for a prediction that wants a stream, as for a Stream. Raises IdunnoError."""
-        route = self.backend.routes.get(request.model)
-        arguments = self, request, version, DEADLINE_S + (0.0 if route is None else route.timeout_s)
-        call = OpenPrediction(*arguments, step) if api == PREDICT else OpenCall(*arguments)
+    def add(self, request: InferenceRequest, api: str, step: Step | None = None) -> OpenCall:
+        """The arguments are those of `InferenceService.call`. Raises IdunnoError."""
+        body = request.content
+        assert isinstance(body, Body), "the model's process reads the input of a call"
+        if api == PREDICT:
+            opening = Opening(msgspec.json.encode({"kind": body.kind, "step": step}), body.content)
+            chosen = msgspec.structs.replace(options.decode(body.options), api=PREDICT)
+            body, step = Body(encode(opening), "", options.encode(chosen)), None
+        call = (OpenPrediction if api in (PREDICT, "") else OpenCall)(self, request, body, step)
         self.open.add(call)
         return call
 
     def predict(self, request: InferenceRequest) -> None:
         """Start an ordinary request to a stepwise model. Raises IdunnoError."""
-        self.add(cast(StreamedRequest, request), PREDICT, request.version).start()  # it gets no chunks
+        self.add(request, PREDICT).start()
 
     def fail_all(self, error: IdunnoError) -> None:
         for call in list(self.open):
-            call.fail(error)
+            call.finish(error)
+
+
+class StepRequest(InferenceRequest):
+    """Opens `call`, or polls the process in `key`. It has the options and timeout of `call`."""
+
+    __slots__ = ("_on_outcome", "_timer", "can_read_logs", "parent", "pin")
+
+    def __init__(
+        self, call: OpenCall, data: bytes, on_outcome: Callable[[Outcome], None], key: PollerKey | None = None
+    ) -> None:
+        request, body, calls = call.request, call.body, call.calls
+        version, self.pin = key[1:3] if key else (request.version, None)
+        message = StreamRequest(
+            *(0, body.kind, [len(data)], False, 0.0),
+            options=body.options,
+            stream=call.id,
+            step="next" if self.pin else call.first_step,
+            keep_s=call.keep_s,
+            process=self.pin.process if self.pin else 0,
+            reads_progress=True,
+        )
+        content, deadline = StreamStep(data, body.kind, body.options, message=message), calls.clock() + call.timeout_s
+        super().__init__(request.model, content, client=request.client, deadline=deadline, version=version)
+        self.parent, self.can_read_logs, self._on_outcome = request, request.can_read_logs, on_outcome
+        self._timer = calls.later(call.timeout_s + GRACE_S, lambda: self.failed(call.timeout_error()))
+
+    def withdraw(self) -> None:
+        self.finished = True
+        self._timer.cancel()
+
+    def done(self, outcome: Outcome) -> None:
+        self.withdraw()
+        self._on_outcome(outcome)
+
+    def failed(self, error: IdunnoError) -> None:
+        self.done(error)
 
 
 class OpenCall:
-    def __init__(self, calls: Calls, request: StreamedRequest, version: int, timeout_s: float) -> None:
-        assert isinstance(request.content, Body)
-        self._calls, self.request, self.body, self._version = calls, request, request.content, version
-        self.timeout_s = timeout_s
+    """`generator_step`: the first step, if the call is for a generator."""
+
+    def __init__(self, calls: Calls, request: InferenceRequest, body: Body, generator_step: Step | None) -> None:
+        self.calls, self.request, self.body = calls, request, body
+        self.first_step: Step = generator_step or "open"
+        self.is_generator = generator_step is not None
+        if self.is_generator:
+            self.timeout_s = request.deadline - calls.clock()
+            self.keep_s = 2 * self.timeout_s + PAUSE_S  # the trips of a chunk and of the next poll
+        else:
+            route = calls.backend.routes.get(request.model)
+            self.timeout_s = DEADLINE_S + (0.0 if route is None else route.timeout_s)
+            self.keep_s = self.timeout_s + 2 * GRACE_S
         self.id = self.events = self._attempts = 0
-        self.note = ""  # on a wait for the model to load
-        self.paused_at: float | None = None
+        self.note = ""  # on how its input was read, or on a wait for the model to load
+        self.pause: Timer | None = None  # set while the client has no room
+        self.poller: Poller | None = None
         self._opening: StepRequest | None = None
-        self._poller: Poller | None = None
 
     def start(self) -> None:
-        self.id, self._poller, self._attempts = self._calls.next_id(), None, self._attempts + 1
-        step = StreamStep(
-            self.body.content, "", self.body.options, stream=self.id, step="open", sequence=0, keep_s=self.keep_s
-        )
-        self._opening = StepRequest(self, step, self._calls.clock() + self.timeout_s, self._version, None)
-        self._calls.backend.submit(self._opening)
+        self.id, self._attempts = next(self.calls.ids), self._attempts + 1
+        self._opening = StepRequest(self, self.body.content, self._on_opened)
+        self.calls.backend.submit(self._opening)
 
-    @property
-    def keep_s(self) -> float:
-        return self.timeout_s + 2 * GRACE_S
+    def timeout_error(self) -> IdunnoError:
+        text = "model {} has produced no chunk" if self.is_generator else "the process of model {} has not responded"
+        return DeadlineExceeded(f"{text.format(self.request.model)} for {self.timeout_s:.0f} s")
 
     def resume(self) -> None:
         """The client has room again."""
-        self.paused_at = None
+        if self.pause is not None:
+            self.pause.cancel()
+            self.pause = None
+        if self.poller is not None:
+            self.poller.wake()
 
     def cancel(self) -> None:
         """The next poll closes it in its process, also if it has ended."""
         self.request.finished = True
-        self._calls.open.discard(self)
+        self.calls.open.discard(self)
         if self._opening is not None and self._opening.trip is None:  # it is still queued
-            self._opening.finished = True
+            self._opening.withdraw()
+            self._opening = None
+        self.resume()
 
-    def fail(self, error: IdunnoError) -> None:
+    def finish(self, outcome: Outcome) -> None:
         was_finished = self.request.finished
         self.cancel()
-        if not was_finished:
-            self.request.failed(error)
-
-    def on_step_done(self, step: StepRequest, outputs: Outputs) -> None:
-        assert step.trip is not None
-        self._opening, self.request.trip = None, step.trip
-        try:
-            progress = _progress_in(outputs).get(self.id)
-        except IdunnoError as error:
-            return self.fail(error)
-        self.note = join_notes(self.note, outputs.note)
-        if progress is not None:
-            self.on_progress(progress, outputs.version)
-        if progress is None or progress.ending is None:
-            key = step.model, outputs.version, Pin(step.trip.worker, step.trip.process)
-            (self._calls.pollers.get(key) or Poller(self._calls, key, self)).add(self)
-        return None
-
-    def on_step_failed(self, error: IdunnoError) -> None:
-        self._opening = None
-        self.fail(error)
+        if isinstance(outcome, Outputs) and not was_finished:
+            self.request.done(outcome)
+        elif isinstance(outcome, IdunnoError) and not was_finished:
+            self.request.failed(outcome)
 
     def on_progress(self, progress: Progress, version: int) -> None:
+        request = self.request
         for event in progress.events:
             self.events += 1
-            if not self.request.finished and not self.request.chunk(bytes(event)):
-                self.paused_at = self.paused_at or self._calls.clock()
+            if not request.finished and not request.chunk(bytes(event)) and not (self.pause or request.finished):
+                self.pause = self.calls.later(PAUSE_S, self._on_long_pause)
         if (ending := progress.ending) is None:
             return
-        if self.request.finished:
-            self.cancel()
-        elif (failure := ending.failure) is not None:
-            self.fail(ApiError(failure.message, failure.status, code=failure.code, param=failure.param))
-        else:
+        if (failure := ending.failure) is None:
             self._end(Answered(version, note=join_notes(ending.note, self.note), ending=ending))
-
-    def _end(self, answered: Answered) -> None:
-        self._deliver(answered)
-
-    def _deliver(self, outputs: Outputs) -> None:
-        self.cancel()
-        self.request.done(outputs)
+        elif self.is_generator:
+            self.finish(ModelFailed(failure.message))
+        else:
+            self.finish(ApiError(failure.message, failure.status, code=failure.code, param=failure.param))
 
     def on_lost(self, error: IdunnoError) -> None:
         if self.events or self._attempts >= ATTEMPTS_MAX or self.request.finished:
-            self.fail(error)
+            self.finish(error)
         else:
             self.start()
+
+    def _on_opened(self, outcome: Outcome) -> None:
+        step, self._opening = self._opening, None
+        if isinstance(outcome, IdunnoError):
+            return self.finish(outcome)
+        assert step is not None
+        assert step.trip is not None
+        trip = self.request.trip = step.trip
+        if self.first_step == "try" and not isinstance(outcome, Chunk):
+            return self.finish(outcome)
+        if isinstance(found := _progress_in(outcome), IdunnoError):
+            return self.finish(found)
+        self.note = join_notes(self.note, outcome.note)
+        progress = found.get(self.id) or Progress(self.id)
+        self.on_progress(progress, outcome.version)
+        if progress.ending is None:
+            key = (
+                self.request.model,
+                outcome.version,
+                Pin(trip.worker, trip.process),
+                self.id if self.is_generator else 0,
+            )
+            (self.calls.pollers.get(key) or Poller(key, self)).add(self)
+        return None
+
+    def _on_long_pause(self) -> None:
+        self.finish(DeadlineExceeded(f"the client has not read the stream for {PAUSE_S:g} s"))
+
+    def _end(self, answered: Answered) -> None:
+        self.finish(answered)
 
 
 class _Rows(msgspec.Struct):
@@ -172,113 +241,96 @@ class _Rows(msgspec.Struct):
 
 
 class OpenPrediction(OpenCall):
-    """An ordinary request to a stepwise model. As one batch it would block the process."""
-
-    def __init__(
-        self, calls: Calls, request: StreamedRequest, version: int, timeout_s: float, step: Step | None
-    ) -> None:
-        super().__init__(calls, request, version, timeout_s)
-        opening = Opening(msgspec.json.encode({"kind": self.body.kind, "step": step}), self.body.content)
-        chosen = msgspec.structs.replace(options.decode(self.body.options), api=PREDICT)
-        self.body = Body(encode(opening), "", options.encode(chosen))
+    """A stream, or a request to a stepwise model, which as one batch would block the process."""
 
     def _end(self, answered: Answered) -> None:
         if not answered.ending.json:
-            return self._deliver(Chunk(answered.version, note=answered.note))
+            return self.finish(Chunk(answered.version, note=answered.note))
         try:
             values = tuple(map(bytes, msgspec.json.decode(answered.ending.json, type=_Rows).outputs))
         except msgspec.MsgspecError:
-            return self.fail(ModelFailed("the model's process sent a response that does not match the request"))
+            return self.finish(ModelFailed(MISMATCH))
         if self.request.values:
-            return self._deliver(msgspec.structs.replace(answered, values=values))
+            return self.finish(msgspec.structs.replace(answered, values=values))
         tensor = Tensor("output", "json", (len(values),), b"[%b]" % b",".join(values))
-        return self._deliver(msgspec.structs.replace(answered, tensors=(tensor,)))
+        return self.finish(msgspec.structs.replace(answered, tensors=(tensor,)))
 
 
 class Poller:
-    """Polls one process while it has calls of this gateway."""
+    """Polls this gateway's calls in one process, or one generator, in the name of `first`."""
 
-    def __init__(self, calls: Calls, key: tuple[str, int, Pin], first: OpenCall) -> None:
-        self._calls, self._key, self._open = calls, key, dict[int, OpenCall]()
-        self.request: InferenceRequest = first.request  # its steps count as this client's
-        self._options, self._timeout_s, self._keep_s = first.body.options, first.timeout_s, first.keep_s
-        self._pending: tuple[StepRequest, Timer] | None = None
+    def __init__(self, key: PollerKey, first: OpenCall) -> None:
+        self._calls, self._key, self._first, self._open = first.calls, key, first, dict[int, OpenCall]()
+        self._pending: StepRequest | None = None
         self._cancelled: list[int] = []  # by that poll
-        calls.pollers[key] = self
+        first.calls.pollers[key] = self
 
     def add(self, call: OpenCall) -> None:
-        self._open[call.id] = call
+        self._open[call.id], call.poller = call, self
+        self.wake()
+
+    def wake(self) -> None:
+        """A call is new, was resumed or was cancelled."""
         if self._pending is None:
+            self._poll()
+        elif self._first.is_generator and self._first.request.finished and self._pending.trip is None:
+            self._pending.withdraw()  # it is still queued, and would make a chunk for nobody
             self._poll()
 
     def _poll(self) -> None:
-        if not self._open:
-            del self._calls.pollers[self._key]
-            return
-        poll, now = Poll({}, [], []), self._calls.clock()
+        poll, self._pending = Poll({}, [], []), None
         for number, call in list(self._open.items()):
-            if call.paused_at is not None and now - call.paused_at > PAUSE_S:
-                call.fail(DeadlineExceeded(f"the client has not read the stream for {PAUSE_S:g} s"))
             if call.request.finished:
-                self._open.pop(number).cancel()  # an application has only marked its request
+                self._remove(number).cancel()  # an application has only marked its request
                 poll.cancelled.append(number)
-            elif call.paused_at is None:
+            elif call.pause is None:
                 poll.wanted[number] = call.events
             else:
                 poll.paused.append(number)
-        step, self._cancelled = self._step(poll, self), poll.cancelled
-        late = DeadlineExceeded(f"the process of model {step.model} has not responded for {self._timeout_s:.0f} s")
-        self._pending = step, self._calls.later(self._timeout_s + GRACE_S, lambda: self.on_step_failed(late))
-        self._calls.backend.submit(step)
+        if not self._open and not poll.cancelled:
+            del self._calls.pollers[self._key]
+        elif not (self._first.is_generator and poll.paused):
+            self._cancelled = poll.cancelled
+            self._pending = StepRequest(self._first, encode(poll), self._on_outcome, self._key)
+            self._calls.backend.submit(self._pending)
 
-    def _step(self, poll: Poll, sender: StepSender) -> StepRequest:
-        _, version, pin = self._key
-        content = StreamStep(encode(poll), "", self._options, stream=0, step="next", sequence=0, keep_s=self._keep_s)
-        return StepRequest(sender, content, self._calls.clock() + self._timeout_s, version, pin)
-
-    def on_step_done(self, step: StepRequest, outputs: Outputs) -> None:
-        try:
-            found = _progress_in(outputs)
-        except IdunnoError as error:
-            return self.on_step_failed(error)
+    def _on_outcome(self, outcome: Outcome) -> None:
+        found = outcome if isinstance(outcome, IdunnoError) else _progress_in(outcome)
+        if isinstance(found, IdunnoError):
+            return self._on_failed(found)
+        model, version = self._key[:2]
         for number in self._open.keys() & found.keys():
-            call, progress = self._open[number], found[number]
-            if progress.is_lost:
-                del self._open[number]
-                call.on_lost(Unavailable(f"the process of model {step.model} has lost this request: send it again"))
+            if not found[number].is_lost:
+                self._open[number].on_progress(found[number], version)
+            elif self._first.is_generator:
+                self._remove(number).finish(ModelFailed(LOST_STREAM))
             else:
-                call.on_progress(progress, outputs.version)
-        self._end_poll()
+                self._remove(number).on_lost(
+                    Unavailable(f"the process of model {model} has lost this request: send it again")
+                )
         return self._poll()
 
-    def on_step_failed(self, error: IdunnoError) -> None:
-        self._end_poll()
+    def _on_failed(self, error: IdunnoError) -> None:
         del self._calls.pollers[self._key]
-        # The process may be alive, and go on working for these calls.
-        self._calls.backend.submit(self._step(Poll({}, [], [*self._open, *self._cancelled]), _Unheard(self.request)))
-        if isinstance(error, ModelFailed) and len(self._open) > 1:  # most of them have not killed the process
+        self._pending = None
+        lost = [self._remove(number) for number in list(self._open)]
+        # The process may be alive, and go on working for these calls until they expire.
+        closing = encode(Poll({}, [], [*(call.id for call in lost), *self._cancelled]))
+        self._calls.backend.submit(StepRequest(self._first, closing, lambda outcome: None, self._key))
+        if isinstance(error, ModelFailed) and len(lost) > 1:  # most of them have not killed the process
             error = Unavailable(f"the process of model {self._key[0]} died during this request: send it again")
-        for call in self._open.values():
+        for call in lost:
             # A process that does not respond may still be computing it.
-            (call.fail if isinstance(error, DeadlineExceeded) else call.on_lost)(error)
+            (call.finish if isinstance(error, DeadlineExceeded) else call.on_lost)(error)
 
-    def _end_poll(self) -> None:
-        assert self._pending is not None
-        (step, timer), self._pending = self._pending, None
-        step.finished = True
-        timer.cancel()
-
-
-class _Unheard(NamedTuple):
-    """Sends a step whose outcome changes nothing: calls that it fails to close expire."""
-
-    request: InferenceRequest
-
-    def on_step_done(self, step: StepRequest, outputs: Outputs) -> None: ...
-    def on_step_failed(self, error: IdunnoError) -> None: ...
+    def _remove(self, number: int) -> OpenCall:
+        self._open[number].poller = None
+        return self._open.pop(number)
 
 
 def serves(signature: Signature, api: str) -> bool:
+    if not api:
+        return signature.streams
     return signature.stepwise if api == PREDICT else api in signature.endpoints
 
 
@@ -292,9 +344,8 @@ def check_api(route: ModelRoute, api: str) -> None:
         raise ApiError(f"model {name} does not serve /v1/{api[:40]}: use {' or '.join(paths)}", param="model")
 
 
-def _progress_in(outputs: Outputs) -> dict[int, Progress]:
-    """Raises ModelFailed."""
+def _progress_in(outputs: Outputs) -> dict[int, Progress] | ModelFailed:
     try:
-        return {one.call: one for one in decode_progress(outputs.values[0])}
-    except (IdunnoError, IndexError, msgspec.MsgspecError) as error:
-        raise ModelFailed("the model's process sent a response that does not match the request") from error
+        return {progress.call: progress for progress in decode_progress(outputs.values[0])}
+    except (IdunnoError, IndexError):
+        return ModelFailed(MISMATCH)

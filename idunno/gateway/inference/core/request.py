@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from idunno.base.errors import IdunnoError, Unavailable
-from idunno.ipc.inference import BatchRequest, Step
+from idunno.ipc.inference import BatchRequest, StreamRequest
 from idunno.models.signature import Signature
 from idunno.models.timeouts import TIMEOUT_MAX_S
 
@@ -48,12 +48,9 @@ class Body(msgspec.Struct, frozen=True, gc=False):
 
 
 class StreamStep(Body, frozen=True, gc=False, kw_only=True):
-    """The content of one step of a stream. The fields are those of a StreamRequest."""
+    """The content of one step of calls (calls.py). Its channel sets `id` and `left_s`."""
 
-    stream: int
-    step: Step
-    sequence: int
-    keep_s: float
+    message: StreamRequest
 
 
 class PackedRows(msgspec.Struct, frozen=True, gc=False):
@@ -103,7 +100,7 @@ class Outputs(msgspec.Struct, frozen=True, gc=False):
 
 
 class Chunk(Outputs, frozen=True, gc=False):
-    """The response to a step of a stream. It has one value, or none at the end."""
+    """The response to a step of calls. For a client, it has no value and ends a stream."""
 
 
 class Pin(NamedTuple):
@@ -166,6 +163,10 @@ class InferenceRequest:
         raise NotImplementedError
 
     def failed(self, error: IdunnoError) -> None:
+        raise NotImplementedError
+
+    def chunk(self, value: bytes) -> bool:
+        """Take one JSON value of a stream. Returns False to pause it until `OpenCall.resume`."""
         raise NotImplementedError
 
     def shadowed(self, outputs: Outputs) -> None:

@@ -12,8 +12,8 @@ import pytest
 from idunno.gateway.channels import outbound
 from idunno.gateway.channels.links import LinkConnection
 from idunno.gateway.control.messages import GetInvitation, Predict, encode, from_gateway
+from idunno.gateway.inference.core.calls import Calls
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
-from idunno.gateway.inference.core.stream import Streams
 from idunno.ipc.inference import BatchResponse, RowsRequest
 from tests.support.worker import until
 from tests.unit.gateway.fake_replicas import Process, Request, World, hang, next_of, world
@@ -87,9 +87,11 @@ async def test_streams_are_spread_over_the_nodes_although_the_process_here_is_id
     async with linked() as (here, there, _):
         near = Process(here)
         loop = asyncio.get_running_loop()
-        streams = Streams(here.dispatcher, loop.time, loop.call_later, 0)
+        calls = Calls(here.dispatcher, loop.time, loop.call_later, 0)
         for _ in range(6):
-            streams.add(Request(), 0).start(Body(b"1"), "open")
+            request = Request()
+            request.content = Body(b"1")
+            calls.add(request, "", "open").start()
         await until(lambda: there.dispatcher.load("m") == (1, 2))  # one batch sent, two waiting
         await near.next_batch()
         assert here.dispatcher.load("m") == (1, 2)

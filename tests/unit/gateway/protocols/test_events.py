@@ -7,9 +7,10 @@ import msgspec
 import pytest
 
 from idunno.base.errors import ModelFailed, NotReady
-from idunno.gateway.inference.core import stream
+from idunno.gateway.inference.core import calls
 from idunno.gateway.inference.core.breaker import FAILURES
 from idunno.gateway.inference.core.request import Chunk, Pin, RoundTrip
+from idunno.ipc.calls import Ending, Progress, decode_poll
 from tests.support.fake_gateway import World
 from tests.unit.gateway.transport import Client
 
@@ -28,12 +29,16 @@ class Streaming(World):
         self.client.send(HEAD % (version, headers))
 
     def steps(self):
-        return [step.content.step for step in self.predictions.asked]
+        """Here "close" is a poll that only cancels."""
+        steps = [(step.content.message.step, step.content.content) for step in self.predictions.asked]
+        return ["close" if kind == "next" and not decode_poll(data).wanted else kind for kind, data in steps]
 
     def produce(self, *values):
+        """The next chunk, or without one the end."""
         step = self.predictions.asked[-1]
         step.trip, step.finished = RoundTrip(0.0, worker="n2", process=7), True
-        step.done(Chunk(3, values))
+        progress = Progress(step.content.message.stream, list(map(msgspec.Raw, values)), None if values else Ending())
+        step.done(Chunk(3, (msgspec.json.encode([progress]),)))
 
     def written(self):
         return bytes(self.client.transport.written)
@@ -47,7 +52,7 @@ async def test_a_stream_is_chunked_and_its_connection_serves_the_next_request():
     assert world.predictions.asked[-1].pin == Pin("n2", 7)
     world.produce()
     assert world.written().endswith(b'event: done\ndata: {"model":"words","version":3,"chunks":1}\n\n\r\n0\r\n\r\n')
-    assert world.steps() == ["open", "next"]
+    assert world.steps() == ["open", "next", "close"]
     assert world.ask("GET", "/healthz")[0] == 200
     assert not world.site.memory.used
 
@@ -85,7 +90,7 @@ async def test_no_chunk_is_requested_while_the_client_has_no_room_and_that_wait_
     world.client.connection.pause_writing()
     world.produce(b"2")
     assert world.steps() == ["open", "next"]
-    await asyncio.sleep(stream.PAUSE_S + 1)
+    await asyncio.sleep(calls.PAUSE_S + 1)
     assert world.steps() == ["open", "next", "close"]
     assert b"event: error" in world.written()
 
@@ -123,3 +128,24 @@ async def test_a_client_that_leaves_before_the_first_chunk_leaves_no_generator_o
         world.produce(b"1")
         assert world.steps() == ["open", "close"]
     assert world.written() == b""
+
+
+async def test_a_client_that_leaves_withdraws_a_poll_that_is_still_queued():
+    world = Streaming()
+    world.open()
+    world.produce(b"1")
+    world.client.leave()
+    assert world.steps() == ["open", "next", "close"]
+    assert [step.finished for step in world.predictions.asked] == [True, True, False]
+
+
+async def test_generators_of_one_process_do_not_wait_for_each_others_chunks():
+    world = Streaming()
+    world.open()
+    world.produce(b"1")
+    world.client = Client(world.site)
+    world.open()
+    world.produce(b"2")
+    world.produce(b"3")
+    assert world.written().count(b"data: ") == 2
+    assert world.steps() == ["open", "next", "open", "next", "next"]

@@ -10,19 +10,24 @@ import msgspec
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from idunno.base.errors import IdunnoError, ModelFailed, Unavailable
-from idunno.gateway.channels.channel import _stream_request, finish
-from idunno.gateway.inference.core.request import Chunk, RoundTrip
-from idunno.gateway.inference.core.stream import PAUSE_S
+from idunno.base.errors import ModelFailed, Unavailable
+from idunno.gateway.channels.channel import _split_response, finish
+from idunno.gateway.inference.core.calls import PAUSE_S
+from idunno.gateway.inference.core.request import RoundTrip
 from idunno.gateway.protocols.openai import errors
 from idunno.gateway.protocols.openai.routes import resolve
-from idunno.models import openai, options
+from idunno.models import openai
 from idunno.models.openai import WAIT, ApiError, Reply
+from idunno.runner.calls import CallServer
 from idunno.runner.interface import calls
 from tests.support.fake_gateway import World
 from tests.unit.gateway.transport import Client
 
 pytestmark = pytest.mark.virtual_time
+
+
+def new_process():
+    return CallServer(lambda: None, None)
 
 
 class Api(World):
@@ -37,7 +42,7 @@ class Api(World):
         self.predictions.routes["words"] = msgspec.structs.replace(
             route, signature=signature, owner="ana", owner_is_admin=True
         )
-        self.process, self.calls, self.fed, self.closed = calls.Calls(), {}, defaultdict(list), []
+        self.process, self.calls, self.fed, self.closed = new_process(), {}, defaultdict(list), []
 
     def handler(self, call):
         user = call.body.get("user", "")
@@ -72,19 +77,18 @@ class Api(World):
                 finish(step, outcome)
 
     def serve_step(self, step):
-        request, step.trip = _stream_request(1, step.content, step.pin, 30.0), RoundTrip(0.0, process=7)
-        assert options.decode(request.options).api in (*openai.ENDPOINTS, openai.PREDICT)
-        try:
-            return Chunk(3, self.process.serve(request, memoryview(step.content.content), self.handler)[:1])
-        except IdunnoError as error:
-            return error
+        request, step.trip = step.content.message, RoundTrip(0.0, process=7)
+        response, parts = self.process.serve(request, memoryview(step.content.content))
+        return _split_response(response, b"".join(parts), 1, 3)[0]
 
 
 @pytest.fixture
 def api(monkeypatch):
     monkeypatch.setattr(calls, "SLICE_S", 1.0)  # no step is left for the next poll on a busy machine
     monkeypatch.setattr(calls.threading.Event, "wait", lambda event, seconds: False)
-    return Api()
+    api = Api()
+    monkeypatch.setattr("idunno.runner.calls._handler", lambda model, chosen: api.handler)
+    return api
 
 
 def events(client):
@@ -184,7 +188,7 @@ async def test_a_lost_process_restarts_requests_without_events_and_ends_streams_
     api.feed({"n": 1}, user="a")
     streaming, waiting = api.post(user="a"), api.post(user="b")
     api.serve()
-    api.process = calls.Calls()
+    api.process = new_process()
     finish(api.pending()[0], Unavailable("gone"))
     api.feed(Reply({"a": 1}), user="b")
     api.serve()
@@ -209,8 +213,9 @@ async def test_a_client_that_does_not_read_gets_no_events_and_is_ended_in_time(a
     api.feed({"n": 2})
     api.serve()
     assert events(client) == ['{"n":1}']
-    api.now += PAUSE_S + 1
-    api.serve()
+    for _ in range(4):
+        await asyncio.sleep(PAUSE_S / 4 + 1)
+        api.serve()
     api.serve()
     assert "error" in json.loads(events(client)[-1])
     assert api.closed == [""]

@@ -1,0 +1,27 @@
+"""Streams from a generator in a process of the previous release (e2d7df0b).
+
+That process opens a generator as this release does. But it reads no Poll, and sends no Progress.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from idunno.gateway.inference.core.request import InferenceRequest, StreamStep
+from idunno.ipc.calls import Ending, Progress, decode_poll
+from idunno.ipc.inference import BatchResponse, StreamRequest
+
+
+def for_any_release(request: StreamRequest, data: bytes) -> StreamRequest:
+    """A poll also says outside its data which chunk it wants, or that it closes the stream."""
+    if request.step != "next":
+        return request
+    wanted = decode_poll(data).wanted
+    return msgspec.structs.replace(request, step="next" if wanted else "close", sequence=wanted.get(request.stream, 0))
+
+
+def as_progress(step: InferenceRequest, response: BatchResponse, chunk: bytes) -> tuple[BatchResponse, bytes]:
+    """The response has one chunk, or none at the end."""
+    call = step.content.message.stream if isinstance(step.content, StreamStep) else 0
+    progress = Progress(call, [msgspec.Raw(chunk.rstrip())]) if chunk else Progress(call, ending=Ending())
+    return msgspec.structs.replace(response, rows=[1]), msgspec.json.encode([progress]) + b"\n"

@@ -1,0 +1,182 @@
+"""Serves every response that takes steps: the calls that gateways open and poll (ipc/calls.py).
+
+Rule 1: a poll says how many events of each call have arrived, and later ones are kept until then.
+        So a step may be repeated or come late, and causes no gap or duplicate.
+Rule 2: a Python generator makes one chunk for each poll, and so never runs ahead of its client.
+        All other calls of a poll share a slice of time (interface/calls.py).
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections.abc import Callable, Collection, Sequence
+from contextlib import closing
+from functools import partial
+from typing import Any, Final, NoReturn, TypeAlias
+
+import msgspec
+
+from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument
+from idunno.base.text import join_notes, one_line
+from idunno.inputs.tensors.feeds import Group
+from idunno.ipc.calls import Opening, Poll, Progress, decode_poll
+from idunno.ipc.inference import BatchResponse, BodyRequest, CallLoad, Refusal, StreamRequest
+from idunno.ipc.packets import Bytes
+from idunno.models import options, parameters
+from idunno.models.openai import PREDICT, ApiError, Call, Handler, Reply, Steps, status_of
+from idunno.models.signature import Signature
+from idunno.runner.bodies import BodyReader, parse_body
+from idunno.runner.interface.calls import SLICE_S, Calls, OpenCall, handler_of
+from idunno.runner.interface.model import Model
+from idunno.runner.predictor.model import PredictorModel
+from idunno.runner.request_batch import row_error
+
+GATHER_S: Final = 0.05
+"""How long a poll gathers the events of streams that have begun. Each response wakes the gateway
+and the client, and while they run, all threads of an engine wait for the one that they displace."""
+
+Response: TypeAlias = tuple[BatchResponse, Sequence[Bytes]]
+_decode_opening: Final = msgspec.msgpack.Decoder(Opening).decode
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class CallServer(Calls):
+    """`run_batch` serves an ordinary request, which began at the given time."""
+
+    def __init__(
+        self,
+        model: Callable[[], Model],
+        run_batch: Callable[[BodyRequest, memoryview, float], Response],
+        on_step: Callable[[], None] = lambda: None,
+    ) -> None:
+        super().__init__(on_step)
+        self._model, self._run_batch, self._bodies = model, run_batch, BodyReader()
+        self._opened_s = 0.0  # of the latest call
+
+    def serve(self, request: StreamRequest, data: memoryview) -> Response:
+        began_s = time.monotonic()
+        try:
+            return self._serve(request, data, began_s)
+        except IdunnoError as error:
+            refusal = Refusal(0, error.code, one_line(str(error), characters_max=1000))
+            return BatchResponse(request.id, [0], time.monotonic() - began_s, [refusal]), ()
+
+    def _serve(self, request: StreamRequest, data: memoryview, began_s: float) -> Response:
+        """Raises IdunnoError."""
+        if request.step not in ("open", "try"):
+            return self._poll(request, _decoded(decode_poll, data), began_s)
+        model, chosen, notes = self._model(), options.decode(request.options), dict[int, str]()
+        if chosen.api:
+            handler, opening = _handler(model, chosen), _decoded(_decode_opening, data)
+            self.open(request.stream, handler, _decoded(msgspec.json.decode, opening.body), opening.file)
+            self._opened_s = began_s
+        else:
+            model.params = parameters.of_request(model.signature.parameters, chosen)
+            batch = self._bodies.read(request, data, model, chosen)
+            if batch.errors:
+                raise batch.errors[0]
+            if reason := _why_no_stream(model.signature, batch.rows[0]):
+                if request.step == "try":
+                    return self._run_batch(request, data, began_s)
+                raise InvalidArgument(reason)
+            self.open(request.stream, partial(_chunks, model, batch.groups[0][0]), {}, is_generator=True)
+            notes = batch.notes
+        response, line = self._poll(request, Poll({request.stream: 0}), began_s, is_opening=True)
+        return msgspec.structs.replace(response, notes=notes), line
+
+    def _poll(self, request: StreamRequest, poll: Poll, began_s: float, *, is_opening: bool = False) -> Response:
+        for number in poll.cancelled:
+            self.close(number)
+        progress, wanted = list[Progress](), dict[int, OpenCall]()
+        for number, arrived in poll.wanted.items():
+            if (call := self._open.get(number)) is None:
+                progress.append(Progress(number, is_lost=True))
+            elif arrived >= call.dropped:  # else the poll is late
+                del call.events[: arrived - call.dropped]
+                call.dropped, wanted[number] = arrived, call
+        if all(call.is_generator for call in wanted.values()) and not poll.paused:
+            load = CallLoad([], 0.0, 0.0, sum(map(self._pull, wanted.values())))
+        else:
+            load = self._share_slice(wanted.values(), 0.0 if is_opening else SLICE_S)
+        now_s = time.monotonic()
+        for number in self._open.keys() & {*wanted, *poll.paused}:
+            self._open[number].expires_s = now_s + request.keep_s
+        for number, call in wanted.items():
+            if call.events or call.ending is not None:
+                progress.append(Progress(number, call.events, call.ending))
+            if call.ending is not None and is_opening:  # else it stays until its end has arrived
+                self.close(number)
+        return BatchResponse(request.id, [1], now_s - began_s, streamed=True, calls=load), [_encode(progress), b"\n"]
+
+    def _pull(self, generator: OpenCall) -> int:
+        """Make its next chunk, unless the last has not arrived. Returns the number of chunks."""
+        while not generator.events and generator.ending is None:
+            self._step(generator)
+        return len(generator.events)
+
+    def _share_slice(self, calls: Collection[OpenCall], wait_s: float) -> CallLoad:
+        began_s, cpu_s = time.monotonic(), time.process_time()
+        quiet_s = began_s - self._opened_s  # requests come in bursts, and would wait behind this poll
+        if calls and all(call.is_between_events for call in calls):
+            time.sleep(min(GATHER_S, quiet_s))
+        self.advance(calls, min(wait_s, quiet_s))
+        busy_s = min(time.monotonic() - began_s, time.process_time() - cpu_s)  # waiting for a server is no load
+        ended = [call.stepped_s - call.opened_s for call in calls if call.ending is not None]
+        return CallLoad(ended, busy_s, busy_s * max(0, len(self) - 1))
+
+
+def _decoded(decode: Callable[[Bytes], Any], data: Bytes) -> Any:
+    """Raises DecodeError."""
+    try:
+        return decode(data)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise DecodeError(f"the request is not valid JSON: {error}") from error
+
+
+def _why_no_stream(signature: Signature, rows: int) -> str:
+    if signature.stepwise:
+        return "a node of an earlier release cannot stream from this model: ask another"
+    if not signature.streams:
+        return "the model does not stream: it has no `stream` generator"
+    return "" if rows == 1 else f"a stream takes one input, but the request has {rows}"
+
+
+def _handler(model: Model, chosen: options.Options) -> Handler:
+    """Raises ApiError."""
+    if chosen.api == PREDICT and model.signature.stepwise:
+        return partial(_predict_in_steps, model, chosen)
+    return handler_of(model.handlers if isinstance(model, PredictorModel) else {}, chosen.api)
+
+
+def _chunks(model: Model, group: Group, call: Call) -> Steps:
+    with closing(model.stream(group)) as chunks:
+        yield from map(msgspec.Raw, chunks)
+    return Reply()
+
+
+def _predict_in_steps(model: Model, chosen: options.Options, call: Call) -> Steps:
+    """`call` has the body of an ordinary request as its file."""
+    assert isinstance(model, PredictorModel)
+    declared, step = model.signature.parameters, call.body.get("step")
+    model.params = parameters.of_request(declared, chosen)
+    groups, note = parse_body(memoryview(call.file), str(call.body.get("kind", "")), model, chosen)
+    note = "; ".join(filter(None, (note, parameters.ignored_note((one.name for one in declared), chosen.offered))))
+    rows = model.stepwise_rows(groups)
+    count = len(rows.rows)
+
+    def fail(row: int, error: IdunnoError) -> NoReturn:
+        raise ApiError(row_error(str(error), row, count), status_of(error)) from error
+
+    if step is not None and model.signature.streams and count == 1:
+        try:
+            reply = yield from rows.stream(call)
+        except IdunnoError as error:
+            fail(0, error)
+        return dataclasses.replace(reply, body=None, note=join_notes(note, reply.note))
+    if step == "open":
+        raise InvalidArgument(f"a stream takes one input, but the request has {count}")
+    replies = [reply for _, reply in sorted((yield from rows.replies(call, fail)).items())]
+    tokens = sum(one.prompt_tokens for one in replies), sum(one.completion_tokens for one in replies)
+    note = one_line(join_notes(note, *(one.note for one in replies)), characters_max=1000)
+    return Reply({"outputs": [one.body for one in replies]}, note, *tokens)
