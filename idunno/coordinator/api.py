@@ -167,7 +167,7 @@ def active(members: Iterable[Member]) -> dict[NodeId, Member]:
 
 class MembersResponse(msgspec.Struct, frozen=True):
     members: list[Member]
-    has_releases: bool = False  # False: each `version` is what its node calls itself (base/version.py)
+    has_releases: bool = False  # False: each `version` is what its node calls itself (base/compat.py)
 
 
 class MemberEvent(msgspec.Struct, AsDataclass, frozen=True):

@@ -4,7 +4,6 @@
 # Rule 1: while nothing is logged and no member changes, nothing runs here, not even a timer.
 # Rule 2: this code logs nothing, because each line would have to be sent again.
 # Rule 3: a node that does not accept the lines is skipped for a while, and the next one gets them.
-#         One of an older release is not tried again until it has restarted.
 from __future__ import annotations
 
 import asyncio
@@ -13,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from idunno.base import tasks
-from idunno.base.errors import IdunnoError, Incompatible
+from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.grep.log_tail import LogTail
 from idunno.grep.messages import KEEP_LINES, KeepLines
@@ -45,7 +44,6 @@ class CopySender:
         self._tail, self._me, self._name, self._members, self._peers = tail, me, name, members, peers
         self._sent: dict[NodeId, int] = {}  # the number of the next line for each holder
         self._resting: dict[NodeId, float] = {}  # until when
-        self._older: dict[NodeId, int] = {}  # the boot that did not know the call
         self._news = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -78,9 +76,7 @@ class CopySender:
 
     def _holders(self) -> list[MemberView]:
         ring = successors(self._members(), self._me)
-        return [one for one in ring if one.node not in self._resting and self._older.get(one.node) != one.boot][
-            :HOLDERS
-        ]
+        return [one for one in ring if one.node not in self._resting][:HOLDERS]
 
     async def _send_all(self) -> bool:
         """Returns whether all holders took their lines."""
@@ -95,9 +91,6 @@ class CopySender:
         request = KeepLines(self._name, self._tail.run, first)
         try:
             await self._peers.to(holder.node).call(KEEP_LINES, request, body=b"".join(lines), timeout_s=SEND_S)
-        except Incompatible:
-            self._older[holder.node] = holder.boot
-            return False
         except IdunnoError:
             self._resting[holder.node] = asyncio.get_running_loop().time() + REST_S
             return False

@@ -36,7 +36,7 @@ class DemandSender:
         try:
             for at in range(0, len(demands), DEMANDS_MAX):
                 await self._send(demands[at : at + DEMANDS_MAX])
-        except IdunnoError as error:  # there is no scheduler now, or its release lacks this call
+        except IdunnoError as error:  # there is no scheduler now
             log.debug("demand not sent", extra={"error": str(error)})
         finally:
             self._in_flight -= 1

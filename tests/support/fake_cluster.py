@@ -20,9 +20,11 @@ from idunno.features.accuracy import api as accuracy
 from idunno.features.canary import api as canary
 from idunno.features.dashboard import api as dashboard
 from idunno.features.drift import api as quality
+from idunno.features.streams import api as streams
+from idunno.features.training import api as training
 from idunno.grep import messages as grep
+from idunno.scheduler.api import applications
 from idunno.scheduler.api import calls as scheduler
-from idunno.scheduler.api.applications import SPREAD_NEWS
 from idunno.sdfs.core import api as sdfs
 from idunno.wire.calls import Actor, Call, Empty, Method, Peer, Role, pack
 from idunno.wire.rpc import LocalCaller, Server
@@ -321,6 +323,12 @@ def _get_model(world: World, call: Call[scheduler.GetModel]) -> scheduler.ModelI
     return world.models[call.request.model]
 
 
+def _stored_model(world: World, call: Call[applications.ByVersion]) -> applications.StoredModel:
+    if (info := world.models.get(call.request.model)) is None:
+        raise NotFound(f"no model {call.request.model}")
+    return applications.StoredModel(applications.ModelSettings(info.model, info.version), info.owner, [], [])
+
+
 def _submit(world: World, call: Call[scheduler.Submit]) -> scheduler.JobInfo:
     world.submitted.append(call.request)
     job = call.request.job
@@ -407,7 +415,7 @@ def _repair(world: World, call: Call[sdfs.Repair]) -> sdfs.RepairResponse:
 
 
 HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
-    (SPREAD_NEWS, lambda world, call: Empty()),
+    (applications.SPREAD_NEWS, lambda world, call: Empty()),
     (sdfs.PUT_SMALL, _put_small),
     (sdfs.BEGIN, _begin),
     (sdfs.WRITE_BLOCK, _write),
@@ -426,6 +434,10 @@ HANDLERS: list[tuple[Method[Any, Any], Callable[[World, Any], Any]]] = [
     (sdfs.REPAIR, _repair),
     (scheduler.DEPLOY, _deploy),
     (scheduler.GET_MODEL, _get_model),
+    (applications.STORED_MODEL, _stored_model),
+    (applications.APPLICATIONS, lambda world, call: applications.Applications([])),
+    (streams.STREAMS, lambda world, call: streams.StreamList([])),
+    (training.TRAININGS, lambda world, call: training.Trainings([])),
     (scheduler.MODELS, _models),
     (scheduler.UNDEPLOY, lambda world, call: Empty()),
     (scheduler.ROLLBACK, _rollback),

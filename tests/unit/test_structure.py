@@ -162,7 +162,8 @@ def test_folders_import_each_other_in_one_direction() -> None:
     for path in TOP.rglob("*.py"):
         own = unit(module_of(path))
         if path.parent != TOP:
-            found = (unit(module) for module in imports(path, types_too=False) if module.startswith("idunno."))
+            modules = (module for module in imports(path, types_too=False) if module.startswith("idunno."))
+            found = (unit(module) for module in modules if module.split(".")[2:] != ["compat"])  # for all its folders
             needs[own].update(other for other in found if other != own)
     assert list(TopologicalSorter(needs).static_order())  # raises CycleError, which names the cycle
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from idunno.base.errors import IdunnoError, Incompatible, NotFound
+from idunno.base.errors import IdunnoError, NotFound
 from idunno.cli.common import owners, render
 from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command
 from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
@@ -159,7 +159,7 @@ def deploy(
 
     async def body(cluster: Cluster) -> ModelInfo:
 
-        with suppress(NotFound, Incompatible):  # the model is new, or the nodes are of an older release
+        with suppress(NotFound):  # the model is new
             given = workers or 0, batch_size or 0, weight, min_workers, max_workers or 0
             if dropped := _dropped_options(await cluster.model_settings(name), given):
                 note(
@@ -206,10 +206,10 @@ def deploy(
         return info
 
     info = work(body)
-    from idunno.client.serving.models import outdated  # only now: `work` imports the client faster
+    from idunno.client.compat import lacks_kind  # only now: `work` imports the client faster
 
     for worker in info.workers:
-        if lacks := outdated(worker.error, info.runtime):
+        if lacks := lacks_kind(worker.error, info.runtime):
             note(f"{worker.node} {lacks}")
         elif worker.error:
             note(f"{worker.node} could not set it up: {render.printable(worker.error)}")

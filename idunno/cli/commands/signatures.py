@@ -38,7 +38,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         by_worker = (await cluster.status()).mismatched if found.execution.startswith(COMPILED) else {}
         mismatched = sorted(node for node, models in by_worker.items() if found.model in models)
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
-        return found, days, scores, await canary.if_known(cluster, model), mismatched
+        return found, days, scores, await cluster.canary(model), mismatched
 
     found, days, scores, judged, mismatched = work(body)
     if as_toml:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from idunno.base.errors import Incompatible, NotFound
+from idunno.base.errors import NotFound
 from idunno.cli.common.running import agree, can_ask, note, work
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def ask_before_taking(model: str) -> None:
 
         try:
             stored = await cluster._call(STORED_MODEL, ByVersion(model))
-        except (NotFound, Incompatible):  # the model is new, or the node runs release 0.1.0
+        except NotFound:  # the model is new
             return ""
         return stored.owner if stored.changes_owner else ""
 

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final
 
 import msgspec
 
-from idunno.base.errors import DecodeError, Incompatible, InvalidArgument, NotFound
+from idunno.base.errors import DecodeError, InvalidArgument, NotFound
 from idunno.base.ids import begun_by
 from idunno.base.text import some_of
 from idunno.base.times import parse_until
-from idunno.client.admin import compat
+from idunno.client import compat
 from idunno.client.connection.base import Base, Deadline, log, new_request
 from idunno.coordinator.api import (
     CLOCK,
@@ -25,7 +24,6 @@ from idunno.coordinator.api import (
     NODE_PAUSE,
     NODE_REMOVE,
     NODE_RESUME,
-    OWNED,
     REQUESTS_PER_S,
     SET_CLOCK,
     STATUS,
@@ -37,7 +35,6 @@ from idunno.coordinator.api import (
     USER_REVOKE,
     USERS,
     ById,
-    ByUser,
     ClockResponse,
     GoneNode,
     LeaveNode,
@@ -191,9 +188,7 @@ class Operations(Base):
         state = next((row.state for row in await self.users() if row.name == name), None)
         if state is None:
             raise NotFound(f"there is no user {name[:80]}; see `idunno users`")
-        owns = None
-        with suppress(Incompatible):  # the node runs an earlier release
-            owns = await self._call(OWNED, ByUser(name))
+        owns = await compat.owned_by(self, name)
         released = state == "revoked" and not keep_name
         done = Revocation(name, released, changed=released or state != "revoked", owns=owns)
         if done.changed and not dry_run:

@@ -3,12 +3,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import replace
 
-from idunno.base.errors import Incompatible, InvalidArgument, NotFound
+from idunno.base.errors import InvalidArgument, NotFound
 from idunno.client.connection.base import Base, new_request
 from idunno.client.serving.stage_notation import read_stage
 from idunno.scheduler.api.applications import (
@@ -125,7 +124,5 @@ async def list_applications(client: Base, request: ListApplications) -> list[App
 
 async def applications_calling(client: Base, model: str) -> list[Application]:
     """The applications that name the model."""
-    with suppress(Incompatible):  # release 0.1.0 has none
-        found = await list_applications(client, ListApplications(model=model))
-        return [one for one in found if not one.trial and any(used.model == model for used in one.variants())]
-    return []
+    found = await list_applications(client, ListApplications(model=model))
+    return [one for one in found if not one.trial and any(used.model == model for used in one.variants())]

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, Incompatible, ModelFailed
+from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, ModelFailed
 from idunno.client.connection.base import TRANSFER_S, Base, Deadline, new_request
 from idunno.client.files.files import discard
 from idunno.client.files.transfer import several
@@ -51,8 +51,6 @@ async def convert(
         gone = {*conversion.replaces, *(file.path for file in made)}
         unneeded = [file for file in files if file.path in gone]
         return [*(file for file in files if file.path not in gone), *made]
-    except Incompatible as error:
-        raise Incompatible(f"{conversion.why} needs upgraded nodes: {error}") from None
     except BaseException:
         with suppress(IdunnoError):  # the first error matters more
             await client._call(CANCEL_TRAINING, CancelTraining(name), Deadline(CANCEL_S, CANCEL_S))

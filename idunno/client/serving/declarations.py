@@ -19,10 +19,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from idunno.base.errors import Incompatible, InvalidArgument, NotFound, PermissionDenied
+from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.structs import AsDataclass
 from idunno.base.toml_writer import toml_value
+from idunno.client import compat
 from idunno.client.connection.base import log
 from idunno.client.files.files import read_file
 from idunno.client.files.local_files import in_thread, replacing_aside
@@ -34,7 +35,6 @@ from idunno.client.serving.cluster_file import ClusterFile, ModelEntry
 from idunno.client.serving.servers import servers, with_servers
 from idunno.features.accuracy.api import ACCURACY, TRACK, GetAccuracy, Track, Tracking
 from idunno.features.streams.api import STREAMS, StreamSpec
-from idunno.features.streams.client import call_streams, listed_streams
 from idunno.features.streams.core.specs import check_beside
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, Origin, entry_of, find_model, kind, origin_of, upstream
@@ -114,7 +114,7 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
             entries[info.model], may_see = replace(entries[info.model], track=await _tracking(cluster, stored)), True
         owners[f"model {info.model}"] = stored.owner
         omitted += omissions.of_model(stored, rollouts.get(info.model), may_see_tracking=may_see)
-    streams = (await listed_streams(cluster)).streams
+    streams = await cluster.streams()
     owners |= {f"application {name}": one.owner for name, one in applications.items()}
     omitted += omissions.of_streams(streams)
     if omitted or (owners and {*owners.values()} != {await _own_name(cluster)}):
@@ -140,10 +140,9 @@ async def _own_name(cluster: Cluster) -> str:
 
 async def _tracking(cluster: Cluster, stored: StoredModel) -> Tracking | None:
     """Raises PermissionDenied."""
-    if stored.is_tracked or not stored.versions:  # a node before 0.4.0 tells neither
-        with suppress(Incompatible):  # and one before 0.3.0 tracks nothing
-            return (await cluster._call(ACCURACY, GetAccuracy(stored.settings.model))).tracking
-    return None
+    if not compat.may_be_tracked(stored):
+        return None
+    return (await cluster._call(ACCURACY, GetAccuracy(stored.settings.model))).tracking
 
 
 async def _fetch_model(cluster: Cluster, stored: StoredModel, folder: Path) -> None:
@@ -225,7 +224,7 @@ async def _stream_steps(
 ) -> tuple[list[StreamSpec], list[_Step]]:
     """The streams that there will be, and the steps to them. `served`: the models and
     applications that exist."""
-    listed = await (call_streams(cluster, STREAMS, Empty()) if file.streams else listed_streams(cluster))
+    listed = await cluster._call(STREAMS, Empty())
     there = {one.name: one.spec for one in listed.streams}
     removed = [name for name in listed.own if prune and name not in file.streams]
     after = [spec for name, spec in (there | file.streams).items() if name not in removed]

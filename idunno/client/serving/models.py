@@ -19,6 +19,7 @@ from idunno.base.errors import (
 )
 from idunno.base.ids import check_label
 from idunno.base.text import some_of
+from idunno.client import compat
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Base, Deadline, new_request
 from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
 from idunno.client.hub.downloads import STALL_S, download
@@ -40,12 +41,11 @@ from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.features.canary.core import rules
 from idunno.features.replay.core import in_words
-from idunno.features.streams.client import listed_streams
+from idunno.features.streams.api import STREAMS
 from idunno.models.examples import example_or_path
-from idunno.models.kinds import BUILT_IN, FoundModel, find_model, upstream
+from idunno.models.kinds import FoundModel, find_model, upstream
 from idunno.models.kinds.repositories import Choices
 from idunno.scheduler.api.applications import (
-    CHECK_UNDEPLOY,
     CONFIGURE,
     PROMOTE,
     STORED_MODEL,
@@ -210,10 +210,7 @@ class Models(Base):
             )
         except IdunnoError as error:
             await discard_model(self, files, error)
-            if (strict or rule) and isinstance(error, Incompatible):
-                what = "a strict deploy" if strict else "a rule"
-                raise Incompatible(f"{what} needs all nodes upgraded, and `idunno upgrade`: {error}") from None
-            if why := outdated(str(error), found.runtime):
+            if why := compat.lacks_kind(str(error), found.runtime):
                 raise Incompatible(f"{model} is not deployed, because the scheduler {why}") from None
             raise
         async with reporting_setup(self.session, model, info.version, deadline, told or log.info):
@@ -261,11 +258,7 @@ class Models(Base):
         found = rules.parse(rule) if isinstance(rule, str) else rule
         if found is None or found.accuracy is None:
             return found
-        try:
-            is_tracked = bool((await self._call(ACCURACY, GetAccuracy(model))).task)
-        except Incompatible as error:
-            raise Incompatible(f"a rule needs all nodes upgraded, and `idunno upgrade`: {error}") from None
-        if not is_tracked:
+        if not (await self._call(ACCURACY, GetAccuracy(model))).task:
             raise InvalidArgument(
                 f"a rule on accuracy needs labels, but {model} keeps no predictions: see `idunno track --help`"
             )
@@ -376,10 +369,7 @@ class Models(Base):
         >>> await cluster.set_rule("digits", idunno.CanaryRule(errors=0.01, latency=0.5))
         """
         request = SetCanaryRule(model, await self._checked_rule(model, rule), new_request())
-        try:
-            await self._change_routes(SET_RULE, request)
-        except Incompatible as error:
-            raise Incompatible(f"a rule needs all nodes upgraded, and `idunno upgrade`: {error}") from None
+        await self._change_routes(SET_RULE, request)
 
     async def canary(self, model: str) -> CanaryReport | None:
         """Return how a model's canary stands against its rule, or else the last decision of a rule.
@@ -412,14 +402,10 @@ class Models(Base):
 
     async def _removal(self, model: str) -> Removal:
         """Raises what an undeploy would raise, as far as the node can tell."""
-        with suppress(Incompatible):  # before release 0.4.0, only the undeploy itself is checked
-            await self._call(CHECK_UNDEPLOY, ByModel(model))
-        try:
-            stored = await self._call(STORED_MODEL, ByVersion(model))
-        except Incompatible:  # release 0.1.0
-            return Removal(model, [], [], [], [])
+        await compat.check_undeploy(self, model)
+        stored = await self._call(STORED_MODEL, ByVersion(model))
         applications = [one.name for one in await applications_calling(self, model)]
-        return removals.removal_of(stored, applications, (await listed_streams(self)).streams)
+        return removals.removal_of(stored, applications, (await self._call(STREAMS, Empty())).streams)
 
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.
@@ -505,13 +491,6 @@ class Models(Base):
 
 def _changed_since(seen: ModelInfo) -> Callable[[float], GetModel]:
     return lambda wait_s: GetModel(seen.model, wait_s, seen)
-
-
-def outdated(error: str, kind: str) -> str:
-    """What a node's error means if the node takes a built-in kind for a missing plug-in."""
-    if kind not in BUILT_IN or "cannot serve models of kind" not in error:
-        return ""
-    return f"runs an earlier release, which lacks the kind {kind}: see `idunno docs upgrade`"
 
 
 def shortened(reason: str, most: int = REASON_CHARS) -> str:

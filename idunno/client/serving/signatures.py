@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import Incompatible, InvalidArgument, NotFound
+from idunno.base.errors import InvalidArgument, NotFound
 from idunno.base.structs import AsDataclass
 from idunno.client.connection.base import Base, Deadline, new_request
 from idunno.client.files.files import read_file
@@ -113,7 +113,7 @@ class Signatures(Base):
 
 
 async def stored_signature(client: Base, model: str, version: int, deadline: Deadline) -> Signature | None:
-    """None if no worker has written it yet. Workers of earlier releases never do."""
+    """None if no worker has written it yet."""
     try:
         return decode(await read_file(client, signature_name(model, version), deadline))
     except NotFound:
@@ -138,10 +138,7 @@ async def store_reference(
         profile, notes = await asyncio.to_thread(_profile, table, signature, columns)
         for text in notes:
             report(text)
-    try:
-        await client._change_routes(SET_REFERENCE, PutReference(model, version, profile, new_request()))
-    except Incompatible as error:
-        raise Incompatible(f"a reference table needs all nodes upgraded, and `idunno upgrade`: {error}") from None
+    await client._change_routes(SET_REFERENCE, PutReference(model, version, profile, new_request()))
 
 
 def check_reference(table: Any) -> None:

@@ -10,9 +10,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from idunno.base.compat import release_of
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
-from idunno.base.version import VERSION, release_of
+from idunno.base.version import VERSION
 from idunno.coordinator.api import UPGRADE, UPGRADE_CHECK, Upgrade, UpgradeNode, UpgradeResponse
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.messages import KNOWS, Knows

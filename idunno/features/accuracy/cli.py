@@ -88,13 +88,12 @@ def _counts(found: Feedback) -> Iterator[str]:
 
 
 async def if_allowed(cluster: Cluster, model: str) -> Accuracy | None:
-    """None if the model is not tracked, the caller lacks permission, or the node runs an earlier
-    release."""
-    from idunno.base.errors import Incompatible, PermissionDenied
+    """None if the model is not tracked, or the caller lacks permission."""
+    from idunno.base.errors import PermissionDenied
 
     try:
         found = await cluster.accuracy(model)
-    except (Incompatible, PermissionDenied):
+    except PermissionDenied:
         return None
     return found if found.task else None
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 import click
 
 if TYPE_CHECKING:
-    from idunno.client.api import Cluster
     from idunno.features.canary.api import CanaryReport
 
 NO_RULE: Final = "none"
@@ -24,16 +23,6 @@ def check_rule(ctx: click.Context, param: click.Parameter, text: str | None) -> 
         return rules.text_of(rules.parse(text))
     except InvalidArgument as error:
         raise click.BadParameter(str(error)) from None
-
-
-async def if_known(cluster: Cluster, model: str) -> CanaryReport | None:
-    """None also if the node runs an earlier release, with which there can be no rule."""
-    from idunno.base.errors import Incompatible
-
-    try:
-        return await cluster.canary(model)
-    except Incompatible:
-        return None
 
 
 def lines(report: CanaryReport | None) -> Iterator[str]:

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError, Incompatible
+from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
 from idunno.features.doctor.api import CHECK, Finding, Findings
@@ -194,9 +194,6 @@ class DoctorService:
 
 
 def _silent(member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], names: dict[NodeId, str]) -> Finding:
-    if isinstance(error, Incompatible):
-        text = "it runs idunno 0.1.0, which has no checks"
-        return Finding("versions", "warning", text, "install this release there, and restart it", member.name)
     results = {names[source]: one.tcp[member.node][1] for source, one in tried.items() if member.node in one.tcp}
     reaching = [source for source, why in results.items() if not why]
     if not results:

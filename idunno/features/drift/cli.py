@@ -54,12 +54,12 @@ def drift(
 
 
 async def if_allowed(cluster: Cluster, model: str) -> Drift | None:
-    """None if the caller lacks permission, or the node runs an earlier release."""
-    from idunno.base.errors import Incompatible, PermissionDenied
+    """None if the caller lacks permission."""
+    from idunno.base.errors import PermissionDenied
 
     try:
         return await cluster.drift(model)
-    except (Incompatible, PermissionDenied):
+    except PermissionDenied:
         return None
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final, Literal
 
-from idunno.base.errors import Incompatible, NotFound, Unconfirmed
+from idunno.base.errors import NotFound, Unconfirmed
 from idunno.client.connection.base import Base
 from idunno.features.streams.api import (
     ADD_STREAM,
@@ -18,10 +18,9 @@ from idunno.features.streams.api import (
     ByName,
     Stopped,
     StreamInfo,
-    StreamList,
 )
 from idunno.features.streams.core.specs import spec_of
-from idunno.wire.calls import A, Empty, Method, Q
+from idunno.wire.calls import Empty
 
 START_S: Final = 15.0
 """How long to wait for a stream's first report: its process starts, and a broker may time out."""
@@ -55,7 +54,7 @@ class Streams(Base):
         >>> await cluster.add_stream("scores", "digits", source=source, target=target)
         """
         spec = spec_of(name, model, source, target, dead_letters, group, start=start, max_failures=max_failures)
-        await call_streams(self, ADD_STREAM, AddStream(spec))
+        await self._call(ADD_STREAM, AddStream(spec))
         return await self._started(name, START_S if wait else 0.0)
 
     async def streams(self) -> list[StreamInfo]:
@@ -63,7 +62,7 @@ class Streams(Base):
 
         >>> {one.name: one.lag for one in await cluster.streams()}
         """
-        return (await call_streams(self, STREAMS, Empty())).streams
+        return (await self._call(STREAMS, Empty())).streams
 
     async def pause_stream(self, name: str) -> None:
         """Stop a stream until `resume_stream`, and wait until it has finished its batch.
@@ -72,7 +71,7 @@ class Streams(Base):
 
         >>> await cluster.pause_stream("scores")
         """
-        _check_stopped(name, "paused", await call_streams(self, PAUSE_STREAM, ByName(name)))
+        _check_stopped(name, "paused", await self._call(PAUSE_STREAM, ByName(name)))
 
     async def resume_stream(self, name: str, *, wait: bool = True) -> StreamInfo:
         """Continue a stream from its committed offsets.
@@ -82,7 +81,7 @@ class Streams(Base):
 
         >>> (await cluster.resume_stream("scores")).state
         """
-        await call_streams(self, RESUME_STREAM, ByName(name))
+        await self._call(RESUME_STREAM, ByName(name))
         return await self._started(name, START_S if wait else 0.0)
 
     async def remove_stream(self, name: str) -> None:
@@ -93,7 +92,7 @@ class Streams(Base):
 
         >>> await cluster.remove_stream("scores")
         """
-        _check_stopped(name, "removed", await call_streams(self, REMOVE_STREAM, ByName(name)))
+        _check_stopped(name, "removed", await self._call(REMOVE_STREAM, ByName(name)))
 
     async def _started(self, name: str, wait_s: float) -> StreamInfo:
         loop = asyncio.get_running_loop()
@@ -105,20 +104,6 @@ class Streams(Base):
             if info.state != "starting" or loop.time() >= end_s:
                 return info
             await asyncio.sleep(POLL_S)
-
-
-async def call_streams(client: Base, method: Method[Q, A], request: Q) -> A:
-    try:
-        return await client._call(method, request)
-    except Incompatible as error:
-        raise Incompatible(f"{error}, without streams; upgrade it, or use another node with --cluster") from None
-
-
-async def listed_streams(client: Base) -> StreamList:
-    try:
-        return await client._call(STREAMS, Empty())
-    except Incompatible:  # a node of an older release, which has none
-        return StreamList([])
 
 
 def _check_stopped(name: str, done: str, stopped: Stopped) -> None:

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import click
 
-from idunno.base.errors import Incompatible
 from idunno.cli.common import owners, render
 from idunno.cli.common.options import LOCAL, MODEL, TEXT, Duration, Section, command, settings
 from idunno.cli.common.running import note, result, usage, work
@@ -97,10 +96,7 @@ async def trainings_as_jobs(cluster: Cluster, *, everybody: bool) -> list[JobInf
     """Trainings in the form of jobs: without rows, and with their states mapped to job states."""
     from idunno.scheduler.api.calls import JobInfo, TaskCounts
 
-    try:
-        found = await cluster.trainings(own=not everybody)
-    except Incompatible:  # a node of an older release, which has none
-        return []
+    found = await cluster.trainings(own=not everybody)
     rows = []
     for one in found:
         began = datetime.fromisoformat(one.submitted)

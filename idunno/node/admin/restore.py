@@ -19,10 +19,11 @@ from typing import IO, Any
 
 import msgspec
 
+from idunno.base.compat import release_of
 from idunno.base.errors import Conflict, Corrupt, DecodeError, IdunnoError, InvalidArgument
 from idunno.base.ids import BlockId, check_file_name, check_label
 from idunno.base.times import iso_time
-from idunno.base.version import VERSION, release_of
+from idunno.base.version import VERSION
 from idunno.coordinator import backup_file as b
 from idunno.coordinator.backup_contents import NAMED_MAX, contents_of, users_of
 from idunno.coordinator.owners import left_out_access

@@ -34,7 +34,7 @@ class GatewayInvitations:
         server.register(INVITE, self._serve)
 
     async def fetch(self, name: str) -> Invitation:
-        """The invitation has no port if the node is down or runs an earlier release."""
+        """The invitation has no port if the node is down."""
         try:
             node = self._roster().resolve(name)
             invitation = await self._peers.to(node.node).call(INVITE, Empty(), timeout_s=INVITE_S)

@@ -32,9 +32,9 @@ from idunno.features.canary.service import rolled_back
 from idunno.features.streams.api import StreamInfo
 from idunno.features.streams.service.handlers import StreamService
 from idunno.membership.detector import Membership
+from idunno.node.compat import NodeReleases
 from idunno.node.members.known_members import MemberDirectory
 from idunno.node.services.attention import BrokenApplication, UnreadyModel
-from idunno.node.services.releases import NodeReleases
 from idunno.node.services.status_report import (
     BLOCKS_SHOWN_MAX,
     LeaderView,

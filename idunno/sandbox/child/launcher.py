@@ -36,8 +36,8 @@ class Plan(NamedTuple):
     write: str
     network: bool
     file_bytes_max: int
-    listens: bool = False
-    """It may listen on a Unix socket. A node of an earlier release leaves this out."""
+    listens: bool
+    """It may listen on a Unix socket."""
 
 
 def launch() -> None:

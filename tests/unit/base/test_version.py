@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from idunno.base.version import release_of
-from idunno.client.admin.compat import upgrade_with_releases
+from idunno.base.compat import release_of
+from idunno.client.compat import upgrade_with_releases
 from idunno.coordinator.api import UpgradeNode, UpgradeResponse
 from idunno.features.doctor.core.versions import of_versions
 

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from idunno.base.disk import Space
-from idunno.base.errors import Incompatible, NotFound, Unavailable
+from idunno.base.errors import NotFound, Unavailable
 from idunno.grep import child, copy_sender, copy_store
 from idunno.grep.by_time import by_time
 from idunno.grep.copy_sender import CopySender
@@ -125,16 +125,15 @@ async def test_lines_reach_the_next_two_nodes_and_then_nothing_runs(tmp_path):
     assert ring.copy(2)[-1] == "line 4"
 
 
-async def test_a_node_of_an_older_release_is_asked_once_and_one_that_fails_again_later(tmp_path):
+async def test_a_node_that_refuses_a_copy_is_skipped_and_asked_again_later(tmp_path):
     ring = Ring(tmp_path, 5)
-    ring.fails[2], ring.disks[3].free_bytes = Incompatible("no such method"), 0
+    ring.fails[2], ring.disks[3].free_bytes = Unavailable("restarts"), 0
     await ring.log(1)
     assert ring.copy(4) == ring.copy(5) == ["line 1"]
     ring.disks[3].free_bytes = 10**11
     await asyncio.sleep(copy_sender.REST_S)
     await ring.log(2)
     assert ring.copy(3) == ["line 1", "line 2"]
-    assert ring.calls.count((2, KEEP_LINES.name)) == 1
 
 
 @pytest.mark.parametrize("fate", ["failed", "not noticed yet", "removed"])

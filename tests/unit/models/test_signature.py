@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.serving.signatures import deploy_notices
-from idunno.gateway.protocols.mlbuffet.routes import UNSCALED_PIXELS
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
 from idunno.models.signature import batching_note, batching_reason, encode, rules_of
@@ -51,10 +50,6 @@ def test_a_written_file_has_the_standard_words():
 def test_both_spellings_at_once_are_refused(toml, names):
     with pytest.raises(InvalidArgument, match=names):
         model_toml.read(toml.encode())
-
-
-def test_a_generated_file_is_readable_by_workers_of_earlier_releases():
-    assert UNSCALED_PIXELS.startswith(b"[picture]\n")
 
 
 def test_stored_reasons_are_recognised_and_shown_in_standard_words():

@@ -12,10 +12,10 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.scheduler.api.calls import DEPLOY, DeployModel, FileVersion
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.messages import ATTEMPT_FAILED, WORKER_REPORT, AttemptFailed, Lease, WorkerReport
-from tests.support.queues import is_ready
 from tests.support.seeds import seeds
 from tests.support.state_machine import block
 from tests.unit.scheduler.cluster import ANN, World, node_id
+from tests.unit.scheduler.ready import is_ready
 
 pytestmark = pytest.mark.virtual_time
 

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.disk import Disk
-from idunno.base.errors import IdunnoError, Incompatible, NotFound, NotReady
+from idunno.base.errors import IdunnoError, NotFound, NotReady
 from idunno.base.ids import Index, NodeId
 from idunno.coordinator.api import Member, active
 from idunno.coordinator.state_machine.schema.effects import Effect, TaskCompleted
@@ -133,10 +133,7 @@ class History:
         self._is_read = True
 
     async def _ask(self, step: Step, node: NodeId) -> Traffic:
-        try:
-            return await self._peers.to(node).call(STEP, step, timeout_s=TIMEOUT_S)
-        except Incompatible:  # an earlier release keeps no history
-            return Traffic()
+        return await self._peers.to(node).call(STEP, step, timeout_s=TIMEOUT_S)
 
     async def _step(self, call: Call[Step]) -> Traffic:
         if not self._is_read:

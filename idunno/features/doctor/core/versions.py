@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping
 
+from idunno.base.compat import release_of
 from idunno.base.text import some_of
-from idunno.base.version import release_of
 from idunno.features.doctor.api import Finding
 
 

@@ -32,7 +32,7 @@ WAIT_STOPPED: Final = Method("stream.wait_stopped", ByName, Empty, Role.NODE, pr
 
 
 async def ask(peers: Peers, nodes: Iterable[NodeId]) -> dict[NodeId, Report]:
-    """Without the nodes that do not respond, or run a release without streams."""
+    """Without the nodes that do not respond."""
     reports, silent = await ask_all(nodes, lambda node: peers.to(node).call(REPORT, Empty(), timeout_s=ASK_S))
     for node, error in silent.items():
         log.debug("no report of streams", extra={"node_id": node, "error": str(error)})

@@ -54,8 +54,7 @@ GET    /api/test, /metrics
 """
 EXTENSIONS: Final = [".onnx", ".pb"]
 ROUTE_WAIT_S: Final = 2.0
-UNSCALED_PIXELS: Final = b"[picture]\nscale = 1\n"
-"""With the old name of [image], which workers of earlier releases require during an upgrade."""
+UNSCALED_PIXELS: Final = b"[image]\nscale = 1\n"
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
 """All other requests wait while it is read."""
 TRAINING_FILES: Final = {

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from idunno.base.errors import Incompatible, NotFound
+from idunno.base.errors import NotFound, Unavailable
 from idunno.features.dashboard.core.traffic import STEP_S, Traffic
 from idunno.features.dashboard.service.history import POLL_S, History
 from idunno.features.dashboard.service.metrics import of_cluster, of_models
@@ -33,8 +33,10 @@ class Others:
             self.calls.append(method.name)
             if method.name == "cluster.status":
                 return status(self.facts)
-            if method.name == "node.vitals" or node == self.members[-1].id:
-                raise Incompatible("there is no such method")
+            if method.name == "node.vitals":
+                raise Unavailable("it is busy")
+            if node == self.members[-1].id:
+                return Traffic()
             return Traffic(STEP_S, 1, 0, (599,))
 
         return SimpleNamespace(call=call)

@@ -1,16 +1,16 @@
 # `cluster.check` between nodes whose calls stay in this process, and whose links are made up.
 from types import SimpleNamespace
 
-from idunno.base.errors import Incompatible, Unavailable
+from idunno.base.errors import Unavailable
 from idunno.features.doctor import service as checkup
 from idunno.features.doctor.api import CHECK
 from idunno.membership.core.messages import MemberView
 from tests.unit.features.doctor.support import WELL, faults
 
 
-async def test_a_datagram_that_is_lost_in_one_direction_a_dead_node_and_an_older_one(monkeypatch):
-    members = [MemberView(name, name, f"{name}:7400", "active", 0, 1, 0, "") for name in ("a", "b", "dead", "old")]
-    errors = {"dead": Unavailable("refused"), "old": Incompatible("no such method")}
+async def test_a_datagram_that_is_lost_in_one_direction_and_a_dead_node(monkeypatch):
+    members = [MemberView(name, name, f"{name}:7400", "active", 0, 1, 0, "") for name in ("a", "b", "dead")]
+    errors = {"dead": Unavailable("refused")}
     handlers, nodes = {}, {}
 
     def to(node):
@@ -48,6 +48,5 @@ async def test_a_datagram_that_is_lost_in_one_direction_a_dead_node_and_an_older
     answer = await handlers["a", CHECK.name](None)
     assert [(one.node, one.text) for one in faults(answer.findings)] == [
         ("dead", "no node reaches it at dead:7400: Connection refused"),
-        ("old", "it runs idunno 0.1.0, which has no checks"),
         ("a", "b cannot reach it at a:7400 over UDP: no datagram arrives"),
     ]

@@ -8,8 +8,8 @@ import pytest
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import Held, LoadedModel
 from idunno.scheduler.core.dispatch.leases import EndAttempt, Lease, Output, PollInput, PollResult
-from tests.support.queues import is_ready
 from tests.unit.scheduler.core.support import World, drops, ends, leases
+from tests.unit.scheduler.ready import is_ready
 
 QUERY_US = 50_000  # a task has ten queries
 

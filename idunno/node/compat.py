@@ -1,12 +1,13 @@
-"""Finds out which release each node runs, where the roster does not tell (base/version.py)."""
+"""Finds out which release each node runs, where the roster does not tell (base/compat.py)."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from typing import Final
 
+from idunno.base.compat import UNNUMBERED, release_of
 from idunno.base.ids import NodeId
-from idunno.base.version import UNNUMBERED, VERSION, release_of
+from idunno.base.version import VERSION
 from idunno.coordinator.messages import KNOWS
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord

@@ -1,0 +1,78 @@
+"""What the client does differently for nodes before release 0.4.0."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.compat import LAST_UNNUMBERED, release_of
+from idunno.base.errors import IdunnoError, Incompatible
+from idunno.client.connection.base import Base, Deadline
+from idunno.client.connection.session import Session
+from idunno.coordinator.api import OWNED, STATUS, UPGRADE_CHECK, ByUser, Member, Owned, Status, Upgrade, UpgradeResponse
+from idunno.features.doctor.api import Finding
+from idunno.features.doctor.core.versions import of_versions
+from idunno.models.kinds import BUILT_IN
+from idunno.scheduler.api.applications import CHECK_UNDEPLOY, StoredModel
+from idunno.scheduler.api.calls import ByModel
+
+ASK_S: Final = 1.0
+"""`members` must stay quick without a quorum."""
+RELEASES_S: Final = 5.0
+"""The leader waits 3 s for a silent node."""
+
+
+async def members_with_releases(session: Session, members: list[Member]) -> list[Member]:
+    version, supports = 0, {}
+    with suppress(IdunnoError):  # then the releases are ranges
+        status = await session.call(STATUS, Status(own=True), timeout_s=ASK_S)
+        version = status.machine_version
+        if version < LAST_UNNUMBERED and status.scheduler is not None:
+            checked = await session.call(UPGRADE_CHECK, Upgrade(check=True), timeout_s=ASK_S)
+            supports = {node.id: node.supports for node in checked.nodes}
+    return [replace(one, version=release_of(one.version, supports.get(one.id, 0), at_least=version)) for one in members]
+
+
+def upgrade_with_releases(response: UpgradeResponse) -> UpgradeResponse:
+    nodes, why = [], response.why
+    for node in response.nodes:
+        release = release_of(node.software, node.supports, at_least=response.version)
+        node_why = node.why.replace(f"idunno {node.software} ", f"idunno {release} ")
+        why = why.replace(f"{node.name}: {node.why}", f"{node.name}: {node_why}")
+        nodes.append(replace(node, software=release, why=node_why))
+    return replace(response, nodes=nodes, why=why)
+
+
+async def findings_with_releases(client: Base, findings: list[Finding]) -> list[Finding]:
+    """Such a node takes all unnumbered releases for one."""
+    others = [one for one in findings if one.check != "versions" or one.node]
+    try:
+        checked = await client._call(UPGRADE_CHECK, Upgrade(check=True), Deadline(None, RELEASES_S))
+    except IdunnoError as error:
+        return [*others, Finding("versions", "warning", f"not checked: {error}", "see `idunno status`")]
+    known = {one.name: (one.software, one.supports) for one in checked.nodes if one.supports}
+    return [*others, of_versions(known, checked.version if checked.ready else 0)]
+
+
+async def owned_by(client: Base, user: str) -> Owned | None:
+    with suppress(Incompatible):  # the node cannot tell
+        return await client._call(OWNED, ByUser(user))
+    return None
+
+
+async def check_undeploy(client: Base, model: str) -> None:
+    with suppress(Incompatible):  # the node checks only the undeploy itself
+        await client._call(CHECK_UNDEPLOY, ByModel(model))
+
+
+def may_be_tracked(stored: StoredModel) -> bool:
+    return stored.is_tracked or not stored.versions  # such a node tells neither
+
+
+def lacks_kind(error: str, kind: str) -> str:
+    """What a node's error means if the node takes a built-in kind for a missing plug-in."""
+    if kind not in BUILT_IN or "cannot serve models of kind" not in error:
+        return ""
+    return f"runs an earlier release, which lacks the kind {kind}: see `idunno docs upgrade`"
