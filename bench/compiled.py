@@ -21,7 +21,7 @@ from lightgbm import LGBMClassifier
 
 from idunno.inputs.common.rows import Origin
 from idunno.models.kinds.interface import Setup
-from idunno.runner.predictor.batches import batch_of
+from idunno.runner.adapters.batches import batch_of
 from idunno.runtimes.boosters.load import load_xgboost
 from idunno.runtimes.sklearn.load import load
 from idunno.runtimes.tabular.predictor import TablePredictor

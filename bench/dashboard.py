@@ -23,6 +23,7 @@ from idunno.inputs.tensors.feeds import Group
 from idunno.models.signature import Signature, TensorSpec
 from idunno.node.admin.up_and_down import down, up
 from idunno.node.directory.identity import running_pid
+from idunno.runner.interface.model import CallContext
 from idunno.worker.hosting.channels import ProcessChannel
 from tests.browser.chromium import Chromium, Page
 
@@ -49,11 +50,12 @@ def shares(pids: dict[str, int], seconds: float) -> str:
 
 def sampling() -> None:
     signature = Signature("onnx", (TensorSpec("x", "float32", (None, 64), 0),), ())
+    context = CallContext(signature, signature.batching)
     outputs = {"label": 3, "probabilities": [0.1] * 10}
     for batch in (1, 1000):
         sampler = Sampler(ProcessChannel().sample, time.time, random.Random(1))
         group = Group(range(batch), {"x": np.zeros((batch, 64), np.float32)}, {})
-        took_s = timeit.timeit(lambda: sampler.saw(signature, group, lambda _: outputs), number=10**6 // batch)  # noqa: B023
+        took_s = timeit.timeit(lambda: sampler.saw(context, group, lambda _: outputs), number=10**6 // batch)  # noqa: B023
         print(f"the sample of a day's first million rows, in batches of {batch}: {took_s:.3f} us a row")
 
 

@@ -18,6 +18,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.toml_writer import toml_value
+from idunno.models.batching import Mode
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import (
     DATETIME,
@@ -28,7 +29,6 @@ from idunno.models.signature import (
     ImagePreprocessing,
     Signature,
     TensorSpec,
-    batching_reason,
     declares_tensors,
 )
 from idunno.models.timeouts import CALL_S, LOAD_S, TIMEOUT_MAX_S, Timeouts
@@ -221,12 +221,13 @@ def write(signature: Signature) -> str:
         *(f"# {line}" for line in _summary(signature)),
         "",
     ]
-    why = f"  # {_comment(batching_reason(signature))}" if signature.why else ""
-    if signature.batched is False and not signature.whole:
+    policy = signature.batching
+    why = f"  # {_comment(policy.explanation)}" if policy.explanation else ""
+    if policy.mode is Mode.ALONE and not policy.whole:
         lines.append(f"batch = false{why}")
-    elif signature.sources.get("batch") == NAME:
+    elif policy.is_specified:
         together = "batch = true  # rows are independent, so that requests may share a call"
-        lines.append('batch = "request"  # each request or job is one call' if signature.whole else together)
+        lines.append('batch = "request"  # each request or job is one call' if policy.whole else together)
     else:
         lines.append("# batch = true  # true: requests may share a call; false: one row a call")
     if not signature.accelerate:

@@ -35,6 +35,10 @@ GENERATING: Final = (CHAT, COMPLETIONS)
 """Such a request may take minutes, and several run faster together than one after another."""
 PREDICT: Final = "predict"
 """In place of an endpoint: an ordinary request to a stepwise model, which runs like theirs."""
+STREAM: Final = "stream"
+"""In place of an endpoint: the output of one row, in chunks."""
+INVOCATIONS: Final = "invocations"
+"""In place of an endpoint: MLflow's, whose body is the call's file."""
 
 _CODES: Final = {one.http_status: one.code for one in (NotFound, TooLarge, Exhausted, NotReady, DeadlineExceeded)}
 T = TypeVar("T")
@@ -62,6 +66,8 @@ class Call:
     """False: it is part of a job, and should leave room for live requests."""
     row: Any = None
     """The row that a stepwise model is to predict. One that is a file is also in `file`."""
+    endpoint: str = ""
+    """One of ENDPOINTS, or PREDICT, STREAM or INVOCATIONS."""
 
     def read(self, fields: type[T]) -> T:
         """The body as a struct. Raises ApiError."""
@@ -89,7 +95,7 @@ Steps: TypeAlias = Generator[dict[str, Any] | str | msgspec.Raw | Wait | None, N
 Handler: TypeAlias = Callable[[Call], Steps]
 
 
-def finish(steps: Generator[None, None, T], between: Callable[[], None] | None = None) -> T:
+def finish(steps: Generator[object, None, T], between: Callable[[], None] | None = None) -> T:
     """Take all steps of a computation at once. `between` may raise to end it."""
     while True:
         try:

@@ -10,6 +10,7 @@ from typing import Annotated, Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.models.batching import BatchPolicy, from_stored, to_stored
 from idunno.models.signature import Column
 
 BYTES_MAX: Final = 32 * 1024
@@ -44,12 +45,23 @@ class Index(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Verdict(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How the job's rows are divided into calls. The fields are those of Signature."""
+    """How the job's rows are divided into calls. It is the stored form of a BatchPolicy."""
 
     batched: bool | None
     whole: bool = False
     missing_apart: bool = False
     why: str = ""
+
+    @staticmethod
+    def of(policy: BatchPolicy) -> Verdict:
+        batched, missing_apart, why = to_stored(policy)
+        return Verdict(batched, policy.whole, missing_apart, why)
+
+    def applied_to(self, policy: BatchPolicy) -> BatchPolicy:
+        if self.batched is None:
+            return policy
+        mode, reason, detail = from_stored(self.batched, self.missing_apart, self.why)
+        return msgspec.structs.replace(policy, mode=mode, reason=reason, detail=detail, whole=self.whole)
 
 
 class Plan(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -12,9 +12,11 @@ import math
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from idunno.base.errors import DecodeError
 from idunno.base.structs import AsDataclass
+from idunno.models.batching import BatchPolicy, Reason, from_stored, to_stored
 from idunno.models.timeouts import CALL_S
 
 SIGNATURES: Final = ".idunno/contracts/"
@@ -46,13 +48,6 @@ STD: Final = "deviation"
 """The stored name of `ImagePreprocessing.std`."""
 _TENSOR_KINDS: Final = frozenset(("onnx",))
 
-UNTRIED: Final = "made-up queries cannot be run"
-"""The prefix of `why` if the model failed all synthetic rows at load. Real rows may succeed."""
-OF_A_ROW: Final = "of a query"
-INTERACT: Final = "changes with the other queries of a run"
-"""The suffix of `why` if the rows of a call change each other's outputs."""
-ALL_RANDOM: Final = "its outputs are random, so they cannot be checked"
-FAILS_TOGETHER: Final = "the model fails on a batch of rows that it takes alone"
 COMPILED: Final = "compiled"
 """The prefix of `execution` if the model has a fast path."""
 DEFAULT: Final = "default"
@@ -190,6 +185,28 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
         """How images are preprocessed. None: the model takes no images."""
         return self.picture
 
+    @property
+    def batching(self) -> BatchPolicy:
+        """Internal: how rows are divided into calls. The six fields that store it are read only
+        here."""
+        verdict, axes = from_stored(self.batched, self.missing_apart, self.why), (s.batch_axis for s in self.outputs)
+        return BatchPolicy(*verdict, self.merged, self.whole, self.batch, "batch" in self.sources, tuple(axes))
+
+    def with_batching(self, policy: BatchPolicy) -> Signature:
+        """Internal: the signature that stores this policy."""
+        batched, missing_apart, why = to_stored(policy)
+        outputs = (replace(spec, batch_axis=axis) for spec, axis in zip(self.outputs, policy.axes, strict=True))
+        return replace(
+            self,
+            outputs=tuple(outputs),
+            batch=policy.size,
+            batched=batched,
+            why=why,
+            merged=policy.merged,
+            whole=policy.whole,
+            missing_apart=missing_apart,
+        )
+
 
 def signature_name(model: str, version: int) -> str:
     """The name of the signature's file in SDFS."""
@@ -213,7 +230,7 @@ def decode(content: bytes | bytearray | memoryview) -> Signature:
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise DecodeError(f"{len(content)} bytes are not a model signature: {error}") from error
     if _is_outdated(found):
-        return msgspec.structs.replace(found, batched=None, why="an earlier release checked it less strictly")
+        return replace(found, batched=None, why="an earlier release checked it less strictly")
     return found
 
 
@@ -224,29 +241,12 @@ def _is_outdated(signature: Signature) -> bool:
         return False
     if signature.kind == "onnx":
         return signature.why == "answers are random"
-    return bool(signature.batched) or signature.why.endswith(INTERACT)
+    return bool(signature.batched) or signature.batching.reason is Reason.INTERACT
 
 
 def batching_reason(signature: Signature) -> str:
     """`why`, for users."""
-    return signature.why.replace(UNTRIED, "synthetic rows cannot be run").replace(
-        f"{OF_A_ROW} {INTERACT}", "of a row changes with the other rows of a batch"
-    )
-
-
-def rows_interact(signature: Signature) -> bool:
-    """Whether the check has found, or model.toml says, that rows belong together."""
-    is_specified = signature.whole and "batch" in signature.sources
-    return signature.batched is False and (is_specified or signature.why.endswith(INTERACT))
-
-
-def batching_note(signature: Signature) -> str:
-    """A warning for a caller whose rows the check prevents from being batched, or ""."""
-    if signature.batched is False and signature.why.endswith((INTERACT, ALL_RANDOM, FAILS_TOGETHER)):
-        return f"each row is run by itself: {batching_reason(signature)}"
-    if signature.batched and signature.missing_apart:
-        return "each row with a missing value is run by itself: in a batch, such rows change outputs"
-    return ""
+    return signature.batching.explanation
 
 
 def call_timeout_s(signature: Signature | None) -> float:

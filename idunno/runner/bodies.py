@@ -18,19 +18,20 @@ from idunno.base.descriptors import write
 from idunno.base.errors import DiskFailed, IdunnoError, InternalError, InvalidArgument, TooLarge, Unavailable, from_code
 from idunno.base.memory_files import memory_file
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import Budget, Chunk, Converted, Reader
+from idunno.inputs.common.rows import Budget, Reader
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.inference import ROWS_MAX, BodyRequest
 from idunno.ipc.packets import Bytes
 from idunno.models import envelopes
+from idunno.models.batching import BatchPolicy
 from idunno.models.options import NO_OPTIONS, Options
 from idunno.models.signature import Signature, rules_of
 from idunno.runner.batching import merging
 from idunno.runner.batching.merging import Groups
-from idunno.runner.interface.model import Model
+from idunno.runner.batching.request_batch import SIZE_HINT, Batch, row_error
+from idunno.runner.interface.model import CallContext, Model
 from idunno.runner.records import Cells, RecordReader
-from idunno.runner.request_batch import SIZE_HINT, Batch, row_error
 
 BYTES_MAX: Final = 64 * 1024 * 1024
 """The size limit of one request after decompression."""
@@ -48,40 +49,44 @@ class BodyReader:
     def __init__(self) -> None:
         self._records: RecordReader | None = None
 
-    def read(self, message: BodyRequest, data: memoryview, model: Model, chosen: Options = NO_OPTIONS) -> Batch:
-        signature, kind = model.signature, message.kind
+    def read(
+        self, message: BodyRequest, data: memoryview, model: Model, context: CallContext, chosen: Options
+    ) -> Batch:
+        signature, kind = context.signature, message.kind
         bodies = [data[first:last] for first, last in pairwise(accumulate(message.sizes, initial=0))]
         if self._records is None or self._records.signature is not signature:
             self._records = RecordReader(signature, partial(_open_body, kind="json", signature=signature))
         reader = None if chosen.column or signature.parameters else self._records  # a key may be a parameter
         try:
-            plain = reader and _read_records(reader, bodies, kind, model)
+            plain = reader and _read_records(reader, bodies, kind, model, context)
         except Exception:  # noqa: BLE001 - it comes again below, as the error of the request that causes it
             plain = None
-        if plain and len(plain.spans) == len(bodies) and _may_merge(plain.group, len(bodies), signature):
+        if plain and len(plain.spans) == len(bodies) and _may_merge(plain.group, len(bodies), context.policy):
             rows = [last - first for first, last in plain.spans.values()]
             return Batch(rows, [(plain.group, plain.group.indices)], {}, plain.notes)
         batch, parsed = Batch([], [], {}, plain.notes if plain else {}), list[Groups]()
         for request, body in enumerate(bodies):
             if plain and request in plain.spans:
-                groups = [_slice(plain.group, *plain.spans[request])]
+                groups = [plain.group.slice(*plain.spans[request])]
             else:
                 try:
                     if reader and (frame := reader.frame(body, kind)):
-                        groups, note = [frame[0]], _note(frame[1], _warning(model, frame[0]))
+                        groups, note = [frame[0]], _note(frame[1], model.note([frame[0]], context))
                     else:
-                        groups, note = parse_body(body, kind, model, chosen)
+                        groups, note = parse_body(body, kind, model, context, chosen)
                     batch.notes.update({request: note} if note else {})
                 except Exception as error:  # noqa: BLE001 - a bug in a reader must not end the others' requests
                     groups, batch.errors[request] = [], _client_error(error)
             first = sum(batch.rows)
             parsed.append([(group, [first + index for index in group.indices]) for group in groups])
             batch.rows.append(sum(len(group.indices) for group in groups))
-        batch.groups.extend(merging.merge(parsed, signature))
+        batch.groups.extend(merging.merge(parsed, context.policy))
         return batch
 
 
-def _read_records(reader: RecordReader, bodies: Sequence[memoryview], kind: str, model: Model) -> _Plain | None:
+def _read_records(
+    reader: RecordReader, bodies: Sequence[memoryview], kind: str, model: Model, context: CallContext
+) -> _Plain | None:
     rows, spans, notes = list[Cells](), dict[int, tuple[int, int]](), dict[int, str]()
     for request, body in enumerate(bodies):
         if (records := reader.records(body, kind)) is not None:
@@ -91,24 +96,16 @@ def _read_records(reader: RecordReader, bodies: Sequence[memoryview], kind: str,
     if group is None:
         return None
     # Few requests get a warning of the model, so it looks at all rows together first.
-    warning = _warning(model, group)
-    if len(spans) > 1 and (warning or not model.signature.merged):
-        notes = {at: _note(note, _warning(model, _slice(group, *spans[at]))) for at, note in notes.items()}
+    warning = model.note([group], context)
+    if len(spans) > 1 and (warning or not context.policy.merged):
+        notes = {at: _note(note, model.note([group.slice(*spans[at])], context)) for at, note in notes.items()}
     elif warning or any(notes.values()):
         notes = {at: _note(note, warning) for at, note in notes.items()}
     return _Plain(group, spans, {at: note for at, note in notes.items() if note})
 
 
-def _may_merge(group: Group, requests: int, signature: Signature) -> bool:
-    return requests == 1 or (bool(signature.merged) and merging.may_split(group, signature))
-
-
-def _slice(group: Group, first: int, last: int) -> Group:
-    return merging.slice_group(group, group.indices, first, last)[0]
-
-
-def _warning(model: Model, group: Group) -> str:
-    return model.note(lambda: Chunk(group.indices, Converted(group.rows, {})))
+def _may_merge(group: Group, requests: int, policy: BatchPolicy) -> bool:
+    return requests == 1 or (bool(policy.merged) and merging.may_split(group, policy))
 
 
 def _note(of_reader: str, of_model: str) -> str:
@@ -129,11 +126,14 @@ def _open_body(content: Bytes, kind: str, signature: Signature, chosen: Options 
         os.close(file)
 
 
-def parse_body(content: memoryview, kind: str, model: Model, chosen: Options) -> tuple[list[Group], str]:
+def parse_body(
+    content: memoryview, kind: str, model: Model, context: CallContext, chosen: Options
+) -> tuple[list[Group], str]:
     """The rows, and a warning for the client. Raises IdunnoError, OSError."""
-    if model.signature.parameters:
-        envelopes.check_none_left(bytes(content), model.signature, model.params)
-    with _open_body(content, kind, model.signature, chosen) as source:
+    signature = context.signature
+    if signature.parameters:
+        envelopes.check_none_left(bytes(content), signature, context.params)
+    with _open_body(content, kind, signature, chosen) as source:
         count = source.count()
         if count > ROWS_MAX:
             raise TooLarge(f"the request has {count} rows; the limit is {ROWS_MAX}: {SIZE_HINT}")
@@ -141,11 +141,11 @@ def parse_body(content: memoryview, kind: str, model: Model, chosen: Options) ->
         budget, rows, warning = Budget(BYTES_MAX), 0, ""
         while rows < count:
             chunk = source.read(rows, count, budget)
-            found, bad = feeds(chunk, model.signature)
+            found, bad = feeds(chunk, signature)
             for index, error in sorted(bad.items()):
                 raise InvalidArgument(row_error(error.error, rows + index, count))
             groups += [Group([rows + i for i in group.indices], group.rows, group.shared) for group in found]
-            warning = warning or model.note(lambda: chunk)  # noqa: B023 - called at once
+            warning = warning or model.note(found, context)
             rows += len(chunk.ids)
         return groups, _note(source.note, warning)
 

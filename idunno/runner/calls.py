@@ -11,7 +11,6 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections.abc import Callable, Collection, Sequence
-from contextlib import closing
 from functools import partial
 from typing import Any, Final, NoReturn, TypeAlias
 
@@ -19,18 +18,18 @@ import msgspec
 
 from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument
 from idunno.base.text import join_notes, one_line
-from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.calls import Opening, Poll, Progress, decode_poll
 from idunno.ipc.inference import BatchResponse, BodyRequest, CallLoad, Refusal, StreamRequest
 from idunno.ipc.packets import Bytes
 from idunno.models import options, parameters
-from idunno.models.openai import PREDICT, ApiError, Call, Handler, Reply, Steps, status_of
+from idunno.models.openai import PREDICT, STREAM, ApiError, Call, Handler, Reply, Steps, status_of
 from idunno.models.signature import Signature
+from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.batching.request_batch import row_error
 from idunno.runner.bodies import BodyReader, parse_body
-from idunno.runner.interface.calls import SLICE_S, Calls, OpenCall, handler_of
-from idunno.runner.interface.model import Model
-from idunno.runner.predictor.model import PredictorModel
-from idunno.runner.request_batch import row_error
+from idunno.runner.interface import stepwise
+from idunno.runner.interface.calls import SLICE_S, Calls, OpenCall
+from idunno.runner.interface.model import CallContext, handler_of
 
 GATHER_S: Final = 0.05
 """How long a poll gathers the events of streams that have begun. Each response wakes the gateway
@@ -46,7 +45,7 @@ class CallServer(Calls):
 
     def __init__(
         self,
-        model: Callable[[], Model],
+        model: Callable[[], BatchedModel],
         run_batch: Callable[[BodyRequest, memoryview, float], Response],
         on_step: Callable[[], None] = lambda: None,
     ) -> None:
@@ -72,15 +71,16 @@ class CallServer(Calls):
             self.open(request.stream, handler, _decoded(msgspec.json.decode, opening.body), opening.file)
             self._opened_s = began_s
         else:
-            model.params = parameters.of_request(model.signature.parameters, chosen)
-            batch = self._bodies.read(request, data, model, chosen)
+            context = _context(model, chosen)
+            batch = self._bodies.read(request, data, model, context, chosen)
             if batch.errors:
                 raise batch.errors[0]
             if reason := _why_no_stream(model.signature, batch.rows[0]):
                 if request.step == "try":
                     return self._run_batch(request, data, began_s)
                 raise InvalidArgument(reason)
-            self.open(request.stream, partial(_chunks, model, batch.groups[0][0]), {}, is_generator=True)
+            stream = Call({}, row=batch.groups[0][0], endpoint=STREAM)
+            self.open(request.stream, lambda _: model.open(stream, context), {}, is_generator=True)
             notes = batch.notes
         response, line = self._poll(request, Poll({request.stream: 0}), began_s, is_opening=True)
         return msgspec.structs.replace(response, notes=notes), line
@@ -142,27 +142,24 @@ def _why_no_stream(signature: Signature, rows: int) -> str:
     return "" if rows == 1 else f"a stream takes one input, but the request has {rows}"
 
 
-def _handler(model: Model, chosen: options.Options) -> Handler:
+def _context(model: BatchedModel, chosen: options.Options) -> CallContext:
+    """Raises InvalidArgument."""
+    return model.context(params=parameters.of_request(model.signature.parameters, chosen))
+
+
+def _handler(model: BatchedModel, chosen: options.Options) -> Handler:
     """Raises ApiError."""
     if chosen.api == PREDICT and model.signature.stepwise:
         return partial(_predict_in_steps, model, chosen)
-    return handler_of(model.handlers if isinstance(model, PredictorModel) else {}, chosen.api)
+    return handler_of(model, chosen.api, model.context())
 
 
-def _chunks(model: Model, group: Group, call: Call) -> Steps:
-    with closing(model.stream(group)) as chunks:
-        yield from map(msgspec.Raw, chunks)
-    return Reply()
-
-
-def _predict_in_steps(model: Model, chosen: options.Options, call: Call) -> Steps:
+def _predict_in_steps(model: BatchedModel, chosen: options.Options, call: Call) -> Steps:
     """`call` has the body of an ordinary request as its file."""
-    assert isinstance(model, PredictorModel)
-    declared, step = model.signature.parameters, call.body.get("step")
-    model.params = parameters.of_request(declared, chosen)
-    groups, note = parse_body(memoryview(call.file), str(call.body.get("kind", "")), model, chosen)
+    declared, step, context = model.signature.parameters, call.body.get("step"), _context(model, chosen)
+    groups, note = parse_body(memoryview(call.file), str(call.body.get("kind", "")), model, context, chosen)
     note = "; ".join(filter(None, (note, parameters.ignored_note((one.name for one in declared), chosen.offered))))
-    rows = model.stepwise_rows(groups)
+    rows = stepwise.Rows(model, groups, context)
     count = len(rows.rows)
 
     def fail(row: int, error: IdunnoError) -> NoReturn:

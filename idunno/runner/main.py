@@ -21,7 +21,9 @@ import time
 import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from idunno.base.errors import DiskFailed, IdunnoError, ModelFailed
@@ -49,16 +51,23 @@ from idunno.ipc.control import (
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.sample_page import SamplePage
 from idunno.ipc.spawn import MODEL_NICE
+from idunno.models import model_toml
 from idunno.models.kinds import import_object, kind
 from idunno.models.signature import Signature
 from idunno.runner.agent_pipe import AgentPipe
-from idunno.runner.interface.model import Model, Watcher
+from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.interface.model import CallContext, Observer
+from idunno.runner.jobs.planning import plan_job
+from idunno.runner.jobs.sources import InThread
 from idunno.runner.jobs.tasks import Tasks
 from idunno.runner.jobs.time_slicer import TimeSlicer
-from idunno.runner.predictor.model import import_libraries, load_model
+from idunno.runner.load import import_libraries, load_model
 from idunno.runner.requests import RequestHandler
+from idunno.runner.watchdog import Watchdog
 from idunno.sandbox.child.launcher import PACKAGES
 
+THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
+"""Libraries read these when they are imported. Without them each model would take all cores."""
 GC_THRESHOLD: Final = 200_000
 """Allocations between garbage collections. By default they take a quarter of the time."""
 FREE_S: Final = 10.0
@@ -78,43 +87,34 @@ class ModelRunner:
         self,
         pause: Callable[[], bool] = lambda: False,
         slicer: TimeSlicer | None = None,
-        in_thread: Callable[[Callable[[], Any]], Any] = lambda work: work(),
+        in_thread: InThread = lambda work: work(),
     ) -> None:
-        self._new_tasks = partial(Tasks, pause=pause, slicer=slicer or TimeSlicer(), in_thread=in_thread)
-        self._model: Model | None = None
-        self._tasks: Tasks | None = None
-        self.watcher: Watcher | None = None
+        self._new_tasks = partial(Tasks, pause, slicer or TimeSlicer(), in_thread)
+        self._tasks = self._new_tasks()
+        self._model: BatchedModel | None = None
+        self.observer: Observer | None = None
         self.on_mismatch: Callable[[], None] = lambda: None
 
     def handle(self, request: Request) -> Response:
         try:
             match request:
                 case Prepare():
-                    import_libraries(kind(request.runtime), request.threads)
+                    _prepare(request)
                     return Ready()
                 case Load():
-                    import_libraries(kind(request.runtime), request.threads)
-                    began_s = _unhindered_s()
-                    model = load_model(
-                        request.runtime,
-                        request.folder,
-                        request.threads,
-                        request.signature,
-                        prove=request.prove,
-                        on_mismatch=self.on_mismatch,
-                    )
-                    model.watcher = self.watcher
-                    if self._tasks is not None:
-                        self._tasks.close()
-                    self._model, self._tasks = model, self._new_tasks(model)
-                    return Loaded(model.summary, model.signature, max(1, round(1000 * (_unhindered_s() - began_s))))
+                    return self._load(request)
                 case Settle():
-                    model = self.model()
-                    model.settle(request.signature)
-                    return Loaded(model.summary, model.signature)
-                case Count() | Run():
-                    assert self._tasks is not None, "a request before a model was loaded"
-                    return self._tasks.plan(request) if isinstance(request, Count) else self._tasks.run(request)
+                    self._adopt(request.signature)
+                    return Loaded(summary(self.model().signature), self.model().signature)
+                case Count():
+                    counted = plan_job(self.model(), request, self._tasks.sources, self._tasks.in_thread)
+                    self._adopt(counted.signature)
+                    return counted
+                case Run():
+                    ran = self._tasks.run(self.model(), request, self.observer)
+                    for one in (ran, *ran.more):
+                        self._adopt(one.signature)
+                    return ran
                 case Replay():
                     return replay(self.model(), request.record)
                 case Stop():
@@ -135,10 +135,45 @@ class ModelRunner:
         gc.collect(0)  # garbage of failed requests
         give_back_free_memory()
 
-    def model(self) -> Model:
+    def model(self) -> BatchedModel:
         if self._model is None:
             raise AssertionError("a request before a model was loaded")
         return self._model
+
+    def _load(self, request: Load) -> Loaded:
+        _prepare(request)
+        began_s = _unhindered_s()
+        is_new = request.signature is None
+        model = load_model(
+            request.runtime,
+            request.folder,
+            request.threads,
+            request.signature,
+            prove=request.prove,
+            watchdog=Watchdog(model_toml.timeouts(Path(request.folder))).call if is_new else nullcontext,
+            on_mismatch=self.on_mismatch,
+        )
+        self._tasks.sources.close()
+        self._model, self._tasks = model, self._new_tasks()
+        return Loaded(summary(model.signature), model.signature, max(1, round(1000 * (_unhindered_s() - began_s))))
+
+    def _adopt(self, signature: Signature | None) -> None:
+        """Serve all later requests and jobs with this signature, and so with its policy."""
+        if signature is not None:
+            self._model = BatchedModel(self.model().inner, signature)
+
+
+def _prepare(request: Prepare | Load) -> None:
+    if kind(request.runtime).runs_code:
+        os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(request.threads)))
+    import_libraries(kind(request.runtime))
+
+
+def summary(signature: Signature) -> str:
+    """The model's inputs and outputs in one line, for users to read."""
+    size = signature.batching.size
+    names = ", ".join(spec.name for spec in signature.outputs)
+    return f"{', '.join(map(str, signature.inputs))} -> {names}{f' ({size} rows a run)' if size else ''}"
 
 
 class ServeLoop:
@@ -225,15 +260,15 @@ def _unhindered_s() -> float:
         return time.monotonic()
 
 
-def _watcher(page: int, runner: ModelRunner) -> Watcher:
+def _observer(page: int) -> Observer:
     sample = Sampler(SamplePage(page), time.time, random.Random()).saw
     if os.fstat(page).st_size < replay_page.OFFSET + replay_page.SIZE:  # the node still runs an earlier release
         return sample
-    record = Recorder(replay_page.ReplayPage(page), lambda: runner.model().params, time.monotonic).saw
+    record = Recorder(replay_page.ReplayPage(page), time.monotonic).saw
 
-    def saw(signature: Signature, group: Group, outputs: Outputs) -> None:
-        sample(signature, group, outputs)
-        record(signature, group, outputs)
+    def saw(context: CallContext, group: Group, outputs: Outputs) -> None:
+        sample(context, group, outputs)
+        record(context, group, outputs)
 
     return saw
 
@@ -264,8 +299,8 @@ def main() -> None:
     if len(sys.argv) > 1:
         channel, page = map(int, sys.argv[1:])
         sys.setswitchinterval(GIL_SWITCH_S)
-        work.open(RequestHandler(Packets(inherited_socket(channel)), runner.model, Activity(page)))
-        runner.watcher = _watcher(page, runner)
+        runner.observer = _observer(page)
+        work.open(RequestHandler(Packets(inherited_socket(channel)), runner.model, Activity(page), runner.observer))
         runner.on_mismatch = Activity(page).report_mismatch
         os.close(page)
     responses.write(control.encode(Ready()))

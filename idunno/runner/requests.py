@@ -1,32 +1,20 @@
-# Serves online requests in the process that holds a model.
-#
-# Rule 1: a batch holds the requests of several clients, which may run together (merging.py). A
-#         response depends on its request alone: an error in one request fails no other.
-# Rule 2: files are read by the readers of jobs, and outputs are written as jobs write them. So the
-#         output for a file is the same here as in `idunno infer`.
-# Rule 3: a batch-invariance verdict from requests applies to later requests in this process. Jobs
-#         check their own rows, and only their verdict is stored.
+"""Serves online requests in the process that holds a model: read, run, encode.
+
+A batch holds the requests of several clients, which may run together (batching/merging.py). A
+response depends on its request alone: an error in one request fails no other. Bodies are read by
+the readers of jobs, so the output for a file is the same here as in `idunno infer`.
+"""
+
 from __future__ import annotations
 
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgspec
-import numpy as np
 
-from idunno.base.errors import (
-    Conflict,
-    DeadlineExceeded,
-    DecodeError,
-    InvalidArgument,
-    ModelFailed,
-    TooLarge,
-    from_code,
-)
-from idunno.base.text import one_line
-from idunno.inputs.common.rows import Array, Bad
+from idunno.base.errors import DeadlineExceeded, InvalidArgument, ModelFailed, TooLarge, from_code
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.activity import Activity
 from idunno.ipc.chunk_size import ChunkSize
@@ -34,9 +22,7 @@ from idunno.ipc.inference import (
     ROWS_MAX,
     BatchRequest,
     BatchResponse,
-    BodyRequest,
     Output,
-    Refusal,
     RowsRequest,
     StreamRequest,
     decode_request,
@@ -44,39 +30,38 @@ from idunno.ipc.inference import (
 )
 from idunno.ipc.packets import Bytes, Packets, close_all
 from idunno.models import options, parameters
-from idunno.models.signature import TEXT, Signature, batching_note, rules_of
-from idunno.runner import invocations, tensors
+from idunno.models.batching import BatchPolicy, Mode
+from idunno.runner import invocations
 from idunno.runner.batching import merging
-from idunno.runner.batching.merging import Groups
+from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.batching.missing_values import missing_mask
+from idunno.runner.batching.request_batch import SIZE_HINT, Batch
 from idunno.runner.bodies import BodyReader
 from idunno.runner.compat import CompatCallServer
-from idunno.runner.interface.model import Model, Resized, RowOutput
-from idunno.runner.interface.outputs import json_rows
+from idunno.runner.encoders.json import JsonEncoder
+from idunno.runner.encoders.tensors import TensorEncoder
+from idunno.runner.interface.model import CallContext, Observer, Resized, Unit
 from idunno.runner.jobs.time_slicer import CHUNK_S
-from idunno.runner.request_batch import SIZE_HINT, Batch
+from idunno.runner.packed_rows import PackedRowReader
 
-RESPONSE_BYTES_MAX: Final = 256 * 1024 * 1024
-ENCODE_ERRORS: Final = TypeError, ValueError, UnicodeEncodeError, RecursionError
-"""What encoding raises for an output that JSON cannot represent."""
 PASSES_NEEDED: Final = 8
 """After this many requests pass the batch-invariance check, later requests skip it. A slow request
 counts once for each second."""
+
+Encoded = tuple[list[Output], list[bytes]]
 
 
 class RequestHandler:
     """The model process's end of the channel that carries the gateway's batches."""
 
-    def __init__(self, packets: Packets, model: Callable[[], Model], activity: Activity) -> None:
-        self._packets, self._model, self._activity = packets, model, activity
-        self._signature: Signature | None = None  # the source of the next two fields
-        self._rules_id, self._specs = "", list[tuple[str, np.dtype[Any], list[int]]]()
-        self._verdict: tuple[Signature, Signature] | None = None  # as stored, and with the last verdict
-        self._pass_count = 0.0
-        self._deadline_s = math.inf  # of the current batch
-        self._bodies, self._chunk_size = BodyReader(), ChunkSize()
+    def __init__(
+        self, packets: Packets, model: Callable[[], BatchedModel], activity: Activity, observer: Observer | None = None
+    ) -> None:
+        self._packets, self._model, self._activity, self._observer = packets, model, activity, observer
+        self._bodies, self._packed_rows = BodyReader(), PackedRowReader()
+        self._verdicts, self._chunk_size = RequestVerdicts(), ChunkSize()
         # The model's timeout is for each step.
         self._calls = CompatCallServer(model, self._run_batch, lambda: activity.begin(time.monotonic()))
-        self._json = msgspec.json.Encoder()
 
     def fileno(self) -> int:
         return self._packets.fileno()
@@ -113,277 +98,153 @@ class RequestHandler:
     def _run_batch(
         self, message: BatchRequest, data: memoryview, began_s: float
     ) -> tuple[BatchResponse, Sequence[Bytes]]:
-        model, self._deadline_s = self._model(), began_s + message.left_s
-        stored, model.before_call = model.signature, self._before_call
-        before = model.signature = self._verdict[1] if self._verdict and self._verdict[0] is stored else stored
+        model = self._model()
+        signature, policy = model.signature, self._verdicts.policy(model.policy)
         try:
-            if message.options and isinstance(message, BodyRequest) and (chosen := invocations.options_of(message)):
-                return invocations.serve(message, data, model, chosen)
-            batch = self._read_batch(message, data, model)
-            is_apart = model.signature.whole and (message.apart or not message.tensors or len(batch.rows) == 1)
-            outputs, parts = (self._run_apart if is_apart else self._run_together)(message, model, batch)
-            if not model.signature.merged and not model.signature.whole:
-                _warn_unbatched(model, batch)
-        finally:
-            if model.signature is not before:
-                self._record_verdict(stored, model.signature, time.monotonic() - began_s)
-            model.signature, model.before_call = stored, None
-        if message.options and len(batch.errors) < len(batch.rows):
-            offered = options.decode(message.options).offered
-            _note_ignored(batch, parameters.ignored_note((one.name for one in stored.parameters), offered))
-        errors, rows, refusals = batch.errors, batch.rows, []
-        if errors:
-            refusals = [Refusal(i, one.code, one_line(str(one), characters_max=1000)) for i, one in errors.items()]
-            rows = [0 if i in errors else count for i, count in enumerate(rows)]
-        took_s, is_split = time.monotonic() - began_s, len(outputs) > len(stored.outputs)
-        return BatchResponse(message.id, rows, took_s, refusals, outputs, batch.notes, apart=is_split), parts
+            chosen = options.decode(message.options)
+            params = parameters.of_request(signature.parameters, chosen)
+        except InvalidArgument as error:
+            count = len(message.rows if isinstance(message, RowsRequest) else message.sizes)
+            return Batch([0] * count, [], dict.fromkeys(range(count), error)).response(message.id, began_s), ()
+        deadline_s, top_k = began_s + message.left_s, not message.tensors
+        context = CallContext(
+            signature, policy, params, Unit.REQUEST, top_k, deadline_s, self._activity.begin, self._observer
+        )
+        if isinstance(message, RowsRequest):
+            batch = self._packed_rows.read(message, data, context)
+        elif chosen.invocation:
+            return invocations.serve(message, data, model, context, chosen)
+        else:
+            batch = self._bodies.read(message, data, model, context, chosen)
+        run = _BatchRun(model, context, message, self._chunk_size)
+        outputs, parts = run.outputs(batch)
+        if run.context.policy is not policy:
+            self._verdicts.add(model.policy, run.context.policy, time.monotonic() - began_s)
+        if chosen.offered and len(batch.errors) < len(batch.rows):
+            note = parameters.ignored_note((one.name for one in signature.parameters), chosen.offered)
+            for request in range(len(batch.rows)):
+                batch.add_note(request, note)
+        return batch.response(message.id, began_s, outputs, apart=len(outputs) > len(signature.outputs)), parts
 
-    def _record_verdict(self, stored: Signature, checked: Signature, took_s: float) -> None:
+
+class RequestVerdicts:
+    """What requests have shown about batching. It applies only to this process's requests."""
+
+    def __init__(self) -> None:
+        self._kept: tuple[BatchPolicy, BatchPolicy] | None = None  # the version's, and what became of it
+        self._passes = 0.0
+
+    def policy(self, stored: BatchPolicy) -> BatchPolicy:
+        return self._kept[1] if self._kept and self._kept[0] is stored else stored
+
+    def add(self, stored: BatchPolicy, found: BatchPolicy, took_s: float) -> None:
         """A request's few rows may pass by chance, so a pass is kept only after PASSES_NEEDED."""
-        if stored.whole and not checked.whole:  # it must not change how other callers' tables are run
-            self._pass_count, self._verdict = -math.inf, None
+        if stored.whole and not found.whole:  # it must not change how other callers' tables are run
+            self._passes, self._kept = -math.inf, None
             return
-        has_passed = checked.whole or (checked.batched and not checked.missing_apart)
-        self._pass_count += max(1.0, took_s) if has_passed else 0
-        if not has_passed or self._pass_count >= PASSES_NEEDED:
-            self._verdict = stored, checked
+        has_passed = found.whole or found.mode is Mode.TOGETHER
+        self._passes += max(1.0, took_s) if has_passed else 0
+        if not has_passed or self._passes >= PASSES_NEEDED:
+            self._kept = stored, found
 
-    def _before_call(self) -> None:
-        """Raises DeadlineExceeded."""
-        now_s = time.monotonic()
-        if now_s >= self._deadline_s:
-            raise DeadlineExceeded("the request timed out before the model finished")
-        self._activity.begin(now_s)  # the model's timeout is for each call
 
-    def _run_apart(self, message: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
-        """Run each request as a batch of its own, since it may get any number of outputs."""
+class _BatchRun:
+    """Runs the requests of one message. `context` has the policy that their rows have led to."""
+
+    def __init__(self, model: BatchedModel, context: CallContext, message: BatchRequest, size: ChunkSize) -> None:
+        self._model, self.context, self._message, self._chunk_size = model, context, message, size
+
+    def outputs(self, batch: Batch) -> Encoded:
+        """Those of the requests without an error. It adds errors and notes to the batch."""
+        message = self._message
+        if self.context.policy.whole and (message.apart or not message.tensors or len(batch.rows) == 1):
+            encoded = self._each_request(batch)
+        else:
+            encoded = self._all_requests(batch, may_resize=False)
+        if not self.context.policy.merged and not self.context.policy.whole:
+            _warn_unbatched(batch, self.context.policy)
+        return encoded
+
+    def _each_request(self, batch: Batch) -> Encoded:
+        """Each is a batch of its own, since it may get any number of outputs."""
         outputs, parts, first = list[Output](), list[bytes](), 0
         for request, count in enumerate(list(batch.rows)):
             groups = [(group, [i - first for i in at]) for group, at in batch.groups if first <= at[0] < first + count]
             alone, first = Batch([count], list(groups), {}), first + count
             if request in batch.errors:
                 continue
-            try:
-                some, data = self._run_model(message, model, alone)
-            except Resized as resized:
-                some, data = _encode_resized(resized, model.signature, alone, as_tensors=message.tensors)
-                batch.rows[request] = resized.count
-                batch.notes[request] = "; ".join(filter(None, (batch.notes.get(request), str(resized))))
+            some, data = self._all_requests(alone, may_resize=True)
+            batch.rows[request] = alone.rows[0]
+            batch.add_note(request, alone.notes.get(0, ""))
             if alone.errors:
                 batch.errors[request] = alone.errors[0]
             else:
                 outputs, parts = outputs + some, parts + data
         return outputs, parts
 
-    def _run_together(self, message: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
-        try:
-            return self._run_model(message, model, batch)
-        except Resized as resized:  # the gateway of an earlier release cannot read such a response
-            batch.errors.update(dict.fromkeys(range(len(batch.rows)), ModelFailed(str(resized))))
-            return [], []
-
-    def _run_model(self, message: BatchRequest, model: Model, batch: Batch) -> tuple[list[Output], list[bytes]]:
-        try:
-            if message.tensors:
-                return self._run_tensors(model, batch, message.apart)
-            return [], [self._run_json(model, batch)]
-        except (DeadlineExceeded, ModelFailed) as error:
-            # The latest deadline has passed, or the failure is not specific to a row.
-            for request in range(len(batch.rows)):
-                batch.errors.setdefault(request, from_code(error.code, str(error)))
-            return [], []
-
-    def _read_batch(self, message: BatchRequest, data: memoryview, model: Model) -> Batch:
-        """The batch's rows. It gives the model the batch's parameters."""
-        try:
-            chosen = options.decode(message.options)
-            model.params = parameters.of_request(model.signature.parameters, chosen)
-        except InvalidArgument as error:
-            count = len(message.rows if isinstance(message, RowsRequest) else message.sizes)
-            return Batch([0] * count, [], dict.fromkeys(range(count), InvalidArgument(str(error))))
-        if isinstance(message, RowsRequest):
-            return self._unpack_rows(message, data, model)
-        return self._bodies.read(message, data, model, chosen)
-
-    def _unpack_rows(self, message: RowsRequest, data: memoryview, model: Model) -> Batch:
-        signature = model.signature
-        if self._signature is not signature:
-            self._signature, self._rules_id = signature, rules_of(signature)
-            # Packed rows are little-endian. A dynamic axis (-1) is inferred from the data size.
-            self._specs = [
-                (spec.name, np.dtype(spec.type).newbyteorder("<"), [-1 if n is None else n for n in spec.row_shape])
-                for spec in signature.inputs
-                if spec.type != TEXT
-            ]
-        if message.rules != self._rules_id:
-            conflict = Conflict("the model was just replaced by one with other inputs: send the request again")
-            return Batch(message.rows, [], dict.fromkeys(range(len(message.rows)), conflict))
-        try:
-            arrays = self._decode_arrays(message, data)
-        except ValueError as error:
-            invalid = DecodeError(f"these bytes are not rows for the model: {error}")
-            return Batch(message.rows, [], dict.fromkeys(range(len(message.rows)), invalid))
-        indices = range(sum(message.rows))
-        batch = Batch(message.rows, [(Group(indices, arrays, {}), indices)], {})
-        if not signature.merged and len(batch.rows) > 1:
-            batch.groups[:] = [merging.slice_group(*batch.groups[0], first, last) for first, last in batch.spans()]
-        return batch
-
-    def _decode_arrays(self, message: RowsRequest, data: memoryview) -> dict[str, Array]:
-        """The values of each input. Raises ValueError."""
-        count, offset = sum(message.rows), 0
-        arrays: dict[str, Array] = {}
-        for (name, dtype, shape), size in zip(self._specs, message.sizes, strict=True):
-            # Copy, because the data is not aligned, and its buffer is reused.
-            array = np.frombuffer(data[offset : offset + size], dtype).copy()
-            arrays[name] = array.reshape(count, *shape)
-            offset += size
-        return arrays
-
-    def _run_json(self, model: Model, batch: Batch) -> bytes:
-        """A line of JSON for each row of the requests without an error."""
-        values: list[object] = [None] * sum(batch.rows)
-        sizes = [0] * len(batch.rows)
-        for group, indices in self._chunks(model, batch):
-            for index, result in zip(indices, _row_outputs(model, batch, group, indices), strict=True):
-                if isinstance(result, Bad):
-                    batch.fail_request(index, ModelFailed, result.error)
-                else:
-                    values[index] = result.output
-            if len(indices) < len(values):  # a single group is in memory already
-                self._check_size(batch, values, indices, sizes)
-        try:
-            return self._json.encode_lines([values[index] for index in batch.good_rows()] if batch.errors else values)
-        except ENCODE_ERRORS:
-            for index in batch.good_rows():
-                try:
-                    self._json.encode(values[index])
-                except ENCODE_ERRORS as error:
-                    batch.fail_request(index, ModelFailed, f"an output cannot be written as JSON: {error}")
-            return self._json.encode_lines([values[index] for index in batch.good_rows()])
-
-    def _check_size(self, batch: Batch, values: list[object], indices: Sequence[int], sizes: list[int]) -> None:
-        """Fail requests whose responses become too large, and drop their outputs."""
-        try:
-            row_bytes = len(self._json.encode(values[indices[0]]))
-        except ENCODE_ERRORS:  # reported when all rows are encoded
-            return
-        for index in indices:
-            sizes[batch.request_of(index)] += row_bytes
-        for request, size in enumerate(sizes):
-            if size > RESPONSE_BYTES_MAX and request not in batch.errors:
-                first = sum(batch.rows[:request])
-                values[first : first + batch.rows[request]] = [None] * batch.rows[request]
-                batch.errors[request] = TooLarge(
-                    f"the response is larger than {RESPONSE_BYTES_MAX >> 20} MiB: {SIZE_HINT}"
-                )
-
-    def _run_tensors(self, model: Model, batch: Batch, may_split: bool) -> tuple[list[Output], list[bytes]]:
-        """The outputs of the requests without an error."""
-        try:
-            columns = self._run_columns(model, batch)
-        except ModelFailed:
-            self._run_json(model, batch)  # finds the requests that caused it
-            good = batch.good_rows()
-            if not good:
-                return [], []
-            columns = self._run_columns(model, _select_rows(batch, good))
+    def _all_requests(self, batch: Batch, *, may_resize: bool) -> Encoded:
+        encoder: JsonEncoder | TensorEncoder
+        if self._message.tensors:
+            encoder = TensorEncoder(batch, self.context.signature.outputs, may_split=self._message.apart)
         else:
-            if batch.errors:
-                good = batch.good_rows()
-                columns = [[column[index] for index in good] for column in columns]
-        by_name = list(zip((spec.name for spec in model.signature.outputs), columns, strict=True))
-        is_split = may_split and len(batch.rows) > 1 and any(map(tensors.depends_on_all_rows, columns))
-        if is_split:
-            by_name = [(name, column[first:last]) for first, last in batch.spans() for name, column in by_name]
-        encoded = [tensors.encode_output(name, column) for name, column in by_name]
-        return [output for output, _ in encoded], [content for _, content in encoded]
+            encoder = JsonEncoder(batch)
+        try:
+            for rows, positions in self._chunks(batch):
+                self._run(rows, positions, batch, encoder)
+            return encoder.finish()
+        except (DeadlineExceeded, ModelFailed) as error:  # the latest deadline has passed, or no row is to blame
+            batch.fail_all(from_code(error.code, str(error)))
+        except Resized as resized:
+            if not may_resize:  # the gateway of an earlier release cannot read such a response
+                batch.fail_all(ModelFailed(str(resized)))
+                return [], []
+            batch.rows[0], batch.notes[0] = resized.count, str(resized)
+            if resized.count <= ROWS_MAX and len(batch.groups) == 1:
+                return encoder.of_columns(resized.columns)
+            batch.fail_all(TooLarge(f"{resized}, which is more than a response can have: {SIZE_HINT}"))
+        return [], []
 
-    def _run_columns(self, model: Model, batch: Batch) -> list[Array | list[Any]]:
-        """Each output, split by row. Raises ModelFailed if the model rejects any row."""
-        count = sum(batch.rows)
-        if len(batch.groups) == 1 == count and not batch.errors:  # one row: no splitting or joining
-            return model.tensors(batch.groups[0][0])
-        joined: list[list[Any]] = [[None] * count for _ in model.signature.outputs]
-        for group, indices in self._chunks(model, batch):
-            columns = model.tensors(group)
-            if len(indices) == len(joined[0]) and isinstance(indices, range):  # the usual case
-                return columns
-            for column, values in zip(joined, columns, strict=True):
-                for index, value in zip(indices, values, strict=True):
-                    column[index] = value
-        return list(joined)
+    def _run(self, rows: Group, positions: Sequence[int], batch: Batch, encoder: JsonEncoder | TensorEncoder) -> None:
+        try:
+            results = self._model.run(rows, self.context)
+        except ModelFailed as error:  # one request may have most of the rows: retry each request alone
+            each = list(merging.by_request(rows, positions, list(map(batch.request_of, positions))))
+            if len(each) == 1:
+                batch.errors.setdefault(batch.request_of(positions[0]), ModelFailed(str(error)))
+            for some, their_positions in each if len(each) > 1 else ():
+                self._run(some, their_positions, batch, encoder)
+            return
+        self.context = self.context.with_policy(results.policy)
+        if results.errors:
+            for row, bad in sorted(results.errors.items()):
+                batch.fail_request(positions[row], ModelFailed, bad.error)
+            positions = [position for row, position in enumerate(positions) if row not in results.errors]
+        if positions:
+            encoder.add(positions, results.columns)
 
-    def _chunks(self, model: Model, batch: Batch) -> Iterator[tuple[Group, Sequence[int]]]:
+    def _chunks(self, batch: Batch) -> Iterator[tuple[Group, Sequence[int]]]:
         """The groups, split where allowed into chunks that take about CHUNK_S each."""
-        size = model.signature.batch or 1
-        for group, indices in batch.groups:
+        size = self.context.policy.size or 1
+        for group, positions in batch.groups:
             first = 0
-            while first < len(indices):
-                began_s = time.monotonic()
-                if batch.errors and batch.request_of(indices[first]) in batch.errors:
+            while first < len(positions):
+                began_s, policy = time.monotonic(), self.context.policy
+                if batch.errors and batch.request_of(positions[first]) in batch.errors:
                     first += 1
                     continue
-                last = first + min(model.rows_max, -(-self._chunk_size.rows(CHUNK_S) // size) * size)
-                if first == 0 and (last >= len(indices) or not merging.may_split(group, model.signature)):
-                    last = len(indices)
-                    yield group, indices
+                last = first + min(self._model.chunk_rows(policy), -(-self._chunk_size.rows(CHUNK_S) // size) * size)
+                if first == 0 and (last >= len(positions) or not merging.may_split(group, policy)):
+                    last = len(positions)
+                    yield group, positions
                 else:
-                    yield merging.slice_group(group, indices, first, last)
-                last = min(last, len(indices))
+                    yield group.slice(first, last), positions[first:last]
+                last = min(last, len(positions))
                 self._chunk_size.took(last - first, time.monotonic() - began_s)
                 first = last
 
 
-def _encode_resized(
-    resized: Resized, signature: Signature, batch: Batch, *, as_tensors: bool
-) -> tuple[list[Output], list[bytes]]:
-    """The response to the only request of `batch`, or its error."""
-    if resized.count > ROWS_MAX or len(batch.groups) > 1:
-        batch.errors[0] = TooLarge(f"{resized}, which is more than a response can have: {SIZE_HINT}")
-        return [], []
-    if not as_tensors:
-        return [], [msgspec.json.Encoder().encode_lines(json_rows(resized.columns))]
-    names, columns = [spec.name for spec in signature.outputs], resized.columns
-    if set(names) != set(columns):
-        columns = dict.fromkeys(names, columns.get("", json_rows(columns)))
-    encoded = [tensors.encode_output(name, columns[name]) for name in names]
-    return [output for output, _ in encoded], [content for _, content in encoded]
-
-
-def _row_outputs(model: Model, batch: Batch, group: Group, indices: Sequence[int]) -> Sequence[RowOutput | Bad]:
-    try:
-        return model.predict_group(group)
-    except ModelFailed as error:  # one request may have most of the rows: retry each request alone
-        each = list(merging.by_request(group, indices, list(map(batch.request_of, indices))))
-        if len(each) == 1:
-            batch.errors.setdefault(batch.request_of(indices[0]), ModelFailed(str(error)))  # no row is to blame
-            return [Bad(str(error))] * len(indices)
-    return [result for one in each for result in _row_outputs(model, batch, *one)]
-
-
-def _warn_unbatched(model: Model, batch: Batch) -> None:
+def _warn_unbatched(batch: Batch, policy: BatchPolicy) -> None:
     """Warn callers whose rows ran one at a time, unlike in the model's own library."""
-    note = batching_note(model.signature)
-    for group, indices in batch.groups if note else ():
-        if len(indices) > 1 and model.has_unbatched_rows(group):
-            request = batch.request_of(indices[0])
-            if note not in batch.notes.get(request, ""):
-                batch.notes[request] = "; ".join(filter(None, (batch.notes.get(request), note)))
-
-
-def _note_ignored(batch: Batch, note: str) -> None:
-    for request in range(len(batch.rows)) if note else ():
-        batch.notes[request] = "; ".join(filter(None, (batch.notes.get(request), note)))
-
-
-def _select_rows(batch: Batch, good: Sequence[int]) -> Batch:
-    """The batch with only these rows, renumbered."""
-    renumbered = {index: i for i, index in enumerate(good)}
-    groups: Groups = []
-    for group, indices in batch.groups:
-        kept = [i for i, index in enumerate(indices) if index in renumbered]
-        rows = {name: array[kept] for name, array in group.rows.items()}
-        if kept:
-            groups.append((Group(range(len(kept)), rows, group.shared), [renumbered[indices[i]] for i in kept]))
-    return Batch([len(good)], groups, {})
+    for group, positions in batch.groups:
+        if len(positions) > 1 and policy.note and (policy.mode is Mode.ALONE or missing_mask(group.rows).any()):
+            batch.add_note(batch.request_of(positions[0]), policy.note)

@@ -16,9 +16,9 @@ import onnx.backend.test.case.node as package
 import onnxruntime as ort
 
 from idunno.base.errors import IdunnoError
-from idunno.inputs.common.rows import Bad, Chunk
 from idunno.runner.interface.signature import TYPES
-from idunno.runner.predictor.model import load_model
+from idunno.runner.load import load_model
+from tests.support.samples.onnx_graphs import answers
 
 
 def cases(modules: Iterable[str] = ()) -> Iterator[Any]:
@@ -85,10 +85,9 @@ def answered(case: Any) -> list[Any]:
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "model.onnx").write_bytes(case.model.SerializeToString())
         try:
-            answers = load_model("onnx", folder, 1).predict(Chunk(list(range(len(rows))), rows), "2:")
+            return answers(load_model("onnx", folder, 1), rows)
         except IdunnoError as error:
             return [str(error)]
-    return [answer.error if isinstance(answer, Bad) else answer.output for answer in answers]
 
 
 def lost(modules: Iterable[str] = ()) -> tuple[int, dict[str, tuple[Any, Any]]]:

@@ -20,6 +20,7 @@ from idunno.models.kinds.repositories import Choices, Conversion
 from idunno.models.openai import ApiError
 from idunno.models.options import Options, encode
 from idunno.runner.interface.calls import Calls
+from idunno.runner.interface.model import handler_of
 from idunno.runner.main import ModelRunner
 from idunno.runner.requests import RequestHandler
 
@@ -59,10 +60,13 @@ class Served:
             raise ValueError(answer.text)
         return answer
 
+    def handler(self, endpoint):
+        return handler_of(self.child.model(), endpoint, self.child.model().context())
+
     def call(self, endpoint, file=b"", **body):
         """The response to a request of the OpenAI API: its body, or the list of its events."""
         calls = Calls()
-        call = calls.open(1, self.child.model().handlers[endpoint], {"model": "m", **body}, file)
+        call = calls.open(1, self.handler(endpoint), {"model": "m", **body}, file)
         events = []
         while call.ending is None:
             calls.advance([call])
@@ -95,8 +99,9 @@ class Served:
 class Process:
     """Asks a model as the gateway does, with several requests in one question."""
 
-    def __init__(self, model):
-        self.model, self.handler = model, RequestHandler(None, lambda: model, SimpleNamespace(begin=lambda now_s: None))
+    def __init__(self, model, observer=None):
+        self.model = model
+        self.handler = RequestHandler(None, lambda: model, SimpleNamespace(begin=lambda now_s: None), observer)
 
     def ask(self, question, data):
         answered, parts = self.handler._run_batch(question, memoryview(data), time.monotonic())

@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from collections import Counter, defaultdict
@@ -202,6 +203,12 @@ def test_nothing_from_outside_is_unpickled_or_evaluated() -> None:
         for node in nodes(path):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
                 assert node.func.id not in ("eval", "exec"), f"{path}: {ast.unparse(node)}"
+
+
+def test_the_stored_fields_of_batching_are_read_only_as_a_policy() -> None:
+    fields = re.compile(r"signature\.(batch|batched|why|merged|whole|missing_apart)\b")
+    readers = [str(path.relative_to(TOP)) for path in TOP.rglob("*.py") if fields.search(path.read_text("utf-8"))]
+    assert all(path.startswith("models/") for path in readers), readers
 
 
 def test_a_refusal_of_the_cluster_is_not_taken_for_an_error_of_the_system() -> None:

@@ -44,7 +44,8 @@ DEFINE_ALIASES = {
     "idunno/features/dashboard/pages/views/models.js": "pictures",
     "idunno/models/configs.py": "processor",  # keys of Hugging Face
     "idunno/models/kinds/interface.py": "contract",
-    "idunno/models/signature.py": "picture made-up",
+    "idunno/models/batching.py": "made-up",
+    "idunno/models/signature.py": "picture",
     "idunno/runner/interface/signature.py": "picture",
     "idunno/runtimes/encoder/tokens.py": "processors",  # a module of tokenizers
     "idunno/runtimes/python/jvm.py": "processor",  # an option of the JVM

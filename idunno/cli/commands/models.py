@@ -230,11 +230,9 @@ def deploy(
 
 def _untried(info: ModelInfo, signature: Signature) -> str:
     """The note on a version whose warm-up with synthetic inputs failed; "" for others."""
-    from idunno.models.signature import UNTRIED
-
-    if not signature.why.startswith(UNTRIED):
+    if not signature.batching.is_untried:
         return ""
-    why = signature.why.removeprefix(f"{UNTRIED}: ")
+    why = signature.batching.explanation.partition(": ")[2]
     reason = why.partition("the model rejected a batch of ")[2].partition(": ")[2]
     if reason and not signature.samples and all(spec.type.startswith("float") for spec in signature.inputs):
         what = f"it takes only numbers, but rejects synthetic ones, so it may fail on every row ({reason})"

@@ -12,7 +12,8 @@ from idunno.cli.common.running import result, work
 from idunno.features.accuracy import cli as accuracy
 from idunno.features.canary import cli as canary
 from idunno.features.drift import cli as drift
-from idunno.models.signature import COMPILED, DEFAULT, IMAGE, UNTRIED, batching_note, batching_reason, call_timeout_s
+from idunno.models.batching import Mode
+from idunno.models.signature import COMPILED, DEFAULT, IMAGE, call_timeout_s
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -103,24 +104,24 @@ def _page(
         yield f"parameters{_source(found, 'parameters')}"
         yield from (f"  {one}" for one in found.parameters)
     yield "batching"
-    together = {
-        True: "rows run together",
-        False: "rows run one at a time",
-        None: "the first real rows decide whether rows run together",
+    policy = found.batching
+    modes = {
+        Mode.ALONE: "rows run one at a time",
+        Mode.UNDECIDED: "the first real rows decide whether rows run together",
     }
-    why = "" if found.batched and found.why.startswith(UNTRIED) else batching_reason(found)
-    yield f"  {together[found.batched]}{why and f': {why}'}"
-    if found.missing_apart:
-        yield f"  {batching_note(found)}"
-    if found.whole and (found.missing_apart or not found.batched):
+    why = "" if policy.is_batched and policy.is_untried else policy.explanation
+    yield f"  {modes.get(policy.mode, 'rows run together')}{why and f': {why}'}"
+    if policy.mode is Mode.MISSING_ALONE:
+        yield f"  {policy.note}"
+    if policy.whole and policy.mode is not Mode.TOGETHER:
         yield "  that is for jobs: each request is one call"
     elif could_merge(found):
         yield f"  each request gets a call of its own; {HOW_TO_MERGE}"
-    elif found.batched and found.merged:
+    elif policy.is_batched and policy.merged:
         yield "  different requests may share a call"
     yield f"  {'each step of a row' if found.stepwise else 'a call'} may take {call_timeout_s(found):g} s"
-    if found.batch:
-        yield f"  a call takes exactly {render.counted(found.batch, 'row')}"
+    if policy.size:
+        yield f"  a call takes exactly {render.counted(policy.size, 'row')}"
     if found.execution:
         yield from ("execution", f"  {found.execution}")
     if mismatched:

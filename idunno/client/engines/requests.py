@@ -16,8 +16,9 @@ from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.predictions import Prediction, Predictions, first_model
 from idunno.client.serving.signatures import stored_signature
 from idunno.models import options, parameters
+from idunno.models.batching import Mode
 from idunno.models.options import Options
-from idunno.models.signature import JSON, Signature, batching_reason, call_timeout_s, rows_interact
+from idunno.models.signature import JSON, Signature, call_timeout_s
 from idunno.scheduler.api.calls import GET_MODEL, GetModel, PredictFile
 from idunno.wire.attempts import Attempts, may_pass
 
@@ -46,7 +47,7 @@ class Plan(msgspec.Struct, frozen=True):
     @property
     def needs_check(self) -> bool:
         """Whether the model is code that might mix rows, and gets them in pieces all the same."""
-        return self.signature.whole and not self.per_partition
+        return self.signature.batching.whole and not self.per_partition
 
 
 async def make_plan(
@@ -85,9 +86,10 @@ def _why_whole(signature: Signature) -> str:
     """Other models whose rows interact get one row a call, however the rows arrive."""
     if signature.inputs[0].type == JSON and signature.inputs[0].meaning == "request":
         return "it takes a request, not rows"
-    if signature.whole and rows_interact(signature):
-        return batching_reason(signature) or 'batch = "request"'
-    return "a missing value changes other rows" if signature.whole and signature.missing_apart else ""
+    policy = signature.batching
+    if policy.whole and policy.rows_interact:
+        return policy.explanation or 'batch = "request"'
+    return "a missing value changes other rows" if policy.whole and policy.mode is Mode.MISSING_ALONE else ""
 
 
 async def send(cluster: Predictions, plan: Plan, content: bytes, kind: str) -> Prediction:

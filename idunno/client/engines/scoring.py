@@ -38,7 +38,8 @@ CHECKED_ROWS: Final = 8
 TOLERANCE: Final = 1e-3
 """Of a number, relative to the largest of its field, as in the cluster's own check."""
 _NAMES_ROW: Final = re.compile(r"row (\d+): (.*)", re.DOTALL)
-"""How a model's process names a row of a request that has several (runner/request_batch.py)."""
+"""How a model's process names a row of a request that has several
+(runner/batching/request_batch.py)."""
 _REJECTS_ALL: Final = "the model rejected a batch of"
 
 log = logging.getLogger("idunno.client")
@@ -120,7 +121,7 @@ class Scoring:
     def _needs_fewer_rows(self, error: IdunnoError) -> bool:
         """A process does not search a large request for its bad rows if all seem to be bad. Table
         code is always searched, so its rows have failed only together."""
-        is_unsearched = str(error).startswith(_REJECTS_ALL) and not self._plan.signature.whole
+        is_unsearched = str(error).startswith(_REJECTS_ALL) and not self._plan.signature.batching.whole
         return isinstance(error, TooLarge) or (is_unsearched and self._plan.error_column)
 
     def _adapt(self, rows: int, took_s: float) -> None:

@@ -25,7 +25,7 @@ def rows_of(data: Any, first: int, last: int) -> Any:
 def may_split(data: Any, signature: Signature) -> bool:
     """Whether `data` has rows, and the model may get them in any pieces."""
     spec = signature.inputs[0]
-    if signature.whole or (spec.type == JSON and spec.meaning == "request"):
+    if signature.batching.whole or (spec.type == JSON and spec.meaning == "request"):
         return False
     row_axes = 0 if values_wanted(signature) == 1 else max(1, *(len(one.row_shape) for one in signature.inputs))
     return _axes(data) > row_axes

@@ -18,14 +18,13 @@ from idunno.client.files.files import read_file
 from idunno.connectors.registry import scheme_of
 from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference
 from idunno.models import vectors
+from idunno.models.batching import Mode
 from idunno.models.openai import EMBEDDINGS
 from idunno.models.options import Options
 from idunno.models.signature import (
     DEFAULT,
     IMAGE,
     Signature,
-    batching_note,
-    batching_reason,
     declares_tensors,
     decode,
     fits_labels,
@@ -172,7 +171,8 @@ def _profile(table: Any, signature: Signature, exclude: tuple[str, ...]) -> tupl
 
 def could_merge(signature: Signature) -> bool:
     """Whether the model has passed the batch-invariance check, and only needs `batch = true`."""
-    return bool(signature.batched) and signature.merged is False and not (signature.batch or signature.missing_apart)
+    policy = signature.batching
+    return policy.mode is Mode.TOGETHER and policy.merged is False and not policy.size
 
 
 def vectors_notice(model: str, before: int, old: Signature, version: int, new: Signature) -> str:
@@ -190,11 +190,12 @@ def vectors_notice(model: str, before: int, old: Signature, version: int, new: S
 
 def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
     """One-line notices for the user who has deployed a model."""
-    if signature.batched is False and signature.batch != 1:
-        where = " in jobs, and each request whole" if signature.whole else ""
-        yield f"{model} runs one row at a time{where}{signature.why and f': {batching_reason(signature)}'}"
-    if signature.missing_apart:
-        yield f"{model}: {batching_note(signature)}"
+    policy = signature.batching
+    if policy.mode is Mode.ALONE and policy.size != 1:
+        where = " in jobs, and each request whole" if policy.whole else ""
+        yield f"{model} runs one row at a time{where}{policy.explanation and f': {policy.explanation}'}"
+    if policy.mode is Mode.MISSING_ALONE:
+        yield f"{model}: {policy.note}"
     if could_merge(signature):
         yield f"{model} gets each request in a call of its own; {HOW_TO_MERGE}"
     if unknown := signature.sources.get("missing"):

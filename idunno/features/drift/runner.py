@@ -17,7 +17,7 @@ import numpy as np
 from idunno.inputs.tensors.feeds import Group
 from idunno.inputs.tensors.row_cells import cell_name, input_cells, to_cell
 from idunno.ipc.sample_page import ROWS, Cell, SampledRow, SamplePage
-from idunno.models.signature import Signature
+from idunno.runner.interface.model import CallContext
 
 DAY_S: Final = 86_400
 OUTPUTS_MAX: Final = 16
@@ -31,15 +31,15 @@ class Sampler:
         self._day = self._rows = self._next = 0
         self._share = 1.0  # about the share of the day's rows that is in the sample
 
-    def saw(self, signature: Signature, group: Group, outputs: Callable[[int], Mapping[str, Any]]) -> None:
-        """Implements the Watcher callback."""
+    def saw(self, context: CallContext, group: Group, outputs: Callable[[int], Mapping[str, Any]]) -> None:
+        """An Observer."""
         day = int(self._wall_time() // DAY_S)
         if day != self._day:
             self._day, self._rows, self._next, self._share = day, 0, 0, 1.0
         first = self._rows
         self._rows += len(group.indices)
         if self._next < self._rows:
-            drawn = self._draw()
+            drawn, signature = self._draw(), context.signature
             places = [row - first for row in drawn.values()]
             for slot, place, inputs in zip(drawn, places, input_cells(signature, group, places), strict=True):
                 self._page.put(slot, SampledRow(inputs, output_cells(outputs(place), signature.labels)))

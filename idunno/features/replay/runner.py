@@ -25,7 +25,7 @@ from idunno.base.errors import InvalidArgument, TooLarge
 from idunno.base.memory_files import memory_file
 from idunno.features.drift.runner import output_cells
 from idunno.features.replay.core import EXCEPTIONS, OTHER, PARAMETER, SANDBOX, UNREADABLE
-from idunno.inputs.common.rows import Bad, Budget, Origin
+from idunno.inputs.common.rows import Budget, Origin
 from idunno.inputs.formats import open_source
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group, feeds, origin_of
@@ -34,8 +34,9 @@ from idunno.ipc.inference import ROWS_MAX
 from idunno.ipc.replay_page import RECORD_BYTES_MAX, Record, ReplayPage
 from idunno.models import parameters
 from idunno.models.signature import BYTES, TEXT, Signature, TensorSpec, rules_of, takes_raw
-from idunno.runner.interface.model import BatchRejected, Model, Rejected, Resized
-from idunno.runner.predictor.code_errors import SANDBOX_HINT
+from idunno.runner.adapters.code_errors import SANDBOX_HINT
+from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.interface.model import BatchRejected, CallContext, Model, Rejected, Resized
 
 BURST: Final = 200
 """The tokens in a full bucket. It gains one a second. A record costs one for each row, or
@@ -79,35 +80,33 @@ def _digest(outputs: Mapping[str, Any], signature: Signature) -> Digest:
 
 
 class Recorder:
-    """`params`: those of the call that has just ended."""
-
-    def __init__(self, page: ReplayPage, params: Callable[[], dict[str, Any]], now_s: Callable[[], float]) -> None:
-        self._page, self._params, self._now_s = page, params, now_s
+    def __init__(self, page: ReplayPage, now_s: Callable[[], float]) -> None:
+        self._page, self._now_s = page, now_s
         self._next_s = -math.inf  # when the bucket has a token again
 
-    def saw(self, signature: Signature, group: Group, outputs: Outputs) -> None:
-        """Implements the Watcher callback."""
+    def saw(self, context: CallContext, group: Group, outputs: Outputs) -> None:
+        """An Observer."""
         now_s = self._now_s()
         if now_s < self._next_s:
             return
         self._next_s = max(self._next_s, now_s - BURST + 1)
-        count = len(group.indices)
-        if signature.whole and not signature.batched:
-            is_recorded = self._record(signature, group, range(count), outputs, whole=True)
-            if is_recorded or signature.batched is False:  # undecided rows may well be independent
+        count, policy = group.count, context.policy
+        if policy.whole and not policy.is_batched:
+            is_recorded = self._record(context, group, range(count), outputs, whole=True)
+            if is_recorded or policy.is_decided:  # undecided rows may well be independent
                 return
         wanted = min(count, int(now_s - self._next_s) + 1)
         places, step = [i * count // wanted for i in range(wanted)], 1
         while places and now_s >= self._next_s:
             piece, places, before_s = places[:step], places[step:], self._next_s
-            self._record(signature, group, piece, outputs, whole=False)
+            self._record(context, group, piece, outputs, whole=False)
             step = PIECE_ROWS if self._next_s - before_s < PIECE_ROWS + len(piece) else 1
 
     def _record(
-        self, signature: Signature, group: Group, places: Sequence[int], outputs: Outputs, *, whole: bool
+        self, context: CallContext, group: Group, places: Sequence[int], outputs: Outputs, *, whole: bool
     ) -> bool:
         """Returns False if the rows cannot be recorded."""
-        began_s, rows, content = self._now_s(), 0, b""
+        signature, began_s, rows, content = context.signature, self._now_s(), 0, b""
         try:
             _check_size(len(places), ROWS_MAX)
             answered = {place: found for place in places if (found := outputs(place))}
@@ -116,7 +115,9 @@ class Recorder:
             file, is_exact = _file(signature, group, list(answered))
             digests = [_digest(found, signature) if is_exact else None for found in answered.values()]
             names = list(output_cells(next(iter(answered.values())), signature.labels))
-            call = msgspec.msgpack.encode(_Call(file, self._params(), digests, whole, names, origin_of(group.shared)))
+            call = msgspec.msgpack.encode(
+                _Call(file, dict(context.params), digests, whole, names, origin_of(group.shared))
+            )
             _check_size(len(call))
             rows, content = len(digests), call
             self._page.put(Record(began_s, rows, content))
@@ -219,12 +220,12 @@ def _arrow_file(table: Any) -> bytes:
 # -- replaying -------------------------------------------------------------------------------------
 
 
-def replay(model: Model, content: bytes) -> Replayed:
+def replay(model: BatchedModel, content: bytes) -> Replayed:
     """Run a record. The process must serve nothing else."""
     call = msgspec.msgpack.decode(content, type=_Call)
     count = len(call.digests)
     try:
-        model.params = parameters.bind(model.signature.parameters, call.params)
+        params = parameters.bind(model.signature.parameters, call.params)
     except InvalidArgument:
         return Replayed({PARAMETER: count})
     try:
@@ -234,14 +235,15 @@ def replay(model: Model, content: bytes) -> Replayed:
     digests: dict[int, Digest] = {}
     names: set[str] = set()
 
-    def watch(signature: Signature, group: Group, outputs: Outputs) -> None:
+    def observe(context: CallContext, group: Group, outputs: Outputs) -> None:
+        signature = context.signature
         digests.update((index, _digest(outputs(at), signature)) for at, index in enumerate(group.indices))
         names.update(name for at in range(len(group.indices)) for name in output_cells(outputs(at), signature.labels))
 
-    model.watcher = watch
+    context = model.context(params=params, observer=observe)
     errors = dict.fromkeys(set(range(count)).difference(*(group.indices for group in groups)), UNREADABLE)
     for group in groups:
-        errors.update(_failures(model, group, may_split=not call.whole))
+        errors.update(_failures(model, group, context, may_split=not call.whole))
     differing = [old for at, old in enumerate(call.digests) if at not in errors and _differ(old, digests.get(at))]
     if not errors and not names.issuperset(call.names):  # a client would miss that output
         return Replayed({}, 0, count)
@@ -271,22 +273,22 @@ def _read(content: bytes, origin: Origin | None, count: int, signature: Signatur
         os.close(file)
 
 
-def _failures(model: Model, group: Group, *, may_split: bool) -> Iterator[tuple[int, str]]:
+def _failures(model: Model, group: Group, context: CallContext, *, may_split: bool) -> Iterator[tuple[int, str]]:
     """Each row that fails, with the type of its error."""
     try:
-        results = model.predict_group(group)
+        errors = model.run(group, context).errors
     except Resized:
         return
     except BatchRejected as error:
-        results = [Rejected("", error.reason)]
-    failure = next((result for result in results if isinstance(result, Bad)), None)
-    if failure is None:
+        errors = {0: Rejected("", error.reason)}
+    if not errors:
         return
     if may_split and len(group.indices) > 1:  # they may be of different requests
         for at, index in enumerate(group.indices):
-            rows = {name: array[at : at + 1] for name, array in group.rows.items()}
-            yield from _failures(model, Group([index], rows, group.shared), may_split=False)
+            row = dataclasses.replace(group.slice(at, at + 1), indices=[index])
+            yield from _failures(model, row, context, may_split=False)
         return
+    failure = errors[min(errors)]
     reason = failure.reason if isinstance(failure, Rejected) else failure.error
     named = (word for word in re.findall(r"\w+(?=:| \(|$)", reason) if word in EXCEPTIONS)
     kind = SANDBOX if SANDBOX_HINT in reason else next(named, OTHER)

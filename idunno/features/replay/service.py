@@ -213,7 +213,7 @@ class Replayer:
             return
         end_s = _now_s() + REPLAY_S
         for record in self._records:
-            calls = 1 if new is not None and (new.batched or new.whole) else min(record.rows, 3)
+            calls = 1 if new is not None and (new.batching.is_batched or new.batching.whole) else min(record.rows, 3)
             timeout_s = calls * max(RECORD_S, 0 if new is None else new.timeout_s)
             try:
                 done = await runner.replay(record.content, timeout_s=timeout_s)

@@ -43,6 +43,26 @@ class Group:
     rows: dict[str, Any]  # by input: one row for each index, on axis 0; for a DataFrame, a Frame
     shared: dict[str, Array]  # by input without a batch axis: the value that all rows share
 
+    @property
+    def count(self) -> int:
+        return len(self.indices)
+
+    def take(self, positions: Sequence[int]) -> Group:
+        """A copy of these rows, numbered from 0."""
+        rows = {name: array[list(positions)] for name, array in self.rows.items()}
+        return Group(range(len(positions)), rows, self.shared)
+
+    def slice(self, first: int, last: int) -> Group:
+        """A view of these rows, numbered from 0."""
+        rows = {name: array[first:last] for name, array in self.rows.items()}
+        return Group(range(len(self.indices[first:last])), rows, self.shared)
+
+    def arrays(self, specs: Sequence[TensorSpec]) -> Mapping[str, Any]:
+        """The values of all inputs, with or without a batch axis."""
+        if not self.shared or len(self.rows) == len(specs):
+            return self.rows
+        return {spec.name: (self.shared if spec.batch_axis is None else self.rows)[spec.name] for spec in specs}
+
 
 def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:
     """The rows of `chunk` as arrays, and the invalid rows by position."""

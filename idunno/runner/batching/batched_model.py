@@ -1,277 +1,144 @@
-# Batching, for models of all kinds.
-#
-# Rule 1: the signature specifies each batch axis, and whether rows may be batched. While that is
-#         undecided, rows run one at a time. As soon as two have different outputs, the
-#         batch-invariance check decides. Equal outputs would show nothing.
-# Rule 2: a model with a fixed batch size gets exactly that many rows in each call. A short batch is
-#         padded by repeating its last row.
-# Rule 3: code that takes a table gets a request unsplit, so that its response matches the model's
-#         own library, and does not depend on what earlier rows have shown. The only exception is a
-#         model that returns its outputs in another order.
+"""Divides rows into calls of any Model, as the context's policy says.
+
+While the policy is undecided, rows run one at a time. As soon as two have different outputs, the
+batch-invariance check decides. Equal outputs would show nothing.
+
+Code that takes a table gets a request unsplit, so that its response matches the model's own
+library, and does not depend on what earlier rows have shown. The only exception is a model that
+returns its outputs in another order.
+"""
+
 from __future__ import annotations
 
-import math
-import os
 import time
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Generator, Mapping, Sequence
+from bisect import bisect_left
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any, Final, TypeAlias, TypeVar
+from functools import partial
+from typing import Any, Final
 
-import numpy as np
 from msgspec.structs import replace
 
-from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.base.text import one_line
-from idunno.inputs.common.rows import Array, Bad, Chunk
-from idunno.inputs.common.values import type_of
-from idunno.inputs.tensors.feeds import Group, feeds
-from idunno.models.model_toml import FILE_BYTES_MAX
+from idunno.base.errors import InvalidArgument
+from idunno.inputs.tensors.feeds import Group
+from idunno.models.batching import BatchPolicy, Mode, Reason
+from idunno.models.openai import Call, Steps
 from idunno.models.plans import FOUND_LATE
-from idunno.models.signature import FAILS_TOGETHER, Signature, TensorSpec, rows_interact
-from idunno.runner.batching import invariance, missing_values, rejections
+from idunno.models.signature import Signature, declares_tensors
+from idunno.runner.batching import missing_values, one_call, rejections
 from idunno.runner.batching.comparison import Baseline
-from idunno.runner.interface import outputs
-from idunno.runner.interface.model import (
-    CHECK_ROWS,
-    CHUNK_BYTES,
-    BatchRejected,
-    Resized,
-    Results,
-    RowOutput,
-    Watcher,
-    named_outputs,
-    sample_indices,
-)
-from idunno.runner.interface.outputs import Columns
+from idunno.runner.batching.invariance import CHECK_ROWS, Check, sample_indices
+from idunno.runner.batching.joining import Part, join
+from idunno.runner.interface.model import BatchRejected, CallContext, Model, Resized, Results, Unit
+from idunno.runner.interface.outputs import json_row
 
-ROWS_MAX: Final = 4_096
-"""The limit of rows in one call, however small they are. Each output is briefly a Python value of
-about 1 KB. More of them overflow the CPU cache, and take a quarter longer."""
-METADATA_SUFFIXES: Final = (".toml", ".json", ".txt", ".yaml", ".yml")
 INCONCLUSIVE_MAX: Final = 3
 """After this many checks without a verdict, a process stays at one row a call."""
 SLOW_S: Final = 3.0
 """A model that takes longer for one call is not checked: a check costs at least six rows."""
-
-T = TypeVar("T")
-Call: TypeAlias = Callable[[int, int], T]
-"""Runs the rows [first, last) of a group in one call."""
-RowGetter: TypeAlias = Callable[[T, int], list[Any]]
-"""The outputs of one row in the result of a call: none if the model rejected it."""
+UNDECIDED_ROWS_MAX: Final = 64
+"""The limit of rows in one chunk of code while batching, and so their cost, is undecided."""
 
 
-class BatchedModel(ABC):
-    """The part of the Model protocol that is the same for every library."""
+class BatchedModel(Model):
+    """A model with the signature of its version. Another signature makes another BatchedModel."""
 
-    signature: Signature
-    watcher: Watcher | None = None
-    before_call: Callable[[], None] | None = None
-    params: dict[str, Any] = {}  # noqa: RUF012 - replaced, never changed
-    _rows_max: int
-    _inconclusive_checks = 0
-    _axes_to_measure: frozenset[str] = frozenset()
-    """The outputs whose batch axis the model does not declare."""
+    def __init__(self, model: Model, stored: Signature) -> None:
+        self.inner, self.truncation = model, model.truncation
+        self.signature = model.adopt(stored)
+        self.policy = self.signature.batching
+        self._rows_max = model.rows_max(self.signature)
+        self._checks_left = INCONCLUSIVE_MAX
 
-    @abstractmethod
-    def _run(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[Any]:
-        """The outputs of a run, in the signature's order. Raises BatchRejected."""
+    def context(self, **fields: Any) -> CallContext:
+        """With the version's signature and policy."""
+        return CallContext(self.signature, self.policy, **fields)
 
-    @abstractmethod
-    def _columns(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> Columns:
-        """As `_run`, as the columns of each row's JSON value."""
+    def chunk_rows(self, policy: BatchPolicy) -> int:
+        """The most rows to pass to `run` at once."""
+        is_limited = not policy.is_decided and not declares_tensors(self.signature.kind)
+        return min(self._rows_max, UNDECIDED_ROWS_MAX) if is_limited else self._rows_max
 
-    def settle(self, signature: Signature) -> None:
-        self.signature = signature if signature.merged is not None else self._with_merging(signature)
+    def open(self, call: Call, context: CallContext) -> Steps:
+        return self.inner.open(call, context)
 
-    def _with_merging(self, signature: Signature) -> Signature:
-        """Set whether requests may share a call. This default is for graphs."""
-        return replace(signature, merged=signature.batched is not False)
+    def note(self, groups: Iterable[Group], context: CallContext) -> str:
+        return self.inner.note(groups, context)
 
-    @property
-    def rows_max(self) -> int:
-        return self._rows_max
+    def free_memory(self) -> None:
+        self.inner.free_memory()
 
-    @property
-    def summary(self) -> str:
-        batch = self.signature.batch
-        rows = f" ({batch} rows a run)" if batch else ""
-        names = ", ".join(spec.name for spec in self.signature.outputs)
-        return f"{', '.join(map(str, self.signature.inputs))} -> {names}{rows}"
-
-    def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
-        return self._predict_in_order(*feeds(chunk, self.signature), len(chunk.ids))
-
-    def predict_columns(self, chunk: Chunk, rules: str) -> Results:
-        signature = self.signature
-        if not rules or not signature.batched or signature.missing_apart or signature.batch:
-            return Results.of_rows(self.predict(chunk, rules))
-        groups, bad = feeds(chunk, signature)
-        if len(groups) == 1:
-            with suppress(BatchRejected):  # the search for the rows below repeats the error
-                columns = self._columns(groups[0].rows, groups[0].shared, len(groups[0].indices))
-                self._watch(groups[0], columns)
-                return Results(columns, {index: Bad(one_line(one.error)) for index, one in bad.items()})
-        return Results.of_rows(self._predict_in_order(groups, bad, len(chunk.ids)))
-
-    def predict_whole(self, group: Group) -> Columns:
-        try:
-            columns = self._columns(group.rows, group.shared, len(group.indices))
-        except BatchRejected as error:
-            self._check_resized(group, error)
-            raise
-        self._watch(group, columns)
-        return columns
-
-    def _watch(self, group: Group, columns: Columns) -> None:
-        def row(at: int) -> Mapping[str, Any]:
-            (output,) = outputs.json_rows({name: column[at : at + 1] for name, column in columns.items()})
-            return named_outputs(self.signature, RowOutput(output))
-
-        if self.watcher is not None:
-            self.watcher(self.signature, group, row)
-
-    def predict_group(self, group: Group, *, is_request: bool = True) -> list[RowOutput | Bad]:
-        """The outputs for a group's rows."""
-
-        def predict(first: int, last: int) -> list[object]:
-            rows = {name: array[first:last] for name, array in group.rows.items()}
-            return outputs.json_rows(self._columns(rows, group.shared, last - first))
-
-        def predict_only(rows: list[int]) -> list[object]:
-            return outputs.json_rows(self._columns(invariance.take(group.rows, rows), group.shared, len(rows)))
-
-        def output(results: list[RowOutput | Bad], i: int) -> list[object]:
-            return [one.output] if isinstance(one := results[i], RowOutput) else []
-
-        def bisect(first: int, last: int) -> list[RowOutput | Bad]:
-            results, is_split = rejections.predict_rows(predict, first, last, predict_only)
-            if is_split and self.signature.whole and not is_request and self._fails_together(group, first, results):
-                raise InvalidArgument(FOUND_LATE)
-            return results
-
-        results: list[RowOutput | Bad] | None = None
-        if is_request and self.signature.whole:
+    def run(self, rows: Group, context: CallContext) -> Results:
+        """Raises BatchRejected if no single row is to blame, Resized, DeadlineExceeded, and
+        InvalidArgument if a chunk shows that its job should not have been split."""
+        if context.unit is Unit.ONE_CALL or (context.policy.whole and context.unit is Unit.REQUEST):
             try:
-                results = self._run_unsplit(group, lambda *rows: list(map(RowOutput, predict(*rows))), output)
+                results = self._run_unsplit(rows, context)
             except BatchRejected as error:
-                return rejections.blame(predict, len(group.indices), error, search=not rows_interact(self.signature))
-        if results is None:
-            calls = self._run_in_calls(group, bisect, output)
-            results = calls[0] if len(calls) == 1 else [one for call in calls for one in call]
-        if self.watcher is not None:
-            self.watcher(self.signature, group, lambda row: named_outputs(self.signature, results[row]))
+                if context.unit is Unit.ONE_CALL:
+                    raise
+                return rejections.blame(self._caller(context), rows, error, search=not context.policy.rows_interact)
+        else:
+            results = self._run_split(rows, context)
+        if context.observer is not None:
+            context.observer(context.with_policy(results.policy), rows, partial(_named_outputs, context, results))
         return results
 
-    def stream(self, group: Group) -> Generator[bytes, None, None]:
-        raise ModelFailed("this kind of model cannot stream")
+    def check(self, rows: Group, context: CallContext, *, add_missing: bool = False) -> BatchPolicy:
+        """The policy after the batch-invariance check on these rows, if it has no verdict yet.
+        `add_missing`: also check copies with missing values."""
+        policy, specs = context.policy, context.signature.outputs
+        if policy.is_decided:
+            return policy
 
-    def tensors(self, group: Group) -> list[Array | list[Any]]:
-        count = len(group.indices)
+        def run(some: Group) -> list[Any]:
+            return one_call.in_signature_order(one_call.call_raw(self.inner, some, context), specs, some.count)
 
-        def call(first: int, last: int) -> list[Array | list[Any]]:
-            rows, size = group.rows, last - first
-            if size < count:
-                rows = {name: array[first:last] for name, array in rows.items()}
-            results, ran = self._run(rows, group.shared, size), self.signature.batch or size
-            specs = self.signature.outputs
-            return [outputs.by_row(one, spec, ran)[:size] for one, spec in zip(results, specs, strict=True)]
-
-        def output(columns: list[Array | list[Any]], i: int) -> list[Any]:
-            return [column[i] for column in columns]
-
-        whole = self._run_unsplit(group, call, output) if self.signature.whole else None
-        parts = self._run_in_calls(group, call, output) if whole is None else [whole]
-        columns = parts[0]
-        if len(parts) > 1:
-            columns = [[value for part in column for value in part] for column in zip(*parts, strict=True)]
-        if self.watcher is not None:
-            self.watcher(
-                self.signature,
-                group,
-                lambda row: {spec.name: one[row] for spec, one in zip(self.signature.outputs, columns, strict=True)},
-            )
-        return columns
-
-    def _predict_in_order(self, groups: Sequence[Group], bad: Mapping[int, Bad], count: int) -> list[RowOutput | Bad]:
-        """The outputs for a chunk of `count` rows, in its order."""
-        if groups and groups[0].indices == range(count):  # a fast path for the usual case
-            return self.predict_group(groups[0], is_request=False)
-        results: list[RowOutput | Bad] = [Bad("has no output")] * count
-        for index, error in bad.items():
-            results[index] = Bad(one_line(error.error))
-        for group in groups:
-            for index, result in zip(group.indices, self.predict_group(group, is_request=False), strict=True):
-                results[index] = result
-        return results
-
-    def _prepare_inputs(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> dict[str, Array]:
-        """The inputs of a call, in the model's layout. Raises what `before_call` raises."""
-        if self.before_call is not None:
-            self.before_call()
-        given = {}
-        for spec in self.signature.inputs:
-            if spec.batch_axis is None:
-                given[spec.name] = shared[spec.name]
-                continue
-            array = rows[spec.name]
-            if count < self.signature.batch:
-                array = np.concatenate([array, np.repeat(array[-1:], self.signature.batch - count, axis=0)])
-            if spec.batch_axis != 0:
-                array = np.moveaxis(array, 0, spec.batch_axis)
-            given[spec.name] = np.ascontiguousarray(array) if isinstance(array, np.ndarray) else array
-        return given
-
-    # -- whether rows may be batched ---------------------------------------------------------------
-
-    def check(self, group: Group, *, add_missing: bool = False) -> None:
-        if self.signature.batched is not None:
-            return
-        rows = invariance.take(group.rows, range(min(len(group.indices), CHECK_ROWS)))
-        add_missing = add_missing and self.signature.why != invariance.LOAD_CRASHED
-        arguments = self.signature, self._run, rows, group.shared, time.perf_counter
+        check = Check(specs, run, time.perf_counter, self.inner.unknown_axes)
+        add_missing = add_missing and policy.reason is not Reason.LOAD_CRASHED
         try:
-            self.signature = invariance.check(*arguments, measured=self._axes_to_measure, add_missing=add_missing)
+            return check.verdict(policy, rows.take(range(min(rows.count, CHECK_ROWS))), add_missing=add_missing)
         except BatchRejected as error:  # it rejects each row alone, which decides nothing unless it forecasts
-            if self.signature.whole and error.outputs > 1:
-                self.signature = invariance.interacting(self.signature, "the number of outputs")
+            return policy.interacting("the number of outputs") if policy.whole and error.outputs > 1 else policy
 
-    def has_unbatched_rows(self, group: Group) -> bool:
-        batched, missing_apart = self.signature.batched, self.signature.missing_apart
-        return not batched or (missing_apart and bool(missing_values.missing_mask(group.rows).any()))
+    def _caller(self, context: CallContext) -> rejections.Call:
+        return lambda rows: one_call.call(self.inner, rows, context)
 
-    def _run_unsplit(self, group: Group, call: Call[T], output: RowGetter[T]) -> T | None:
-        """Run all rows in one call. None: they must run one by one, since the model cannot take so
-        many, or turns out to reorder its outputs. Raises BatchRejected, Resized."""
-        count, began_s = len(group.indices), time.perf_counter()
+    # -- all rows in one call ----------------------------------------------------------------------
+
+    def _run_unsplit(self, rows: Group, context: CallContext) -> Results:
+        """A request's rows run one by one after all, if the model cannot take so many, or turns
+        out to reorder its outputs."""
+        policy, began_s = context.policy, time.perf_counter()
         try:
-            result = call(0, count)
+            columns = one_call.call(self.inner, rows, context)
         except BatchRejected as error:
-            self._check_resized(group, error)
-            is_final = count == 1 or rows_interact(self.signature) or rejections.is_oom(error.reason)
-            if is_final or self._takes_copies(group, 0, count) is not False:
+            self._check_resized(rows, context, error)
+            is_final = context.unit is Unit.ONE_CALL or rows.count == 1 or policy.rows_interact
+            if is_final or rejections.is_oom(error.reason) or self._takes_copies(rows, context) is not False:
                 raise
-            self.signature = replace(self.signature, batched=False, whole=False, why=FAILS_TOGETHER)
-            return None
-        if count > 1 and self._may_check and time.perf_counter() - began_s < SLOW_S:
-            self._check_if_distinct(group, {i: output(result, i) for i in sample_indices(count)})
-        return result if self.signature.whole else None
+            policy = replace(policy.decide(Mode.ALONE, Reason.FAILS_TOGETHER), whole=False)
+            return self._run_split(rows, context.with_policy(policy))
+        is_quick = time.perf_counter() - began_s < SLOW_S
+        if context.unit is Unit.REQUEST and rows.count > 1 and self._may_check(policy) and is_quick:
+            policy = self._check_if_distinct(
+                rows, context, {i: json_row(columns, i) for i in sample_indices(rows.count)}
+            )
+            if not policy.whole:
+                return self._run_split(rows, context.with_policy(policy))
+        return Results(columns, {}, policy)
 
-    def _takes_copies(self, group: Group, row: int, count: int) -> bool | None:
-        """Whether the model takes `count` copies of a row. If so, the values of a batch made it
-        fail, and not its size. None: it rejects the row alone."""
-        for size in (1, count):
+    def _takes_copies(self, rows: Group, context: CallContext) -> bool | None:
+        """Whether the model takes as many copies of the first row. If so, the values of a batch
+        made it fail, and not its size. None: it rejects the row alone."""
+        for size in (1, rows.count):
             try:
-                self._run(invariance.take(group.rows, [row] * size), group.shared, size)
+                one_call.call_raw(self.inner, rows.take([0] * size), context)
             except BatchRejected:
                 return None if size == 1 else False
         return True
 
-    def _fails_together(self, group: Group, first: int, results: Sequence[RowOutput | Bad]) -> bool:
-        """Whether a rejected batch shows that rows interact, given the results of its parts."""
-        return not any(isinstance(one, Bad) for one in results) and bool(self._takes_copies(group, first, len(results)))
-
-    def _check_resized(self, group: Group, error: BatchRejected) -> None:
+    def _check_resized(self, rows: Group, context: CallContext, error: BatchRejected) -> None:
         """Raises Resized if the model is meant to return another number of outputs than it gets
         rows: it forecasts or aggregates. Dropping some rows is not: nobody could tell which. Nor is
         a single output: such code may just read its first row."""
@@ -280,83 +147,91 @@ class BatchedModel(ABC):
 
         def outputs(copies: int) -> int:
             try:
-                self._run(invariance.take(group.rows, [0] * copies), group.shared, copies)
+                one_call.call_raw(self.inner, rows.take([0] * copies), context)
             except BatchRejected as rejected:
                 return rejected.outputs
             return copies
 
-        is_meant = "batch" in self.signature.sources or error.outputs > len(group.indices)
+        is_meant = context.policy.is_specified or error.outputs > rows.count
         if is_meant or (error.outputs > 1 and (outputs(1) > 1 or outputs(2) == 1)):
-            if self.watcher is not None:  # no output belongs to a row
-                self.watcher(self.signature, group, lambda row: {"number of outputs": float(error.outputs)})
-            raise Resized(error.columns, len(group.indices))
+            if context.observer is not None:  # no output belongs to a row
+                context.observer(context, rows, lambda row: {"number of outputs": float(error.outputs)})
+            raise Resized(error.columns, rows.count)
 
-    def _run_in_calls(self, group: Group, call: Call[T], output: RowGetter[T]) -> list[T]:
-        """The results for all rows, in as few calls as the signature allows."""
-        count, was_merged = len(group.indices), self.signature.merged
-        done: list[T] = []
-        if self.signature.batched is None:
-            if self._axes_to_measure and not self.signature.why.startswith(invariance.INCONCLUSIVE):
-                self.check(group)  # no output can be read before its axes are known
-            done = self._run_until_checked(group, call, output)
-        # A check may just have shown that these rows, perhaps of several requests, interact.
-        is_batched = self.signature.batched and self.signature.merged == was_merged
-        if is_batched and self.signature.missing_apart:
-            return done + [call(first, last) for first, last in missing_values.call_ranges(group.rows, len(done))]
-        step = (self.signature.batch or count) if is_batched else 1
-        return done + [call(first, min(first + step, count)) for first in range(len(done), count, step)]
+    # -- as few calls as the policy allows ---------------------------------------------------------
 
-    def _run_until_checked(self, group: Group, call: Call[T], output: RowGetter[T]) -> list[T]:
-        """The results of the first rows, each run alone, until a check has a verdict."""
-        done: list[T] = []
-        first: dict[int, list[Any]] = {}  # the first row that the model took
-        while len(done) < len(group.indices) and self._may_check:
-            i, began_s = len(done), time.perf_counter()
-            done.append(call(i, i + 1))
-            found = output(done[i], 0)
+    def _run_split(self, rows: Group, context: CallContext) -> Results:
+        before = context.policy
+        if before.mode is Mode.TOGETHER and not before.size:  # the usual case
+            return self._run_batch(rows, context)
+        parts: list[Part] = []
+        if not before.is_decided:
+            parts, context = self._run_until_checked(rows, context)
+        policy, done = context.policy, len(parts)
+        # A check may just have shown that these rows, perhaps of several requests, are not
+        # independent.
+        is_batched = policy.is_batched and policy.merged == before.merged
+        if is_batched and policy.mode is Mode.MISSING_ALONE:
+            spans = missing_values.call_ranges(rows.rows, done)
+        else:
+            step = (policy.size or rows.count) if is_batched else 1
+            spans = [(first, min(first + step, rows.count)) for first in range(done, rows.count, step)]
+        parts += [(range(*span), self._run_batch(rows.slice(*span), context)) for span in spans]
+        return replace(parts[0][1], policy=policy) if len(parts) == 1 else join(parts, policy)
+
+    def _run_batch(self, rows: Group, context: CallContext) -> Results:
+        """One call, and more if the model rejects it."""
+        try:
+            return Results(one_call.call(self.inner, rows, context), {}, context.policy)
+        except BatchRejected as error:
+            results = rejections.isolate(self._caller(context), rows, error)
+            may_interact = context.policy.whole and context.unit is Unit.CHUNK and not rejections.is_oom(error.reason)
+        if may_interact and not results.errors and self._takes_copies(rows, context):
+            raise InvalidArgument(FOUND_LATE)
+        return replace(results, policy=context.policy)
+
+    def _run_until_checked(self, rows: Group, context: CallContext) -> tuple[list[Part], CallContext]:
+        """Run the first rows, each alone, until a check has a verdict."""
+        if self.inner.unknown_axes and context.policy.reason is not Reason.INCONCLUSIVE:
+            context = context.with_policy(self.check(rows, context))  # no output can be read without its axis
+        parts: list[Part] = []
+        first: dict[int, object] = {}  # the first row that the model took
+        while len(parts) < rows.count and self._may_check(context.policy):
+            i, began_s = len(parts), time.perf_counter()
+            results = self._run_batch(rows.slice(i, i + 1), context)
+            parts.append(([i], results))
+            found = {} if results.errors else {i: json_row(results.columns, 0)}
             if first and time.perf_counter() - began_s < SLOW_S:
-                self._check_if_distinct(group, first | {i: found})
-            first = first or ({i: found} if found else {})
-        return done
+                context = context.with_policy(self._check_if_distinct(rows, context, first | found))
+            first = first or found
+        return parts, context
 
-    @property
-    def _may_check(self) -> bool:
-        return self.signature.batched is None and self._inconclusive_checks < INCONCLUSIVE_MAX
+    def _may_check(self, policy: BatchPolicy) -> bool:
+        return not policy.is_decided and self._checks_left > 0
 
-    def _check_if_distinct(self, group: Group, outputs: Mapping[int, list[Any]]) -> None:
+    def _check_if_distinct(self, rows: Group, context: CallContext, outputs: Mapping[int, object]) -> BatchPolicy:
         """Run the check if two of these rows have different outputs, with those two first."""
-        good = [i for i, found in outputs.items() if found]
-        other = next((i for i in good[1:] if _differ(outputs[good[0]], outputs[i])), None)
-        if other is not None:
-            indices = list(dict.fromkeys([good[0], other, *sample_indices(len(group.indices))]))
-            self._inconclusive_checks += 1  # also if the request times out meanwhile
-            self.check(Group(indices, invariance.take(group.rows, indices), group.shared))
-            self._inconclusive_checks -= self.signature.batched is not None
+        first, *others = outputs
+        other = next((i for i in others if _differ(outputs[first], outputs[i])), None)
+        if other is None:
+            return context.policy
+        self._checks_left -= 1  # also if the request times out meanwhile
+        policy = self.check(rows.take(list(dict.fromkeys([first, other, *sample_indices(rows.count)]))), context)
+        self._checks_left += policy.is_decided
+        return policy
 
 
-def _differ(one: list[Any], other: list[Any]) -> bool:
+def _differ(one: object, other: object) -> bool:
     with suppress(ValueError):  # arrays have no truth value
         if one == other:  # the usual case, in a hundredth of the time
             return False
-    return Baseline([one, other]).has_distinct_rows
+    return Baseline([[one], [other]]).has_distinct_rows
 
 
-def rows_max(signature: Signature) -> int:
-    """How many rows a run may have."""
-    batch = signature.batch or 1
-    return max(1, min(ROWS_MAX, CHUNK_BYTES // sum(map(_row_bytes, signature.inputs))) // batch) * batch
-
-
-def _row_bytes(spec: TensorSpec) -> int:
-    """The size of one row. A dynamic axis counts as 224, the side of a common image."""
-    return type_of(spec).itemsize * math.prod(224 if n is None else max(1, n) for n in spec.row_shape)
-
-
-def metadata_files(folder: str) -> dict[str, bytes]:
-    """The metadata files beside the model."""
-    found = {}
-    for entry in os.scandir(folder):
-        if entry.name.endswith(METADATA_SUFFIXES) and entry.is_file() and entry.stat().st_size <= FILE_BYTES_MAX:
-            with open(entry.path, "rb") as file:
-                found[entry.name] = file.read()
-    return found
+def _named_outputs(context: CallContext, results: Results, row: int) -> Mapping[str, Any]:
+    if row in results.errors:
+        return {}
+    output, specs = json_row(results.columns, row - bisect_left(sorted(results.errors), row)), context.signature.outputs
+    if len(specs) > 1 and isinstance(output, dict):
+        return output
+    return {specs[0].name if specs else "output": output}

@@ -1,7 +1,7 @@
 # Decides which requests share a call of the model.
 #
 # Rule 1: requests share a call only if the model's rows are known to be independent
-#         (Signature.merged), and only if their shapes, columns and types are equal.
+#         (BatchPolicy.merged), and only if their shapes, columns and types are equal.
 # Rule 2: code may infer a type from all its JSON values: beside a null, pandas makes 7.0 of 7. So
 #         a request whose own values differ in type is neither merged nor split.
 from __future__ import annotations
@@ -13,16 +13,16 @@ import numpy as np
 
 from idunno.inputs.tables.frames import Frame, concatenate
 from idunno.inputs.tensors.feeds import Group
-from idunno.models.signature import Signature
+from idunno.models.batching import BatchPolicy
 
 Groups: TypeAlias = list[tuple[Group, Sequence[int]]]
 """Rows that can be batched, with the position of each among all rows of the message."""
 
 
-def merge(requests: Sequence[Groups], signature: Signature) -> Groups:
-    """The rows of these requests in as few groups as the signature allows."""
+def merge(requests: Sequence[Groups], policy: BatchPolicy) -> Groups:
+    """The rows of these requests in as few groups as the policy allows."""
     by_key: dict[Hashable, Groups] = {}
-    may_merge = signature.merged and len(requests) > 1
+    may_merge = policy.merged and len(requests) > 1
     for request, groups in enumerate(requests):
         types = set[Hashable]().union(*(_row_types(group) for group, _ in groups)) if may_merge else ()
         merge_key = frozenset(types) if len(types) == 1 else request
@@ -33,21 +33,16 @@ def merge(requests: Sequence[Groups], signature: Signature) -> Groups:
     return list(map(_concatenate, by_key.values()))
 
 
-def may_split(group: Group, signature: Signature) -> bool:
+def may_split(group: Group, policy: BatchPolicy) -> bool:
     """Whether the rows may run in pieces whose size depends on the load."""
-    return not signature.whole and (not signature.merged or len(_row_types(group)) == 1)
-
-
-def slice_group(group: Group, indices: Sequence[int], first: int, last: int) -> tuple[Group, Sequence[int]]:
-    rows = {name: array[first:last] for name, array in group.rows.items()}
-    return Group(range(len(indices[first:last])), rows, group.shared), indices[first:last]
+    return not policy.whole and (not policy.merged or len(_row_types(group)) == 1)
 
 
 def by_request(group: Group, indices: Sequence[int], requests: Sequence[int]) -> Iterator[tuple[Group, Sequence[int]]]:
     """Split a group by request. `requests`: the request of each row."""
     starts = [i for i, request in enumerate(requests) if i == 0 or request != requests[i - 1]]
     for first, last in zip(starts, [*starts[1:], len(indices)], strict=True):
-        yield slice_group(group, indices, first, last)
+        yield group.slice(first, last), indices[first:last]
 
 
 def _concatenate(members: Groups) -> tuple[Group, Sequence[int]]:

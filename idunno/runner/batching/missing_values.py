@@ -14,6 +14,7 @@ import numpy as np
 
 from idunno.inputs.common.rows import Array
 from idunno.inputs.tables.frames import Frame, concatenate
+from idunno.inputs.tensors.feeds import Group
 
 COPIES_MAX: Final = 16
 """The limit of generated rows. In a wider table, each lacks a group of columns."""
@@ -44,10 +45,10 @@ def _lacks_value(row: object) -> bool:
     return any(cell is None or cell != cell for cell in cells)
 
 
-def with_missing_values(rows: Mapping[str, Array]) -> dict[str, Array]:
+def with_missing_values(group: Group) -> Group:
     """The rows, and between them copies that lack all values, or one column's. A model may reject
     some of these and impute the others."""
-    count = len(next(iter(rows.values())))
+    rows, count = group.rows, group.count
     cells = list(_blankers(rows, 0))
     copies = min(len(cells) + (len(cells) > 1), COPIES_MAX)
     extended = {name: concatenate([array, array[np.arange(copies) % count]]) for name, array in rows.items()}
@@ -57,7 +58,7 @@ def with_missing_values(rows: Mapping[str, Array]) -> dict[str, Array]:
                 blank()
     # Interleaved with the real rows, because a slow model is checked on the first few only.
     order = np.argsort([*range(count), *np.arange(copies) + 1.5], kind="stable")
-    return {name: array[order] for name, array in extended.items()}
+    return Group(range(count + copies), extended, group.shared).take(order.tolist())
 
 
 def _blankers(rows: Mapping[str, Any], i: int) -> Iterator[Callable[[], None]]:

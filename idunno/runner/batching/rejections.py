@@ -9,90 +9,81 @@
 #         gets its error only if another process runs out of memory too.
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Iterator
+from typing import Final, TypeAlias
 
 from idunno.base.text import one_line
 from idunno.inputs.common.rows import Bad
-from idunno.runner.interface.model import BatchRejected, OutputRejected, Rejected, RowOutput
+from idunno.inputs.tensors.feeds import Group
+from idunno.runner.batching.joining import Part, join
+from idunno.runner.interface.model import BatchRejected, OutputRejected, Rejected, Results
+from idunno.runner.interface.outputs import Columns
 
 ALONE_MAX: Final = 256
 """If one row in a hundred is valid, a sample of this size misses them once in ten batches."""
 OOM_MESSAGES: Final = ("Failed to allocate memory", "bad_alloc", "out of memory", "java.lang.OutOfMemoryError")
 """The out-of-memory messages of onnxruntime and others."""
 
-
-def predict_rows(
-    predict: Callable[[int, int], Sequence[object]],
-    first: int,
-    last: int,
-    predict_only: Callable[[list[int]], Sequence[object]] | None = None,
-) -> tuple[list[RowOutput | Bad], bool]:
-    """The outputs or row errors of the rows [first, last), and whether they were rejected together
-    although there was memory for them.
-
-    `predict` runs a part of them as one batch, and `predict_only` any of them. Raises
-    BatchRejected if no row seems good.
-    """
-    try:
-        return list(map(RowOutput, predict(first, last))), False
-    except BatchRejected as error:
-        count, has_memory = last - first, not is_oom(error.reason)
-        if count == 1:
-            return [_row_error(error)], False
-        if error.rows and predict_only and (found := _without_named(predict_only, list(range(first, last)), error)):
-            return found, False
-        if count > ALONE_MAX and all(_is_rejected(predict, first + i * count // ALONE_MAX) for i in range(ALONE_MAX)):
-            raise
-    return list(_bisect(predict, first, last)), has_memory
+Call: TypeAlias = Callable[[Group], Columns]
+"""One call of the model. Raises BatchRejected."""
 
 
-def blame(
-    predict: Callable[[int, int], Sequence[object]], count: int, error: BatchRejected, *, search: bool
-) -> list[RowOutput | Bad]:
-    """Errors for a request whose only call has failed. The first one names a row that fails alone,
-    if there is one. Raises `error` otherwise."""
+def isolate(call: Call, rows: Group, error: BatchRejected) -> Results:
+    """The outputs and row errors of rows that the model has rejected together. Raises `error` if
+    no row seems good."""
+    count = rows.count
     if count == 1:
-        return [_row_error(error)]
-    for row, result in enumerate(_bisect(predict, 0, count) if search else ()):
-        if isinstance(result, Bad):
-            return [*[RowOutput(None)] * row, *[result] * (count - row)]
+        return Results({}, {0: _row_error(error)})
+    if error.rows and (found := _without_named(call, rows, error)) is not None:
+        return found
+    if count > ALONE_MAX and all(_is_rejected(call, rows.take([i * count // ALONE_MAX])) for i in range(ALONE_MAX)):
+        raise error
+    return join(list(_bisect(call, rows)))
+
+
+def blame(call: Call, rows: Group, error: BatchRejected, *, search: bool) -> Results:
+    """For a request whose only call has failed: the error of the first row that fails alone. The
+    other rows have None as their output. Raises `error` if there is no such row."""
+    if rows.count == 1:
+        return isolate(call, rows, error)
+    for positions, results in _bisect(call, rows) if search else ():
+        if results.errors:
+            return Results({"": [None] * (rows.count - 1)}, {positions[0]: results.errors[0]})
     raise error
 
 
-def _without_named(
-    predict_only: Callable[[list[int]], Sequence[object]], rows: list[int], error: BatchRejected
-) -> list[RowOutput | Bad]:
-    """[]: the model has also rejected rows that it does not name."""
-    found: dict[int, RowOutput | Bad] = {}
-    while named := {row: _rejected(error.rows[at]) for at, row in enumerate(rows) if at in error.rows}:
-        found |= named
-        rows = [row for row in rows if row not in named]
+def _without_named(call: Call, rows: Group, error: BatchRejected) -> Results | None:
+    """None: the model has also rejected rows that it does not name."""
+    errors: dict[int, Bad] = {}
+    left = list(range(rows.count))
+    while named := {row: _rejected(error.rows[at]) for at, row in enumerate(left) if at in error.rows}:
+        errors |= named
+        left = [row for row in left if row not in named]
         try:
-            found |= zip(rows, map(RowOutput, predict_only(rows) if rows else ()), strict=True)
-            return [found[row] for row in sorted(found)]
+            columns = call(rows.take(left)) if left else {}
         except BatchRejected as again:
             error = again
-    return []
+        else:
+            return join([(range(rows.count), Results(columns, errors))])
+    return None
 
 
-def _bisect(predict: Callable[[int, int], Sequence[object]], first: int, last: int) -> Iterator[RowOutput | Bad]:
-    parts = [(first, last)]  # the next one is last
+def _bisect(call: Call, rows: Group) -> Iterator[Part]:
+    parts = [range(rows.count)]  # the next one is last
     while parts:
-        first, last = parts.pop()
+        part = parts.pop()
         try:
-            yield from map(RowOutput, predict(first, last))
+            yield part, Results(call(rows.slice(part.start, part.stop)))
         except BatchRejected as error:
-            if last - first == 1:
-                yield _row_error(error)
+            if len(part) == 1:
+                yield part, Results({}, {0: _row_error(error)})
             else:
-                middle = (first + last) // 2
-                parts += [(middle, last), (first, middle)]
+                parts += [part[len(part) // 2 :], part[: len(part) // 2]]
 
 
-def _is_rejected(predict: Callable[[int, int], Sequence[object]], i: int) -> bool:
+def _is_rejected(call: Call, rows: Group) -> bool:
     try:
-        predict(i, i + 1)
+        call(rows)
     except BatchRejected:
         return True
     return False

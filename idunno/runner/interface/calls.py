@@ -11,7 +11,7 @@ import math
 import threading
 import time
 import traceback
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -158,13 +158,6 @@ class Calls:
         call.stepped_s = time.monotonic()
         if not call.is_live and not is_silent:
             self._job_stepped_s = call.stepped_s
-
-
-def handler_of(handlers: Mapping[str, Handler], endpoint: str) -> Handler:
-    """Raises ApiError."""
-    if endpoint not in handlers:
-        raise ApiError(f"this version of the model does not serve /v1/{endpoint}")
-    return handlers[endpoint]
 
 
 def run(handler: Handler, body: dict[str, Any]) -> Ending:

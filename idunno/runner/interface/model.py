@@ -1,26 +1,149 @@
-# The interface of a loaded model of any kind, in the model process.
-#
-# Rule 1: a runtime is imported only in the model process. The agent knows only its name.
-# Rule 2: a row that is invalid, or that the model rejects, gets a row error.
+"""The interface of a loaded model of any kind.
+
+A model keeps no state of a caller. All that differs between two calls is in their CallContext.
+"""
+
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, Protocol, TypeAlias
+import math
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from types import MappingProxyType
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import ModelFailed
-from idunno.inputs.common.rows import Array, Bad, Chunk
+from idunno.base.errors import DeadlineExceeded, InvalidArgument, ModelFailed
+from idunno.inputs.common.rows import Bad
+from idunno.inputs.common.values import type_of
 from idunno.inputs.tensors.feeds import Group
-from idunno.models.signature import Signature
+from idunno.models.batching import BatchPolicy
+from idunno.models.kinds.interface import Truncation
+from idunno.models.openai import INVOCATIONS, ApiError, Call, Handler, Steps
+from idunno.models.signature import Parameter, Signature, TensorSpec
 from idunno.runner.interface.outputs import Columns
 
+CHUNK_BYTES: Final = 128 * 1024 * 1024
+"""The limit of input tensor bytes per call: 200 images of 3x224x224. Larger batches are split."""
+ROWS_MAX: Final = 4_096
+"""The limit of rows in one call, however small they are. Each output is briefly a Python value of
+about 1 KB. More of them overflow the CPU cache, and take a quarter longer."""
 
-class RowOutput(msgspec.Struct, frozen=True, gc=False):
-    """A model's output for one row: a JSON value (numbers, strings, lists, dicts)."""
+Observer: TypeAlias = Callable[["CallContext", Group, Callable[[int], Mapping[str, Any]]], None]
+"""Gets the rows that a model has run, and a function that returns a row's outputs by name."""
 
-    output: object
+
+class Unit(Enum):
+    """What the rows of a run are."""
+
+    REQUEST = auto()
+    """A request, or several that may be merged."""
+    CHUNK = auto()
+    """A part of a job."""
+    ONE_CALL = auto()
+    """Rows that belong together. They are never split, not even to find one that fails."""
+
+
+class CallContext(msgspec.Struct, frozen=True):
+    signature: Signature
+    policy: BatchPolicy
+    """The caller's. It may know more than the one that is stored with the signature."""
+    params: Mapping[str, Any] = MappingProxyType({})
+    """Those that the caller has given. Later calls get them too, so they must not be modified."""
+    unit: Unit = Unit.REQUEST
+    top_k: bool = True
+    """Whether scores become their top labels, if the signature asks for that."""
+    deadline_s: float = math.inf
+    """By `time.monotonic`."""
+    heartbeat: Callable[[float], None] | None = None
+    """Gets the time of each checkpoint. The model's timeout is for the time between two."""
+    observer: Observer | None = None
+
+    def checkpoint(self) -> None:
+        """Call this between two parts of a long computation. Raises DeadlineExceeded."""
+        now_s = time.monotonic()
+        if now_s >= self.deadline_s:
+            raise DeadlineExceeded("the request timed out before the model finished")
+        if self.heartbeat is not None:
+            self.heartbeat(now_s)
+
+    def with_policy(self, policy: BatchPolicy | None) -> CallContext:
+        return self if policy is None or policy is self.policy else msgspec.structs.replace(self, policy=policy)
+
+
+class Results(msgspec.Struct, frozen=True):
+    columns: Columns
+    """The outputs of the rows without an error."""
+    errors: dict[int, Bad] = {}
+    """By position among the rows."""
+    policy: BatchPolicy | None = None
+    """From a BatchedModel: the context's, with what these rows have shown. The caller decides
+    whether later calls get it."""
+
+
+class Model(ABC):
+    """Only `run` is required."""
+
+    inputs: Sequence[TensorSpec] = ()
+    """(): model.toml specifies them."""
+    parameters: Sequence[Parameter] = ()
+    independent: str = ""
+    """Why each row's output is known to depend on that row alone, so that requests may share a
+    call. "": it is not known."""
+    truncation: Truncation | None = None
+    """For a model that reads only a part of a long input. Its `count` takes rows and a context."""
+    unknown_axes: frozenset[str] = frozenset()
+    """The outputs whose batch axis the check must measure."""
+
+    @abstractmethod
+    def run(self, rows: Group, context: CallContext) -> Results:
+        """The outputs of these rows, whose arrays it must not modify. Any exception rejects them
+        all, and they are then run in parts."""
+
+    def open(self, call: Call, context: CallContext) -> Steps:
+        """Begin a response that takes steps. Raises InvalidArgument for `call.endpoint`."""
+        if call.endpoint == INVOCATIONS:
+            raise InvalidArgument("this version is not an MLflow model")
+        raise ApiError(f"this version of the model does not serve /v1/{call.endpoint}")
+
+    def note(self, groups: Iterable[Group], context: CallContext) -> str:
+        """A warning about a request, or the first rows of a job. They are read on demand."""
+        return ""
+
+    def explain(self, error: BaseException, rows: Group, context: CallContext) -> str:
+        """An exception of `run`, as a row error."""
+        return f"{type(error).__name__}: {error}"
+
+    def describe(self) -> Signature | None:
+        """The signature of a new version. None: it is inferred from `inputs` and synthetic rows."""
+        return None
+
+    def adopt(self, stored: Signature) -> Signature:
+        """The signature to serve with. An earlier release may have stored it."""
+        return stored
+
+    def rows_max(self, signature: Signature) -> int:
+        """How many rows a call may have."""
+        size = signature.batching.size or 1
+        return max(1, min(ROWS_MAX, CHUNK_BYTES // sum(map(_row_bytes, signature.inputs))) // size) * size
+
+    def free_memory(self) -> None:  # noqa: B027 - most libraries manage their own
+        """Release the memory that earlier calls kept for reuse."""
+
+
+def handler_of(model: Model, endpoint: str, context: CallContext) -> Handler:
+    """What answers this endpoint of the OpenAI API. Raises ApiError."""
+    if endpoint not in context.signature.endpoints:
+        raise ApiError(f"this version of the model does not serve /v1/{endpoint}")
+    return lambda call: model.open(replace(call, endpoint=endpoint), context)
+
+
+def _row_bytes(spec: TensorSpec) -> int:
+    """A dynamic axis counts as 224, the side of a common image."""
+    return type_of(spec).itemsize * math.prod(224 if n is None else max(1, n) for n in spec.row_shape)
 
 
 class BatchRejected(ModelFailed):
@@ -53,18 +176,6 @@ class Resized(Exception):
         super().__init__(f"the model returned {self.count} outputs for {rows} row{'s' * (rows != 1)}")
 
 
-class Results(NamedTuple):
-    """The outcome of a chunk."""
-
-    columns: Columns  # of the rows without an error
-    errors: dict[int, Bad]  # by position
-
-    @staticmethod
-    def of_rows(rows: Sequence[RowOutput | Bad]) -> Results:
-        errors = {position: one for position, one in enumerate(rows) if isinstance(one, Bad)}
-        return Results({"": [one.output for one in rows if not isinstance(one, Bad)]}, errors)
-
-
 @dataclass(frozen=True, slots=True)
 class Rejected(Bad):
     """A row that the model rejects alone."""
@@ -72,95 +183,3 @@ class Rejected(Bad):
     reason: str = ""
     lacks_memory: bool = False
     for_output: bool = False
-
-
-Watcher: TypeAlias = Callable[[Signature, Group, Callable[[int], Mapping[str, Any]]], None]
-"""Called for each group that a model has run. The function returns a row's outputs by name."""
-
-
-def named_outputs(signature: Signature, result: RowOutput | Bad) -> Mapping[str, Any]:
-    if isinstance(result, Bad):
-        return {}
-    if len(signature.outputs) > 1 and isinstance(result.output, dict):
-        return result.output
-    return {signature.outputs[0].name if signature.outputs else "output": result.output}
-
-
-class Model(Protocol):
-    """A loaded model."""
-
-    signature: Signature
-    """Real rows may still decide whether rows are batched."""
-    watcher: Watcher | None
-    before_call: Callable[[], None] | None
-    """Called before each call of the model. It may raise to end the work."""
-    params: dict[str, Any]
-    """The parameters of the request or job that is being served."""
-
-    def settle(self, signature: Signature) -> None:
-        """Adopt a stored signature."""
-        ...
-
-    def check(self, group: Group, *, add_missing: bool = False) -> None:
-        """Run the batch-invariance check on these rows, if there is no verdict yet. `add_missing`:
-        also on copies with missing values."""
-        ...
-
-    def has_unbatched_rows(self, group: Group) -> bool:
-        """Whether any of these rows must run alone."""
-        ...
-
-    @property
-    def summary(self) -> str:
-        """The model's inputs and outputs in one line, for users to read."""
-        ...
-
-    @property
-    def rows_max(self) -> int:
-        """How many rows to pass at once, so that their tensors stay within CHUNK_BYTES."""
-        ...
-
-    def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
-        """One output for each row, in order. `rules`: the job's parsing rules; "" for the first
-        release's. Raises BatchRejected if the model seems to reject all rows."""
-        ...
-
-    def predict_columns(self, chunk: Chunk, rules: str) -> Results:
-        """The same, without a Python value for each row where the model returns arrays."""
-        ...
-
-    def predict_whole(self, group: Group) -> Columns:
-        """The outputs of one call with all rows. Raises BatchRejected, Resized."""
-        ...
-
-    def predict_group(self, group: Group) -> list[RowOutput | Bad]:
-        """As `predict`, for the rows of a request. Raises Resized too."""
-        ...
-
-    def tensors(self, group: Group) -> list[Array | list[Any]]:
-        """Each output, split by row. Raises ModelFailed if the model rejects any row; Resized."""
-        ...
-
-    def stream(self, group: Group) -> Generator[bytes, None, None]:
-        """The JSON of each chunk for a group of one row, if the signature says that the model
-        streams. It raises ModelFailed."""
-        ...
-
-    def note(self, read: Callable[[], Chunk]) -> str:
-        """A warning about the rows that `read` returns, a request's or a job's first; or ""."""
-        ...
-
-    def free_memory(self) -> None:
-        """Release the memory that earlier calls kept for reuse."""
-        ...
-
-
-CHUNK_BYTES: Final = 128 * 1024 * 1024
-"""The limit of input tensor bytes per call: 200 images of 3x224x224. Larger batches are split."""
-CHECK_ROWS: Final = 16
-"""The most real rows in one batch-invariance check."""
-
-
-def sample_indices(count: int) -> range:
-    """Evenly spaced rows for a check. Adjacent rows often share the key that a model sorts by."""
-    return range(0, count, -(-count // CHECK_ROWS))

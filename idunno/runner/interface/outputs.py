@@ -1,17 +1,14 @@
-# Splits a call's outputs by row.
-#
-# Rule 1: an output is a tensor, or a sequence or map of tensors. The signature specifies its batch
-#         axis; an output without one belongs to the whole call.
+"""A model's outputs: split by row, with labels, and as JSON values."""
+
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any, TypeAlias
 
 import numpy as np
 
 from idunno.base.errors import ModelFailed
 from idunno.inputs.common.rows import Array
-from idunno.models.signature import Signature, TensorSpec, row_size
+from idunno.models.signature import JSON, TEXT, Signature, TensorSpec, row_size
 
 Column: TypeAlias = Array | list[Any]
 """An output, with a part for each row."""
@@ -19,13 +16,13 @@ Columns: TypeAlias = dict[str, Column]
 """By output name. A sole unnamed output is called ""."""
 
 
-def split_rows(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
+def split_rows(result: Any, name: str, axis: int | None, rows: int) -> list[Any]:
     """An output split into `rows` parts. Raises ModelFailed if it has another number of rows."""
-    if spec.batch_axis is None:
+    if axis is None:
         return [result] * rows
     if isinstance(result, np.ndarray):
-        if result.ndim > spec.batch_axis and result.shape[spec.batch_axis] == rows:
-            return list(np.moveaxis(result, spec.batch_axis, 0))
+        if result.ndim > axis and result.shape[axis] == rows:
+            return list(np.moveaxis(result, axis, 0))
         shown = f"has shape {list(result.shape)}"
     elif isinstance(result, list):  # a sequence: scikit-learn's probabilities by class
         if len(result) == rows:
@@ -34,19 +31,19 @@ def split_rows(result: Any, spec: TensorSpec, rows: int) -> list[Any]:
     else:
         shown = "is neither a tensor nor a sequence"
     raise ModelFailed(
-        f"output {spec.name} {shown} for {rows} rows, but axis {spec.batch_axis} should be its batch axis: specify the "
+        f"output {name} {shown} for {rows} rows, but axis {axis} should be its batch axis: specify the "
         "axis in the model's .toml, below [[outputs]]: batch_axis = 1, or false if a call has one output"
     )
 
 
-def by_row(result: Any, spec: TensorSpec, rows: int) -> Array | list[Any]:
+def by_row(result: Any, name: str, axis: int | None, rows: int) -> Column:
     """The same as `split_rows`, as one array if it can be."""
-    if isinstance(result, np.ndarray) and spec.batch_axis == 0 and result.shape[:1] == (rows,):
+    if isinstance(result, np.ndarray) and axis == 0 and result.shape[:1] == (rows,):
         return result
-    return split_rows(result, spec, rows)
+    return split_rows(result, name, axis, rows)
 
 
-def top_labels(parts: Sequence[Any], spec: TensorSpec, signature: Signature) -> list[Any]:
+def top_labels(parts: Column, spec: TensorSpec, signature: Signature) -> list[Any]:
     """The top labels of an output that has a value for each label, per row or per token."""
     labels, count = signature.labels, signature.top_k
 
@@ -80,6 +77,17 @@ def json_rows(columns: Columns) -> list[Any]:
     return [dict(zip(columns, row, strict=True)) for row in zip(*listed, strict=True)]
 
 
+def json_row(columns: Columns, row: int) -> Any:
+    return json_rows({name: column[row : row + 1] for name, column in columns.items()})[0]
+
+
+def as_one(columns: Columns) -> Column:
+    """The sole unnamed output, or an object for each row."""
+    if list(columns) == [""]:
+        return columns[""]
+    return [dict(zip(columns, parts, strict=True)) for parts in zip(*columns.values(), strict=True)]
+
+
 def _plain(column: list[Any]) -> list[Any]:
     return column if set(map(type, column)) <= {str, int, float, bool} else list(map(to_json, column))
 
@@ -93,3 +101,25 @@ def to_json(value: Any) -> Any:
     if isinstance(value, dict):
         return {key: to_json(item) for key, item in value.items()}
     return value
+
+
+def as_tensor(column: Column) -> Column:
+    """The column as one array, if it has numbers of one shape."""
+    if isinstance(column, np.ndarray) or isinstance(column[0], str | dict):
+        return column
+    try:
+        # As objects first: numpy would convert numbers beside a string to strings.
+        cells = np.asarray(column, object).reshape(-1)
+        numbers = all(isinstance(cell, int | float | np.number | np.bool_) for cell in cells)
+        array = np.asarray(column) if numbers else cells
+    except (ValueError, OverflowError):  # parts of different shapes
+        return column
+    return array if array.dtype.kind in "biuf" else column
+
+
+def spec_of(name: str, column: Column, *, fixed: bool) -> TensorSpec:
+    """The spec of such an output. `fixed`: inputs have a fixed shape, so outputs may too."""
+    tensor = as_tensor(column)
+    if isinstance(tensor, np.ndarray):
+        return TensorSpec(name, tensor.dtype.name, (None, *(n if fixed else None for n in tensor.shape[1:])), 0)
+    return TensorSpec(name, TEXT if all(isinstance(one, str) for one in column) else JSON, (None,), 0)

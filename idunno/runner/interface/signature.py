@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final, Protocol
 from unicodedata import normalize
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.inputs.images.preprocessing import default_rule, settle
 from idunno.models import model_toml
+from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.columns import IMPUTED_MARKERS, MISSING_MARKERS, samples_of
 from idunno.models.configs import CONFIG, Configs, read_configs
 from idunno.models.parts import Parts, TensorSpecParts
@@ -54,6 +56,7 @@ TYPES: Final[Mapping[str, str]] = {
     "tensor(json)": JSON,  # these two are not ONNX types
     "tensor(bytes)": BYTES,
 }
+METADATA_SUFFIXES: Final = (".toml", ".json", ".txt", ".yaml", ".yml")
 MODEL: Final = "the model"
 SAFE_MARKERS: Final = frozenset(("", "nan", "None")) | IMPUTED_MARKERS
 """Unambiguous markers for a missing string. Others, such as NA, may be real categories."""
@@ -119,16 +122,15 @@ def signature_of(
             _input_spec(one, axis, by_input.get(i)) for i, (one, axis) in enumerate(zip(inputs, axes, strict=True))
         ),
         outputs=(),
-        batch=batch,
-        batched=None if settings.batch is None else settings.batch is True,
-        why=f"{model_toml.NAME} specifies it" if settings.batch is not None else "",
-        merged=settings.batch in (None, True),
-        whole=settings.batch == "request",
         typed=True,
         accelerate=settings.accelerate,
         timeout_s=settings.timeout_s or 0.0,
         load_timeout_s=settings.load_timeout_s or 0.0,
     )
+    policy = BatchPolicy(merged=True, whole=settings.batch == "request", size=batch)
+    if settings.batch is not None:
+        mode = Mode.TOGETHER if settings.batch is True else Mode.ALONE
+        policy = policy.decide(mode, Reason.OTHER, f"{model_toml.NAME} specifies it")
     names, measured, specs = batch_axes.batch_names(shapes, axes), set[str](), []
     specified_axes = _specified_axes(by_output)
     for i, one in enumerate(outputs):
@@ -138,23 +140,20 @@ def signature_of(
         if not shown:
             measured.add(one.name)
         specs.append(_spec(one, axis))
-    signature = replace(signature, outputs=tuple(specs))
+    signature = replace(signature.with_batching(policy), outputs=tuple(specs))
     signature = _with_spellings(_with_parts(signature, settings, files), settings, by_input, categories)
     if (size := len(encode(signature))) > BYTES_MAX:
         raise InvalidArgument(f"the model's labels and names take {size} bytes: the limit is {BYTES_MAX}")
     return signature, frozenset(measured)
 
 
-def legacy_signature(signature: Signature, rows: int) -> Signature | None:
-    """The signature by which the first release read one row as `rows` rows, because all inputs and
-    outputs begin with this length. None if it refused them."""
-    specs = (*signature.inputs, *signature.outputs)
-    if rows < 2 or any(spec.batch_axis is not None or spec.shape[:1] != (rows,) for spec in specs):
-        return None
-    inputs, outputs = (
-        tuple(replace(spec, batch_axis=0) for spec in side) for side in (signature.inputs, signature.outputs)
-    )
-    return replace(signature, inputs=inputs, outputs=outputs, batch=rows, batched=True)
+def metadata_files(folder: Path) -> dict[str, bytes]:
+    """The metadata files beside the model."""
+    return {
+        path.name: path.read_bytes()
+        for path in folder.iterdir()
+        if path.name.endswith(METADATA_SUFFIXES) and path.is_file() and path.stat().st_size <= model_toml.FILE_BYTES_MAX
+    }
 
 
 def _by_position(

@@ -1,8 +1,9 @@
-# Decides how the rows of one job are divided into calls (docs/concepts/batching.md).
-#
-# Rule 1: a pass of the batch-invariance check is provisional for code. So each job is checked
-#         again, on rows from across its own input.
-# Rule 2: what a job's rows show about code applies only to that job, unless it is a pass.
+"""Decides how the rows of one job are divided into calls.
+
+A pass of the batch-invariance check is provisional for code. So each job is checked again, on rows
+from across its own input. What they show about code applies only to that job, unless it is a pass.
+"""
+
 from __future__ import annotations
 
 import math
@@ -11,15 +12,17 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeAlias
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from idunno.inputs.common.rows import Chunk
 from idunno.inputs.tensors.feeds import Group, feeds
+from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.plans import Plan, Verdict
-from idunno.models.signature import Signature, rows_interact
-from idunno.runner.batching import invariance, merging
+from idunno.runner.batching import merging
+from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.comparison import columns_differ
-from idunno.runner.interface.model import CHECK_ROWS, BatchRejected, Model, Resized, sample_indices
+from idunno.runner.batching.invariance import CHECK_ROWS, sample_indices
+from idunno.runner.interface.model import BatchRejected, CallContext, Resized, Unit
 from idunno.runner.interface.outputs import Columns, json_rows
 
 ONE_CALL_CELLS_MAX: Final = 50_000_000
@@ -35,88 +38,76 @@ UNCHECKED_S: Final = 60.0
 Read: TypeAlias = Callable[[Sequence[range]], list[Chunk]]
 
 
-def check_job(model: Model, count: int, read: Read) -> Signature:
-    """The signature with the verdict on a job of `count` rows. The model's own stays as it is."""
-    stored, watcher = model.signature, model.watcher
-    is_provisional = stored.batched and not stored.merged and not stored.batch
-    if (count < 2 and not stored.whole) or not (stored.batched is None or is_provisional):
+def check_job(model: BatchedModel, context: CallContext, count: int, read: Read) -> BatchPolicy:
+    """The policy for a job of `count` rows."""
+    stored, context = context.policy, replace(context, unit=Unit.ONE_CALL)
+    is_provisional = stored.is_batched and not stored.merged and not stored.size
+    if (count < 2 and not stored.whole) or (stored.is_decided and not is_provisional):
         return stored
-    sample = _group(read([range(i, i + 1) for i in sample_indices(count)[: model.rows_max]]), stored)
-    model.signature = replace(stored, batched=None, missing_apart=False) if is_provisional else stored
-    model.watcher = None
-    try:
-        began_s = time.perf_counter()
-        if sample is not None:
-            model.check(sample, add_missing=stored.batched is None)
-        found = model.signature
-        is_quick, is_stable = time.perf_counter() - began_s < SPLIT_S, not found.why.endswith(invariance.RANDOM_SUFFIX)
-        if found.whole and found.batched is not False and is_quick and is_stable:
-            found = _check_halves(model, count, read)
-        elif stored.whole and not found.whole and is_quick:  # it seems to sort, as an aggregate by distinct keys does
-            model.signature = stored
-            found = _if_resized(model, _group(read([range(min(count, SPLIT_ROWS[-1]))]), stored)) or found
-    finally:
-        model.signature, model.watcher = stored, watcher
-    if is_provisional and found.batched is not False:
-        return replace(stored, missing_apart=stored.missing_apart or found.missing_apart)
+    sample = _group(read([range(i, i + 1) for i in sample_indices(count)[: model.chunk_rows(stored)]]), context)
+    found, began_s = replace(stored, mode=Mode.UNDECIDED), time.perf_counter()
+    if sample is not None:
+        found = model.check(sample, context.with_policy(found), add_missing=not stored.is_decided)
+    is_quick = time.perf_counter() - began_s < SPLIT_S
+    if is_quick and found.whole and found.mode is not Mode.ALONE and found.reason is not Reason.PASSED_WITH_RANDOM:
+        found = _check_halves(model, context.with_policy(found), count, read)
+    elif is_quick and stored.whole and not found.whole:  # it seems to sort, as an aggregate by distinct keys does
+        head = _group(read([range(min(count, SPLIT_ROWS[-1]))]), context)
+        if head is not None and _resizes(model, head, context):
+            found = stored.interacting("the number of outputs")
+    if is_provisional and found.mode is not Mode.ALONE:
+        return replace(stored, mode=found.mode) if found.mode is Mode.MISSING_ALONE else stored
     return found
 
 
-def _group(chunks: list[Chunk], signature: Signature) -> Group | None:
+def _group(chunks: list[Chunk], context: CallContext) -> Group | None:
     """The first rows that can be batched."""
-    groups = [(group, group.indices) for chunk in chunks for group in feeds(chunk, signature)[0]]
-    return next((group for group, _ in merging.merge([groups], signature)), None)
+    groups = [(group, group.indices) for chunk in chunks for group in feeds(chunk, context.signature)[0]]
+    return next((group for group, _ in merging.merge([groups], context.policy)), None)
 
 
-def _check_halves(model: Model, count: int, read: Read) -> Signature:
+def _check_halves(model: BatchedModel, context: CallContext, count: int, read: Read) -> BatchPolicy:
     """A few rows seldom share the key by which code groups them, or have a rare label."""
-    row_s, began_s = math.inf, time.perf_counter()
+    policy, row_s, began_s = context.policy, math.inf, time.perf_counter()
     for size in dict.fromkeys(min(size, count) for size in SPLIT_ROWS):
-        head = _group(read([range(size)]), model.signature)
-        if head is None or len(head.indices) < 2:
+        head = _group(read([range(size)]), context)
+        if head is None or head.count < 2:
             break
         try:
-            called_s, whole = time.perf_counter(), model.predict_whole(head)
-            row_s = (time.perf_counter() - called_s) / len(head.indices)
-            halves = [model.predict_whole(_every_other(head, first)) for first in (0, 1)]
+            called_s, whole = time.perf_counter(), model.run(head, context).columns
+            row_s = (time.perf_counter() - called_s) / head.count
+            halves = [model.run(head.take(range(first, head.count, 2)), context).columns for first in (0, 1)]
         except Resized:
-            return invariance.interacting(model.signature, "the number of outputs")
+            return policy.interacting("the number of outputs")
         except BatchRejected:  # the tasks find the rows that cause it
-            return model.signature
-        if model.signature.batched is None:
-            model.check(_with_distinct_outputs(head, whole))
-        if model.signature.batched is False:
-            return model.signature
+            return policy
+        if not policy.is_decided:
+            policy = model.check(_with_distinct_outputs(head, whole), context.with_policy(policy))
+        if policy.mode is Mode.ALONE:
+            return policy
         for first, half in enumerate(halves):
             if columns_differ({name: column[first::2] for name, column in whole.items()}, half):
-                return invariance.interacting(model.signature, "the output")
+                return policy.interacting("the output")
         if 8 * (time.perf_counter() - began_s) > SPLIT_S:
             break
-    if model.signature.batched is None and count * row_s < UNCHECKED_S and count <= 1_000_000:
-        return invariance.interacting(model.signature, "as far as is known, the output")
-    return model.signature
+    if not policy.is_decided and count * row_s < UNCHECKED_S and count <= 1_000_000:
+        return policy.interacting("as far as is known, the output")
+    return policy
 
 
-def _if_resized(model: Model, head: Group | None) -> Signature | None:
+def _resizes(model: BatchedModel, rows: Group, context: CallContext) -> bool:
     try:
         with suppress(BatchRejected):  # the tasks report it
-            if head is not None:
-                model.predict_whole(head)
+            model.run(rows, context)
     except Resized:
-        return invariance.interacting(model.signature, "the number of outputs")
-    return None
+        return True
+    return False
 
 
-def _every_other(group: Group, first: int) -> Group:
-    indices = range(first, len(group.indices), 2)
-    return Group(indices, invariance.take(group.rows, indices), group.shared)
-
-
-def _with_distinct_outputs(group: Group, outputs: Columns) -> Group:
+def _with_distinct_outputs(rows: Group, outputs: Columns) -> Group:
     """Some of the rows: the first with each output."""
     firsts = {repr(output): i for i, output in reversed(list(enumerate(json_rows(outputs))))}
-    indices = sorted({0, 1, *firsts.values()})[:CHECK_ROWS]
-    return Group(indices, invariance.take(group.rows, indices), group.shared)
+    return rows.take(sorted({0, 1, *firsts.values()})[:CHECK_ROWS])
 
 
 def one_call_rows(count: int, width: int, file_bytes: int) -> int:
@@ -124,20 +115,13 @@ def one_call_rows(count: int, width: int, file_bytes: int) -> int:
     return max(1, min(ONE_CALL_CELLS_MAX // width, count * ONE_CALL_BYTES_MAX // max(1, file_bytes)))
 
 
-def applies_to_version(stored: Signature, found: Signature) -> bool:
+def applies_to_version(stored: BatchPolicy, found: BatchPolicy) -> bool:
     """Whether a job's verdict is stored for all later requests and jobs."""
-    return stored.batched is None and found.batched is not None and bool(stored.merged or found.batched)
+    return not stored.is_decided and found.is_decided and bool(stored.merged or found.is_batched)
 
 
-def with_verdict(plan: Plan, found: Signature) -> Plan:
+def with_verdict(plan: Plan, found: BatchPolicy) -> Plan:
     """A DataFrame whose missing values affect other rows is one call too, if it has any."""
     may_lack_values = any(column.nullable for column in plan.schema or ())
-    one_call = found.whole and (rows_interact(found) or (found.missing_apart and may_lack_values))
-    verdict = Verdict(found.batched, found.whole, found.missing_apart, found.why)
-    return replace(plan, verdict=verdict, one_call=one_call)
-
-
-def signature_of_job(stored: Signature, verdict: Verdict | None) -> Signature:
-    if verdict is None or verdict.batched is None:
-        return stored
-    return replace(stored, **asdict(verdict))
+    one_call = found.whole and (found.rows_interact or (found.mode is Mode.MISSING_ALONE and may_lack_values))
+    return replace(plan, verdict=Verdict.of(found), one_call=one_call)

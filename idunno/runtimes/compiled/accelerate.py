@@ -17,9 +17,9 @@ import numpy as np
 from idunno.models import model_toml
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import COMPILED, TensorSpec
-from idunno.runner.batching.batched_model import metadata_files
-from idunno.runner.predictor.batches import batch_of
-from idunno.runner.predictor.signature import signature_for
+from idunno.runner.adapters.batches import batch_of
+from idunno.runner.adapters.signature import signature_for
+from idunno.runner.interface.signature import metadata_files
 from idunno.runtimes.compiled.guard import Arrays, Guard, difference
 from idunno.runtimes.compiled.inputs import Inputs, Layout, Types
 from idunno.runtimes.compiled.model import CompiledModel, steps_to_compile, take
@@ -33,7 +33,7 @@ FORMS_MAX: Final = 3
 def accelerate(predictor: Predictor, model: Any, methods: Mapping[str, str], setup: Setup) -> Predictor:
     """`predictor` is complete: it returns what the `methods` of the library's `model` do, by output
     name ("": its only output), in any shape. Raises InvalidArgument for an error in model.toml."""
-    signature = setup.signature or signature_for("", predictor, metadata_files(str(setup.folder)))
+    signature = setup.signature or signature_for("", predictor, metadata_files(setup.folder))
     if not signature.accelerate:
         return _by_library(predictor, f"{model_toml.NAME} says accelerate = false")
     if setup.signature is None and not setup.prove:

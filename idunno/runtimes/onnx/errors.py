@@ -21,7 +21,7 @@ _SOURCE: Final = re.compile(
 )
 
 
-def reason(error: Exception, folder: str) -> str:
+def reason(error: BaseException, folder: str) -> str:
     """The reason in one line. File names are made relative to the model's `folder`."""
     text = str(error).replace(f"{folder.rstrip('/')}/", "")
     kind = _KIND.match(text)

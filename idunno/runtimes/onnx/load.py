@@ -9,26 +9,23 @@ import mmap
 import os
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from copy import copy
-from functools import cached_property
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
 
-import msgspec
 import onnxruntime as ort
+from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.inputs.common.rows import Array, Bad, Chunk
-from idunno.inputs.legacy import feeds as legacy_feeds
-from idunno.inputs.tensors.feeds import feeds
+from idunno.inputs.tensors.feeds import Group
+from idunno.models.batching import Mode, Reason
 from idunno.models.kinds.interface import Setup
-from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Signature, TensorSpec
-from idunno.runner.batching import invariance
-from idunno.runner.batching.batched_model import BatchedModel, metadata_files, rows_max
-from idunno.runner.interface import outputs
-from idunno.runner.interface.model import BatchRejected, RowOutput
-from idunno.runner.interface.signature import TYPES, Argument, legacy_signature, signature_of, validate_labels
+from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Signature
+from idunno.runner.batching import synthetic
+from idunno.runner.batching.invariance import Check
+from idunno.runner.batching.one_call import call_raw
+from idunno.runner.interface.model import CallContext, Model, Results
+from idunno.runner.interface.signature import TYPES, Argument, metadata_files, signature_of, validate_labels
 from idunno.runtimes.onnx import memory
 from idunno.runtimes.onnx.categories import categories_known
 from idunno.runtimes.onnx.errors import reason
@@ -36,147 +33,112 @@ from idunno.runtimes.onnx.files import description
 from idunno.runtimes.onnx.session import open_session
 from idunno.runtimes.onnx.warnings import InputWarnings
 
-_QUIET_OPTIONS: Final = ort.RunOptions()
-"""A failed run is reported by its exception. onnxruntime would also write it to stderr, and a batch
-may be tried a thousand times (rejections.py)."""
-_QUIET_OPTIONS.log_severity_level = 4
-
 
 def load(setup: Setup) -> OnnxModel:
-    model = OnnxModel(str(setup.folder), setup.threads, setup.signature, prove=setup.prove, watchdog=setup.watchdog)
-    if task := setup.settings.get("task"):  # it was exported from a repository
-        model.settle(msgspec.structs.replace(model.signature, task=task, source=setup.source))
-    return model
+    folder = str(setup.folder)
+    path = _model_file(folder)
+    options = memory.session_options()
+    options.intra_op_num_threads = setup.threads
+    options.log_severity_level = 3  # errors only: users need no warnings of the optimizer
+    # Threads that spin after a run would take the cores from the other models of this machine.
+    options.add_session_config_entry("session.intra_op.allow_spinning", "0")
+    try:
+        session = open_session(path, options)
+    except Exception as error:
+        raise ModelFailed(f"{os.path.basename(path)} cannot be loaded: {reason(error, folder)}") from error
+    return OnnxModel(session, path, setup)
 
 
-class OnnxModel(BatchedModel):
-    """A session on one model file. Implements the Model protocol.
+class OnnxModel(Model):
+    """A session on one model file."""
 
-    `signature`: stored by an earlier load of this version. Without one it is built here.
-    """
+    def __init__(self, session: ort.InferenceSession, path: str, setup: Setup) -> None:
+        self._session, self._path, self._setup = session, path, setup
+        self._names = [output.name for output in session.get_outputs()]
+        self._columns = self._names if len(self._names) > 1 else [""]
+        self._options = ort.RunOptions()
+        # A failed run is reported by its exception. onnxruntime would also write it to stderr, and
+        # a batch may be tried a thousand times.
+        self._options.log_severity_level = 4
+        self._warnings: InputWarnings | None = None
+        if setup.signature is None or not setup.signature.batching.is_decided:
+            self.unknown_axes = self._declared()[1]
 
-    def __init__(
-        self,
-        folder: str,
-        threads: int,
-        signature: Signature | None = None,
-        *,
-        prove: bool = True,
-        watchdog: Callable[[], AbstractContextManager[None]] = nullcontext,
-    ) -> None:
-        self._folder, self._path, self._watchdog = folder, _model_file(folder), watchdog
-        path = self._path
-        name = os.path.basename(path)
-        options = memory.session_options()
-        options.intra_op_num_threads = threads
-        options.log_severity_level = 3  # errors only: users need no warnings of the optimizer
-        # Threads that spin after a run would take the cores from the other models of this machine.
-        options.add_session_config_entry("session.intra_op.allow_spinning", "0")
-        try:
-            self._session = open_session(path, options)
-        except Exception as error:
-            raise ModelFailed(f"{name} cannot be loaded: {reason(error, folder)}") from error
-        self._names = [output.name for output in self._session.get_outputs()]
-        self._axes_to_measure: frozenset[str] = frozenset()
-        if signature is None or signature.batched is None:
-            takes = self._session.get_inputs()
-            arguments = takes, self._session.get_outputs(), metadata_files(folder), _categories(path, takes)
-            made, self._axes_to_measure = signature_of(*arguments)
-            if signature is None:
-                signature = (
-                    self._check_synthetic(made, self._axes_to_measure) if prove else invariance.after_crash(made)
-                )
-                if signature.batched is False and made.batched is None:
-                    other, measured = signature_of(*arguments, second_axis=True)
-                    if other.inputs != made.inputs and (checked := self._check_synthetic(other, measured)).batched:
-                        signature = checked
-                if signature.batch > 1 and made.batched is None:
-                    if _scales_together(path):
-                        why = "dynamic quantization scales by the largest value of a batch, so rows would interact"
-                        signature = msgspec.structs.replace(signature, batched=False, merged=False, why=why)
-                    elif signature.batched is False:
-                        one, _ = signature_of(*arguments, no_axis=True)
-                        if not one.batch:
-                            why = f"a call takes one row: {signature.why}"
-                            signature = msgspec.structs.replace(one, batched=False, merged=False, why=why)
-                signature = validate_labels(signature)
-                with _map_file(path) as view:
-                    text = description(view)[:DESCRIPTION_CHARACTERS_MAX]
-                signature = msgspec.structs.replace(signature, description=text)
-        self.settle(signature)
-        self._rows_max = rows_max(signature)
+    def run(self, rows: Group, context: CallContext) -> Results:
+        outputs = self._session.run(self._names, rows.arrays(context.signature.inputs), self._options)
+        return Results(dict(zip(self._columns, outputs, strict=True)))
 
-    def predict(self, chunk: Chunk, rules: str) -> list[RowOutput | Bad]:
-        first = not rules and legacy_feeds.fits(self.signature)
-        groups, bad = (legacy_feeds.feeds if first else feeds)(chunk, self.signature)
-        if not groups and (rows := legacy_signature(self.signature, len(bad))) is not None:
-            model = copy(self)
-            model.signature = rows
-            return model.predict(chunk, rules)
-        return self._predict_in_order(groups, bad, len(chunk.ids))
+    def explain(self, error: BaseException, rows: Group, context: CallContext) -> str:
+        return reason(error, str(self._setup.folder))
 
-    def note(self, read: Callable[[], Chunk]) -> str:
-        return self._notes.about(self.signature, read)
-
-    @cached_property
-    def _notes(self) -> InputWarnings:
-        with _map_file(self._path) as view:
-            return InputWarnings(view, self.signature)
+    def note(self, groups: Iterable[Group], context: CallContext) -> str:
+        if self._warnings is None:
+            with _map_file(self._path) as view:
+                self._warnings = InputWarnings(view, context.signature)
+        return self._warnings.about(context.signature, groups)
 
     def free_memory(self) -> None:
         memory.free_unused()
 
-    # -- running -----------------------------------------------------------------------------------
+    def adopt(self, stored: Signature) -> Signature:
+        policy = stored.batching
+        if policy.merged is None:
+            stored = stored.with_batching(replace(policy, merged=policy.mode is not Mode.ALONE))
+        task = self._setup.settings.get("task")  # it was exported from a repository
+        return replace(stored, task=task, source=self._setup.source) if task else stored
 
-    def _columns(self, rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> outputs.Columns:
-        results, specs = self._run(rows, shared, count), self.signature.outputs
-        ran, names = self.signature.batch or count, self._names if len(specs) > 1 else [""]
-        each = self._top_labels if self.signature.top_k else outputs.by_row
-        return {name: each(one, spec, ran)[:count] for name, one, spec in zip(names, results, specs, strict=True)}
+    def describe(self) -> Signature:
+        """Raises InvalidArgument if model.toml contradicts the model."""
+        declared, unknown_axes = self._declared()
+        signature = self._checked(declared, unknown_axes) if self._setup.prove else synthetic.after_crash(declared)
+        if not declared.batching.is_decided:
+            signature = self._with_other_axes(signature, declared)
+        with _map_file(self._path) as view:
+            return replace(validate_labels(signature), description=description(view)[:DESCRIPTION_CHARACTERS_MAX])
 
-    def _top_labels(self, result: Any, spec: TensorSpec, rows: int) -> list[Any]:
-        return outputs.top_labels(outputs.split_rows(result, spec, rows), spec, self.signature)
+    def _with_other_axes(self, signature: Signature, declared: Signature) -> Signature:
+        """If rows seem to interact, the first axis may not be the batch axis."""
+        if signature.batching.mode is Mode.ALONE:
+            other, unknown_axes = self._declared(second_axis=True)
+            if other.inputs != declared.inputs and (checked := self._checked(other, unknown_axes)).batching.is_batched:
+                signature = checked
+        policy = signature.batching
+        if policy.size > 1 and _scales_together(self._path):
+            why = "dynamic quantization scales by the largest value of a batch, so rows would interact"
+            return signature.with_batching(policy.decide(Mode.ALONE, Reason.OTHER, why))
+        if policy.size > 1 and policy.mode is Mode.ALONE and not (one := self._declared(no_axis=True)[0]).batching.size:
+            why = f"a call takes one row: {policy.explanation}"
+            return one.with_batching(one.batching.decide(Mode.ALONE, Reason.OTHER, why))
+        return signature
 
-    def _run(
-        self,
-        rows: Mapping[str, Array],
-        shared: Mapping[str, Array],
-        count: int,
-        options: ort.RunOptions = _QUIET_OPTIONS,
-    ) -> list[Any]:
-        """The outputs of a run, as onnxruntime gives them. Raises BatchRejected."""
-        given = self._prepare_inputs(rows, shared, count)
-        try:
-            return self._session.run(self._names, given, options)  # type: ignore[no-any-return]
-        except Exception as error:
-            raise BatchRejected(count, reason(error, self._folder)) from error
+    def _declared(self, *, second_axis: bool = False, no_axis: bool = False) -> tuple[Signature, frozenset[str]]:
+        inputs, outputs = self._session.get_inputs(), self._session.get_outputs()
+        files, categories = metadata_files(self._setup.folder), _categories(self._path, inputs)
+        return signature_of(inputs, outputs, files, categories, second_axis=second_axis, no_axis=no_axis)
 
-    # -- whether rows may be batched ---------------------------------------------------------------
-
-    def _check_synthetic(self, made: Signature, measured: frozenset[str]) -> Signature:
-        """The signature after the check on synthetic rows. Raises InvalidArgument if model.toml
-        contradicts the model."""
-        self.signature = made  # for `_run`
-        options = ort.RunOptions()
-        options.log_severity_level = 4  # synthetic rows may fail
+    def _checked(self, declared: Signature, unknown_axes: frozenset[str]) -> Signature:
+        """After the check on synthetic rows."""
+        context, options = CallContext(declared, declared.batching), self._options
         # A session keeps nothing from run to run, so unlike code it can be stopped without harm.
-        timer = threading.Timer(invariance.CHECK_S, setattr, (options, "terminate", True))
+        timer = threading.Timer(synthetic.CHECK_S, setattr, (options, "terminate", True))
 
-        def run(rows: Mapping[str, Array], shared: Mapping[str, Array], count: int) -> list[Any]:
+        def run(rows: Group) -> list[Any]:
             try:
-                with self._watchdog():
-                    return self._run(rows, shared, count, options)
+                with self._setup.watchdog():
+                    return list(call_raw(self, rows, context).values())
             except ModelFailed:
                 if options.terminate:
-                    raise invariance.OutOfTime from None
+                    raise synthetic.OutOfTime from None
                 raise
 
         timer.start()
         try:
-            checked = invariance.check_synthetic(made, run, measured, time.perf_counter)
+            policy = synthetic.check_synthetic(declared, Check(declared.outputs, run, time.perf_counter, unknown_axes))
         finally:
             timer.cancel()
-        return invariance.with_overrides(made, checked)
+            timer.join()
+            options.terminate = False
+        return synthetic.with_verdict(declared, policy)
 
 
 def _scales_together(path: str) -> bool:

@@ -4,13 +4,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 import numpy as np
 
-from idunno.inputs.common.rows import Array, Chunk
-from idunno.inputs.tensors.feeds import feeds
+from idunno.inputs.common.rows import Array
+from idunno.inputs.tensors.feeds import Group
 from idunno.models.columns import MISSING_MARKERS, listed, new_categories
 from idunno.models.signature import TEXT, Signature, TensorSpec
 from idunno.runtimes.onnx.categories import RESHAPE_OPS, categories_known
@@ -40,11 +40,10 @@ class InputWarnings:
         self._complete = numbers if numbers and _expects_complete(model) else []
         self._cuts_words = bool(self._text_inputs) and _cuts_words(model)
 
-    def about(self, signature: Signature, read: Callable[[], Chunk]) -> str:
-        """The warnings about the rows that `read` returns."""
+    def about(self, signature: Signature, groups: Iterable[Group]) -> str:
         if not (self._known or self._complete or self._cuts_words):
             return ""
-        groups, _ = feeds(read(), signature)
+        groups = list(groups)
         arrays = {
             spec.name: [group.rows[spec.name] for group in groups if spec.name in group.rows]
             for spec in signature.inputs

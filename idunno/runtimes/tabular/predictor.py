@@ -15,7 +15,7 @@ from idunno.models import model_toml
 from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import DATETIME, JSON, TEXT, Column, TensorSpec
-from idunno.runner.predictor.restoring import RestoringPredictor
+from idunno.runner.adapters.restoring import RestoringPredictor
 from idunno.runtimes.common.row_wise import why_independent
 from idunno.runtimes.common.tables import labels_of
 from idunno.runtimes.tabular.boosters import Booster, LightGBM

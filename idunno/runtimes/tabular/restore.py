@@ -12,7 +12,7 @@ from idunno.inputs.tables.frames import Frame
 from idunno.models.kinds.interface import RowsRejected
 from idunno.models.model_toml import TYPES
 from idunno.models.signature import TEXT, TensorSpec, Training
-from idunno.runner.predictor.batches import by_column
+from idunno.runner.adapters.batches import by_column
 from idunno.runtimes.tabular.categories import Categories
 from idunno.runtimes.tabular.columns import Name, TrainedColumn, Use, is_missing
 

@@ -211,9 +211,11 @@ class ModelHost:
         the task must run again."""
         if self._signature_file is None:
             raise AssertionError(f"{self.assignment.model} settles a signature before it is ready")
-        if self.signature is None or self.signature.batched is None:  # else a concurrent task was faster
+        if self.signature is None or not self.signature.batching.is_decided:  # else a concurrent task was faster
             self.signature = await self._signature_file.write(signature)
-        agreed = self.signature.batched == signature.batched and self.signature.outputs == signature.outputs
+        stored, found = self.signature.batching, signature.batching
+        agreed = (stored.is_decided, stored.is_batched) == (found.is_decided, found.is_batched)
+        agreed = agreed and self.signature.outputs == signature.outputs
         self._processes.signatures[runner] = self._signature_file.with_digest(signature)
         await self._processes.settle(runner, self.signature)
         return agreed
@@ -526,7 +528,7 @@ class ModelHost:
 
     async def _refresh_signature(self) -> None:
         """Check whether another worker has decided on batching meanwhile. Raises NotReady."""
-        if self._signature_file is None or self.signature is None or self.signature.batched is not None:
+        if self._signature_file is None or self.signature is None or self.signature.batching.is_decided:
             return
         try:
             self.signature = await self._signature_file.read(REFRESH_S) or self.signature

@@ -25,7 +25,7 @@ CALLS = "CALLS = []\ndef predict(batch: {}):\n    CALLS.append(len(batch))\n    
 
 def calls_of(served):
     """The sizes of the calls from now on."""
-    calls = served.child.model()._predictor.predict.__closure__[0].cell_contents.__globals__["CALLS"]
+    calls = served.child.model().inner.predictor.predict.__closure__[0].cell_contents.__globals__["CALLS"]
     calls.clear()
     return calls
 

@@ -8,28 +8,39 @@ from typing import Any
 import onnx
 from onnx import TensorProto, helper
 
-from idunno.inputs.common.rows import Bad, Chunk
-from idunno.runner.interface.model import Model
-from idunno.runner.predictor.model import load_model
+from idunno.inputs.common.rows import Chunk
+from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.interface.model import Results, Unit
+from idunno.runner.interface.outputs import json_rows
+from idunno.runner.jobs.chunks import run_chunk
+from idunno.runner.load import load_model
 
 RULES = "2:"
 
 
-def made(folder: Path, text: str) -> Model:
+def made(folder: Path, text: str) -> BatchedModel:
     folder.mkdir(exist_ok=True)
     model = onnx.parser.parse_model(f'<ir_version: 8, opset_import: ["" : 17]>\n{text}')
     (folder / "model.onnx").write_bytes(model.SerializeToString())
     return load_model("onnx", str(folder), 1)
 
 
-def answers(model: Model, rows: Any) -> list[Any]:
-    return [
-        answer.error if isinstance(answer, Bad) else answer.output
-        for answer in model.predict(Chunk(list(range(len(rows))), rows), RULES)
-    ]
+def results_of(model: BatchedModel, rows: Any, rules: str = RULES) -> Results:
+    """As a job's chunk."""
+    chunk = rows if isinstance(rows, Chunk) else Chunk(list(range(len(rows))), rows)
+    return run_chunk(model, chunk, rules, model.context(unit=Unit.CHUNK))
 
 
-def encoder(folder: Path, **categories: Sequence[str]) -> Model:
+def answers(model: BatchedModel, rows: Any, rules: str = RULES) -> list[Any]:
+    """Each row's output, or the text of its error."""
+    results = results_of(model, rows, rules)
+    found = json_rows(results.columns)
+    for row, bad in sorted(results.errors.items()):
+        found.insert(row, bad.error)
+    return found
+
+
+def encoder(folder: Path, **categories: Sequence[str]) -> BatchedModel:
     """A model with an input of text for each name, and for each a 1 at the place of its
     category."""
     nodes = []

@@ -15,7 +15,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models import kinds
 from idunno.models.kinds import find_model
-from idunno.runner.predictor.model import reason
+from idunno.runner.adapters.code_errors import reason
 from idunno.scheduler.state.kinds import check_kind
 from tests.models.reader import DOCS
 from tests.support.python_models import serve, write  # noqa: F401
@@ -181,9 +181,10 @@ def test_only_three_built_in_kinds_run_no_code():
     assert [name for name in kinds.BUILT_IN if not kinds.kind(name).runs_code] == ["onnx", "sparkml", "upstream"]
 
 
-def install_example(site: Path) -> Path:
+def install_example(site: Path, load: str) -> Path:
     """The plug-in of docs/reference/plugins.md, as pip installs it, and a broken one."""
-    module, project = re.findall(r"```\w+\n(.*?)```", (DOCS / "reference/plugins.md").read_text(), re.DOTALL)[:2]
+    module, project, function = re.findall(r"```\w+\n(.*?)```", (DOCS / "reference/plugins.md").read_text(), re.DOTALL)
+    module = module.replace(":Polynomial", f":{load}").replace("import Kind", "import Kind, Predictor") + function
     ((name, where),) = tomllib.loads(project)["project"]["entry-points"][kinds.GROUP].items()
     points = f"[{kinds.GROUP}]\n{name} = {where}\nbroken = absent:KIND\n"
     about = {
@@ -193,11 +194,12 @@ def install_example(site: Path) -> Path:
     return write(site, {"polynomials.py": module, **about})
 
 
-def test_the_plug_in_of_the_manual_serves_its_files(tmp_path, serve, monkeypatch):
+@pytest.mark.parametrize("load", ["Polynomial", "load"])
+def test_the_plug_in_of_the_manual_serves_its_files(tmp_path, serve, monkeypatch, load):
     square = write(tmp_path, {"square.poly": "1 0 0"}) / "square.poly"
     with pytest.raises(InvalidArgument, match="must be installed on every node"):
         check_kind("polynomial")
-    monkeypatch.syspath_prepend(install_example(tmp_path / "site"))
+    monkeypatch.syspath_prepend(install_example(tmp_path / "site", load))
     monkeypatch.setattr(kinds, "plugins", kinds.plugins.__wrapped__)
     check_kind("polynomial")
     model = serve(square)

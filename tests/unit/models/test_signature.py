@@ -9,7 +9,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.client.serving.signatures import deploy_notices
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
-from idunno.models.signature import batching_note, batching_reason, encode, rules_of
+from idunno.models.signature import batching_reason, encode, rules_of
 from idunno.runner.interface.signature import signature_of
 
 TOML = """
@@ -54,7 +54,7 @@ def test_both_spellings_at_once_are_refused(toml, names):
 
 def test_stored_reasons_are_recognised_and_shown_in_standard_words():
     apart = replace(signature(""), batched=False, why="y of a query changes with the other queries of a run")
-    assert "y of a row changes" in batching_note(apart)
+    assert "y of a row changes" in apart.batching.note
     untried = replace(apart, batched=None, why="made-up queries cannot be run: no")
     assert batching_reason(untried) == "synthetic rows cannot be run: no"
 

@@ -10,10 +10,11 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.models.signature import Signature, TensorSpec
-from idunno.runner.batching import invariance
+from idunno.runner.batching import synthetic
+from idunno.runner.batching.invariance import Check
 from idunno.runner.interface.model import CHUNK_BYTES
-from idunno.runner.predictor.model import load_model
-from tests.support.samples.onnx_graphs import answers, made
+from idunno.runner.load import load_model
+from tests.support.samples.onnx_graphs import answers, made, results_of
 from tests.support.worker import endless
 
 MODELS = {
@@ -148,7 +149,8 @@ def test_real_rows_decide_where_synthetic_ones_do_not_run(tmp_path: Path, how: s
     rows = [[float(n + i) for i in range(6)] for n in range(5)]
     alone = [answers(made(tmp_path, f"g (float[N,M] x) => (float[A,B] y) {PICKY % how}"), [row])[0] for row in rows]
     assert answers(model, rows) == alone
-    assert model.signature.batched is batched
+    found = results_of(model, rows).policy
+    assert (found.is_decided, found.is_batched) == (True, batched)
 
 
 def test_answers_that_are_all_alike_decide_nothing(tmp_path: Path) -> None:
@@ -156,13 +158,14 @@ def test_answers_that_are_all_alike_decide_nothing(tmp_path: Path) -> None:
     model = made(tmp_path, text)
     assert model.signature.batched is None
     assert answers(model, [[1, 2]] * 40) == [[False, False]] * 40
-    assert model.signature.batched is None
+    assert not results_of(model, [[1, 2]] * 40).policy.is_decided
     assert answers(model, [[1, 2]] * 20 + [[1, 600]] * 20) == [[False, False]] * 20 + [[False, True]] * 20
-    assert model.signature.batched is True
+    assert results_of(model, [[1, 2]] * 20 + [[1, 600]] * 20).policy.is_batched
+    assert not model.policy.is_decided  # only the caller keeps a verdict
 
 
 def test_a_model_that_never_returns_is_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.runner.batching.invariance.CHECK_S", 0.2)
+    monkeypatch.setattr("idunno.runner.batching.synthetic.CHECK_S", 0.2)
     signature = load_model("onnx", str(endless(tmp_path, always=True)), 1).signature
     assert signature.batched is None
     assert "they take too long" in signature.why
@@ -178,12 +181,12 @@ def test_synthetic_rows_are_never_large() -> None:
     port = TensorSpec("film", "float32", (None,) * 5, 0)
     sizes = []
 
-    def refuse(rows: Any, whole: Any, count: int) -> list[Any]:
-        sizes.append(rows["film"].nbytes)
+    def refuse(rows: Any) -> list[Any]:
+        sizes.append(rows.rows["film"].nbytes)
         raise ModelFailed("the model takes other films")
 
-    signature = invariance.check_synthetic(Signature("onnx", (port,), (port,)), refuse, (), lambda: 0.0)
-    assert signature.batched is None
-    assert "takes other films" in signature.why
+    policy = synthetic.check_synthetic(Signature("onnx", (port,), (port,)), Check((port,), refuse, lambda: 0.0))
+    assert not policy.is_decided
+    assert "takes other films" in policy.explanation
     assert sizes == [4 * 4**4, 4 * 32**4, 4]
     assert max(sizes) <= CHUNK_BYTES

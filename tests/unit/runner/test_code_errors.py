@@ -3,7 +3,6 @@
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.signature import UNTRIED
 from tests.support.python_models import HEAD, serve, write  # noqa: F401
 
 
@@ -63,7 +62,7 @@ def test_an_example_finds_what_synthetic_rows_cannot(serve, tmp_path):
 
 def test_a_model_of_categories_counts_as_tried_by_its_example(serve, tmp_path):
     code = "def predict(batch: list[str]): return [{'north': 1}[one] for one in batch]"
-    assert serve(code).signature.why.startswith(UNTRIED)
+    assert serve(code).signature.batching.is_untried
     files = {"model.py": code, "model.toml": 'example = "one.json"', "one.json": '["north"]'}
     assert "its example" in serve(write(tmp_path / "given", files)).signature.why
 

@@ -4,19 +4,21 @@ import io
 import pytest
 from PIL import Image
 
-from idunno.inputs.common.rows import Chunk, EncodedImage
+from idunno.inputs.common.rows import EncodedImage
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.signature import rules_of
-from idunno.runner.predictor.model import PredictorModel
+from idunno.runner.adapters.predictor import PredictorModel
+from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.signatures.inferred import infer_signature
+from tests.support.samples.onnx_graphs import answers
 
 
 @pytest.mark.parametrize("form", ["images", "pictures"])
 def test_both_names_get_decoded_images_and_the_stored_input(tmp_path, form):
     predictor = Predictor(lambda batch: [image.width for image in batch], form)
-    model = PredictorModel("plug-in", predictor, Setup(tmp_path, tmp_path))
+    adapter = PredictorModel(predictor, tmp_path)
+    model = BatchedModel(adapter, infer_signature("plug-in", adapter, Setup(tmp_path, tmp_path)))
     (spec,) = model.signature.inputs
     assert (spec.name, spec.type, spec.meaning) == ("picture", "bytes", "picture")
     file = io.BytesIO()
     Image.new("RGB", (5, 3)).save(file, "PNG")
-    (row,) = model.predict(Chunk([0], [EncodedImage(file.getvalue())]), rules_of(model.signature))
-    assert row.output == 5
+    assert answers(model, [EncodedImage(file.getvalue())]) == [5]

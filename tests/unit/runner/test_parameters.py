@@ -11,6 +11,7 @@ from idunno.ipc.inference import BodyRequest, with_options
 from idunno.models import invocations
 from idunno.models.kinds.interface import Invoked
 from idunno.models.options import Options, encode
+from idunno.runner.batching.batched_model import BatchedModel
 from tests.support.python_models import Process, serve  # noqa: F401 - a fixture
 
 CODE = "def predict(batch: list[str], hidden=0, *, k: int = 3): return [f'{text}:{k!r}' for text in batch]"
@@ -23,7 +24,7 @@ def ask(model, *bodies, **chosen):
 
 def test_a_version_of_an_earlier_release_takes_its_parameters(serve):  # noqa: F811
     model = serve(CODE).child.model()
-    model.settle(replace(model.signature, parameters=(), has_all_parameters=False))
+    model = BatchedModel(model.inner, replace(model.signature, parameters=(), has_all_parameters=False))
     (found,) = ask(model, b'"a"', offered={"k": "5", "hidden": 1})
     assert (found.values, found.note) == ((b'"a:5"',), "ignored the parameter hidden: the model takes k")
     assert "no parameter hidden" in str(ask(model, b'"a"', params={"hidden": 1})[0])
@@ -50,7 +51,7 @@ def test_each_invocation_has_its_own_outcome(serve):  # noqa: F811
         return Invoked(200, json.dumps([content.decode(), content_type, params]), parameters=("k", "z"))
 
     model = serve(CODE).child.model()
-    model._predictor = dataclasses.replace(model._predictor, invoke=invoke)
+    model.inner.predictor = dataclasses.replace(model.inner.predictor, invoke=invoke)
     bad, good = ask(model, b"bad", b"good", invocation="text/csv", offered={"k": "5"})
     assert invocations.decode_error(str(bad)) == (400, "BAD_REQUEST", "KeyError: 'x'")
     assert json.loads(invocations.decode_response(good.values[0])) == ["good", "text/csv", {"k": 5}]

@@ -12,7 +12,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
-from idunno.runner.batching import invariance
+from idunno.runner.batching import synthetic
 from tests.support.python_models import serve, write  # noqa: F401
 from tests.support.worker import npy, png, zipped
 
@@ -193,7 +193,7 @@ def test_what_is_no_model_is_refused_before_it_is_sent(tmp_path):
 
 
 def test_a_slow_first_call_is_not_interrupted_and_no_other_begins_after_the_time(serve, monkeypatch):
-    monkeypatch.setattr(invariance, "CHECK_S", 0.02)
+    monkeypatch.setattr(synthetic, "CHECK_S", 0.02)
     code = """
         import time
         PRICES, CALLS = {}, []

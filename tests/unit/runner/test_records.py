@@ -10,13 +10,15 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from idunno.inputs.tensors.feeds import Group, feeds
+from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.inference import BodyRequest
+from idunno.models.options import NO_OPTIONS
 from idunno.models.signature import Signature, TensorSpec
 from idunno.runner import bodies
+from idunno.runner.batching.request_batch import Batch
 from idunno.runner.bodies import BodyReader
+from idunno.runner.interface.model import CallContext
 from idunno.runner.records import RecordReader
-from idunno.runner.request_batch import Batch
 from tests.support.seeds import examples
 
 
@@ -62,8 +64,7 @@ def requests(draw: st.DrawFn) -> list[object]:
 def model_of(inputs: tuple[TensorSpec, ...], *, merged: bool = True) -> Any:
     signature = Signature("sklearn", inputs, (), batched=True, merged=merged)
 
-    def note(read: Any) -> str:
-        groups, _ = feeds(read(), signature)
+    def note(groups: Any, context: Any) -> str:
         return "a new plan" if any("new" in one.rows["plan"] for one in groups if "plan" in one.rows) else ""
 
     return SimpleNamespace(signature=signature, note=note)
@@ -72,7 +73,8 @@ def model_of(inputs: tuple[TensorSpec, ...], *, merged: bool = True) -> Any:
 def read(model: Any, values: list[object], kind: str = "", indent: int | None = None) -> Batch:
     contents = [json.dumps(value, indent=indent).encode() for value in values]
     message = BodyRequest(1, kind, list(map(len, contents)), False, 1.0)
-    return BodyReader().read(message, memoryview(b"".join(contents)), model)
+    context = CallContext(model.signature, model.signature.batching)
+    return BodyReader().read(message, memoryview(b"".join(contents)), model, context, NO_OPTIONS)
 
 
 def arrays_of(group: Group) -> dict[Any, Any]:

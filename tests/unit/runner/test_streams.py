@@ -10,8 +10,8 @@ import pytest
 from idunno.base.errors import DeadlineExceeded
 from idunno.ipc.calls import Poll, encode
 from idunno.ipc.inference import CallLoad, StreamRequest
+from idunno.runner.adapters import batches
 from idunno.runner.interface import calls
-from idunno.runner.predictor import batches
 from tests.support.python_models import Process, serve  # noqa: F401 - a fixture
 
 ENDLESS = """
@@ -120,12 +120,12 @@ def test_an_asynchronous_generator_keeps_its_context_and_can_be_closed(serve):  
 def test_an_ordinary_request_to_an_endless_stream_ends_at_its_deadline(serve):  # noqa: F811
     model, steps = serve(ENDLESS).child.model(), iter(range(3))
 
-    def before_call():
+    def heartbeat(now_s):
         if next(steps, None) is None:
             raise DeadlineExceeded("over")
 
     process = Process(model)
-    process.handler._before_call = before_call
+    process.handler._activity.begin = heartbeat
     assert process(["q"]) == ["deadline-exceeded"]
     assert sys.modules["model"].closed == ["q"]
 

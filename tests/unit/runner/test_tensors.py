@@ -3,7 +3,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from idunno.runner.tensors import encode_output
+from idunno.runner.encoders.tensors import encode_output
 
 
 def test_texts_stay_texts_however_they_come() -> None:

@@ -404,7 +404,7 @@ def test_the_engines_socket_has_no_name_left(tiny):
 
 
 def test_requests_beyond_the_slots_get_the_responses_that_they_get_alone(tiny):
-    calls, handler = Calls(), tiny.child.model().handlers[COMPLETIONS]
+    calls, handler = Calls(), tiny.handler(COMPLETIONS)
     bodies = [{"prompt": letter * 40, **GREEDY} for letter in "abcdef"]
     cancelled, *opened = (calls.open(at, handler, body) for at, body in enumerate([{"prompt": "z"}, *bodies]))
     calls.advance([cancelled], 0.0, 1e-9)

@@ -17,7 +17,8 @@ from idunno.models.kinds import find_model, upstream
 from idunno.models.kinds.repositories import Choices
 from idunno.models.openai import CHAT, EMBEDDINGS, RERANK, TRANSCRIPTIONS
 from idunno.runner.interface.calls import Calls
-from idunno.runner.predictor.model import load_model
+from idunno.runner.interface.model import handler_of
+from idunno.runner.load import load_model
 from idunno.runtimes.upstream import relay
 from idunno.runtimes.upstream.balance import PAUSE_S, Balance
 from idunno.runtimes.upstream.responses import Events
@@ -60,7 +61,9 @@ def advance(calls, opened, until):
 def ask(model, endpoint=CHAT, file=b"", **body):
     """The events, and the ending."""
     calls = Calls()
-    call = calls.open(1, model.handlers[endpoint], (HELLO if endpoint == CHAT else {"model": "ours"}) | body, file)
+    call = calls.open(
+        1, handler_of(model, endpoint, model.context()), (HELLO if endpoint == CHAT else {"model": "ours"}) | body, file
+    )
     advance(calls, [call], lambda: call.ending)
     return [json.loads(bytes(one)) for one in call.events], call.ending
 
@@ -266,7 +269,10 @@ def test_a_connection_that_the_server_has_just_closed_is_no_failure(servers, loa
 def test_live_requests_go_first_and_closing_a_call_closes_its_connection(servers, load):
     model, a, calls = load(servers[:1], batch_requests=3), servers[0], Calls()
     a.respond = lambda it: it.hang()
-    opened = [calls.open(n, model.handlers[CHAT], HELLO | {"n": n}, is_live=n < 2 or n == 9) for n in range(10)]
+    opened = [
+        calls.open(n, handler_of(model, CHAT, model.context()), HELLO | {"n": n}, is_live=n < 2 or n == 9)
+        for n in range(10)
+    ]
     advance(calls, opened, lambda: len(a.seen) >= 4)
     assert {body["n"] for _, _, body in a.seen} == {0, 1, 2, 9}
     for n in (0, 1, 9):

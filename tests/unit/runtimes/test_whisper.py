@@ -14,12 +14,12 @@ import numpy as np
 import pytest
 
 from idunno.base.errors import Cancelled, InvalidArgument
-from idunno.ipc.control import Count, Run
+from idunno.ipc.control import Run
 from idunno.models.kinds import select
 from idunno.models.kinds.repositories import Choices, Repository
 from idunno.models.openai import TRANSCRIPTIONS, ApiError
 from idunno.models.options import Options
-from idunno.models.signature import SPEECH
+from idunno.models.signature import SPEECH, rules_of
 from idunno.runner.calls import _predict_in_steps
 from idunno.runner.interface.calls import Calls
 from idunno.runner.jobs.tasks import Tasks
@@ -323,7 +323,7 @@ def test_a_bad_request_names_its_field(whisper, file, fields, param):
 
 def test_recordings_take_turns_and_a_cancelled_one_stops(whisper, engine, monkeypatch):
     monkeypatch.setattr(handlers, "OPEN_BYTES_MAX", len(LONG) + len(SHORT) + 2 * handlers.WINDOW_BYTES)
-    calls, handler, engine.turns = Calls(), whisper.child.model().handlers[TRANSCRIPTIONS], threading.Semaphore(0)
+    calls, handler, engine.turns = Calls(), whisper.handler(TRANSCRIPTIONS), threading.Semaphore(0)
     long, short, third = (calls.open(n, handler, {}, file) for n, file in enumerate([LONG, spoken((7, 1)), SHORT]))
     for call in (long, short, third):
         calls.advance([call], 0)  # it returns although the engine is busy
@@ -367,10 +367,10 @@ def test_a_prediction_may_have_several_files(whisper):
 
 def test_a_task_serves_requests_and_can_be_cancelled_within_a_row(whisper, engine, tmp_path):
     pauses, engine.turns = itertools.count(), threading.Semaphore(0)
-    tasks = Tasks(whisper.child.model(), lambda: next(pauses) == 3, TimeSlicer(), lambda work: work())
+    tasks = Tasks(lambda: next(pauses) == 3, TimeSlicer(), lambda work: work())
     path = str(write(tmp_path, {"talk": LONG}) / "talk")
     with pytest.raises(Cancelled):
-        tasks.run(Run(path, "image", 0, 1, f"{path}.out", tasks.plan(Count(path, "image", "2")).rules))
+        tasks.run(whisper.child.model(), Run(path, "image", 0, 1, f"{path}.out", rules_of(whisper.signature)))
     engine.turns.release(9)
     assert whisper.call(TRANSCRIPTIONS, spoken((8, 1))) == {"text": "w8"}
     assert engine.windows == [1, 8]

@@ -11,7 +11,7 @@ from idunno.gateway.inference.core.request import RESPONSE_BYTES_MAX, InferenceR
 
 TOO_LARGE_HINT: Final = "send fewer rows, or run a batch job with `idunno infer`"
 _match_row: Final = re.compile(r"row (\d+): ").match
-"""How a process names a row of a request that has several (runner/request_batch.py)."""
+"""How a process names a row of a request that has several (runner/batching/request_batch.py)."""
 
 
 class RequestPart(InferenceRequest):

@@ -85,8 +85,8 @@ class Queue:
         subqueue = self._subqueues.get(key)
         if subqueue is None:
             subqueue = self._add_subqueue(key)
-        may_split = request.count == 1 and (self.signature is None or not self.signature.whole)
-        if rows > 1 and isinstance(content, PackedRows) and may_split and rows > (limit := subqueue.batch_rows()):
+        may_split = rows > 1 and request.count == 1 and (self.signature is None or not self.signature.batching.whole)
+        if may_split and isinstance(content, PackedRows) and rows > (limit := subqueue.batch_rows()):
             parts: deque[InferenceRequest] = deque(SplitRequest(request, content, limit).parts)
         else:
             parts = deque((request,))
@@ -137,7 +137,7 @@ class Queue:
 
     def _gather(self, subqueue: Subqueue, idle: int) -> list[InferenceRequest]:
         clients, batch = subqueue.clients, list[InferenceRequest]()
-        is_unmerged = self.signature is not None and self.signature.merged is False
+        is_unmerged = self.signature is not None and self.signature.batching.merged is False
         limit = 1 if is_unmerged and not subqueue.sizer.is_quicker_than(SPLIT_S) else subqueue.batch_rows()
         if idle > 1:
             limit = min(limit, max(subqueue.sizer.rows(SPLIT_S), -(-self._rows // idle)))

@@ -78,7 +78,7 @@ def open_bundle(leader: HttpPrediction) -> bool:
         return False
     if packer is None or trip is None or trip.compute_s > QUICK_S or not isinstance(content, PackedRows):
         return False
-    if signature is None or not (signature.batched and signature.merged) or content.rows > 1:
+    if signature is None or not (signature.batching.is_batched and signature.batching.merged) or content.rows > 1:
         return False
     if not SPECIAL_HEADERS.isdisjoint(request.headers) or request.headers.get(b"accept", JSON) not in _ACCEPTS_JSON:
         return False

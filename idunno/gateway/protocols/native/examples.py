@@ -21,7 +21,6 @@ from idunno.models.signature import (
     JSON,
     SPEECH,
     TEXT,
-    UNTRIED,
     Column,
     Parameter,
     Signature,
@@ -73,7 +72,7 @@ def is_guessed(signature: Signature) -> bool:
     first = signature.inputs[0]
     if signature.example or signature.samples or signature.endpoints or _is_image(signature, first):
         return False
-    return first.loose or first.type in (JSON, BYTES) or signature.why.startswith(UNTRIED)
+    return first.loose or first.type in (JSON, BYTES) or signature.batching.is_untried
 
 
 def parameter(declared: Parameter) -> Any:

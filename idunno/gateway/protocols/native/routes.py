@@ -27,7 +27,7 @@ from idunno.gateway.protocols.common.predictions import (
     wait_for_signature,
 )
 from idunno.gateway.protocols.common.tables import CSV, prefers_csv, respond_csv
-from idunno.models.signature import batching_reason, call_timeout_s
+from idunno.models.signature import call_timeout_s
 from idunno.wire.calls import Role
 
 _refuses: Final = re.compile(rb"text/event-stream\s*;\s*q=0(\.0*)?\s*(,|$)").search
@@ -78,14 +78,15 @@ class NativeRoutes:
         signature = route.signature
         details: dict[str, Any] = {}
         if signature is not None:
+            policy = signature.batching
             details = {
                 "kind": signature.kind,
                 "inputs": [msgspec.structs.asdict(spec) for spec in signature.inputs],
                 "outputs": [msgspec.structs.asdict(spec) for spec in signature.outputs],
                 "parameters": [msgspec.structs.asdict(one) for one in signature.parameters],
-                "batched": signature.batched,
-                "why": batching_reason(signature),
-                "merged": signature.merged,
+                "batched": policy.is_batched if policy.is_decided else None,
+                "why": policy.explanation,
+                "merged": policy.merged,
                 "streams": signature.streams,
                 "timeout_s": call_timeout_s(signature),
                 "source": signature.source,

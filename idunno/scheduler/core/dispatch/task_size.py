@@ -20,7 +20,7 @@ most."""
 AMORTIZED_US_MAX: Final = 4_000_000
 """The longest that a task is made for CALL_RATIO, because other models wait meanwhile."""
 CALL_QUERIES: Final = 4_096
-"""The most rows in one model call (ROWS_MAX in runner/batching/batched_model.py)."""
+"""The most rows in one model call (ROWS_MAX in runner/interface/model.py)."""
 QUERIES_UNMEASURED: Final = 32
 """The size before the first measurement: less than half a second for models that take up to 15 ms a
 row, and a start for slower ones."""

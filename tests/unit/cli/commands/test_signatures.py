@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from idunno.models import model_toml
-from idunno.models.signature import UNTRIED, ImagePreprocessing, Signature, TensorSpec, encode, signature_name
+from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec, encode, signature_name
 from idunno.runner.interface.model import BatchRejected
 from tests.support.fake_cluster import model
 from tests.unit.cli.support import Terminal
@@ -57,11 +57,15 @@ def test_the_page_says_what_is_done_to_inputs_and_who_says_so(idunno: Terminal) 
 
 def test_deploy_says_if_the_model_failed_on_all_synthetic_inputs(idunno: Terminal, tmp_path: Path) -> None:
     (tmp_path / "dog.onnx").write_bytes(b"model")
-    rejected = f"{UNTRIED}: {BatchRejected(1, 'KeyError: w8')}"
+    rejected = f"made-up queries cannot be run: {BatchRejected(1, 'KeyError: w8')}"
     for why, samples, told in (
         (rejected, {"city": "Oslo"}, "usual for a model of categories or ids (KeyError: w8)"),
         (rejected, {}, "may fail on every row (KeyError: w8)"),
-        (f"{UNTRIED}: its process died", {}, "(its process died). Test it with `idunno predict dog`"),
+        (
+            "made-up queries cannot be run: its process died",
+            {},
+            "(its process died). Test it with `idunno predict dog`",
+        ),
         (SIGNATURE.why, {}, ""),
     ):
         with_signature(idunno, msgspec.structs.replace(SIGNATURE, why=why, samples=samples))

@@ -12,8 +12,9 @@ import pytest
 from idunno.base.errors import ConnectionLost, Exhausted, InvalidArgument, ModelFailed, NotFound, NotReady, TooLarge
 from idunno.client.engines import columns, requests, scoring
 from idunno.client.serving.predictions import Prediction
+from idunno.models.batching import Reason
 from idunno.models.options import NO_OPTIONS
-from idunno.models.signature import INTERACT, JSON, Signature, TensorSpec
+from idunno.models.signature import JSON, Signature, TensorSpec
 from tests.support.fake_cluster import model
 
 VALUE = TensorSpec("output", JSON, (None,), 0)
@@ -82,9 +83,9 @@ def test_unknown_types_are_refused():
 
 
 def test_models_that_need_their_rows_together_are_told_from_those_run_row_by_row():
-    assert requests._why_whole(signature(whole=True, batched=False, why=INTERACT))
+    assert requests._why_whole(signature(whole=True, batched=False, why=Reason.INTERACT.value))
     assert requests._why_whole(signature(whole=True, batched=True, missing_apart=True))
-    assert not requests._why_whole(signature(batched=False, why=INTERACT))
+    assert not requests._why_whole(signature(batched=False, why=Reason.INTERACT.value))
 
 
 def scored(answer, rows, **options):

@@ -19,14 +19,14 @@ from idunno.inputs.tables.kept import of_text
 from idunno.ipc.chunk_size import WIDE_ROWS, TaskChunkSize
 from idunno.models import block_joiner, results
 from idunno.models.results import Block
+from idunno.runner.encoders.blocks import BlockEncoder
 from idunno.runner.interface.model import Rejected, Results
-from idunno.runner.jobs.encoding import Encoder
 from tests.unit.client.tables.blocks import arrow, kept, of_arrays, of_json, written
 
 
 def stored(table, chunk_rows):
     """A task's file. Every seventh row fails, and the others give their number."""
-    encoder, file = Encoder(columnar=True), io.BytesIO()
+    encoder, file = BlockEncoder(columnar=True), io.BytesIO()
     file.write(results.MAGIC)
     for first in range(0, len(table), chunk_rows):
         rows = range(first, min(len(table), first + chunk_rows))

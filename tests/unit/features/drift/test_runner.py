@@ -10,6 +10,7 @@ from idunno.features.drift.runner import DAY_S, Sampler
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.sample_page import ROWS, sample_of
 from idunno.models.signature import TEXT, Signature, TensorSpec
+from idunno.runner.interface.model import CallContext
 from idunno.worker.hosting.channels import ProcessChannel
 
 NUMBERS = Signature("onnx", (TensorSpec("x", "float32", (None, 2), 0),), (TensorSpec("y", "float32", (None, 3), 0),))
@@ -24,7 +25,9 @@ def page():
 
 
 def show(sampler, signature, rows, outputs=lambda row: {}):
-    sampler.saw(signature, Group(range(len(next(iter(rows.values())))), rows, {}), outputs)
+    sampler.saw(
+        CallContext(signature, signature.batching), Group(range(len(next(iter(rows.values())))), rows, {}), outputs
+    )
 
 
 def test_each_row_of_a_sorted_table_has_the_same_chance_and_few_are_looked_at(page):

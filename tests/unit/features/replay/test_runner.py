@@ -15,7 +15,7 @@ from idunno.features.replay.core import PARAMETER, SANDBOX, UNREADABLE, input_ch
 from idunno.features.replay.runner import BURST, Recorder, replay
 from idunno.ipc import activity, replay_page, sample_page
 from idunno.ipc.replay_page import RECORD_BYTES_MAX, Record, ReplayPage
-from idunno.runner.main import _watcher
+from idunno.runner.main import _observer
 from tests.support.python_models import Process, serve  # noqa: F401
 
 
@@ -38,7 +38,7 @@ def clock():
 def recorded(serve, page, clock):
     def load(*model):
         served = serve(*model)
-        served.child.model().watcher = Recorder(page, lambda: served.child.model().params, lambda: clock.now_s).saw
+        served.child.observer = Recorder(page, lambda: clock.now_s).saw
         return served
 
     return load
@@ -108,7 +108,7 @@ def test_failures_and_other_outputs_are_counted_by_row(recorded, replayed):
 def test_columns_are_matched_by_name_and_their_order_by_signature(serve, recorded, replayed):
     code = function("pd.DataFrame", "return batch.a * 100.0 + batch.b")
     old = recorded(code, 'columns = ["a", "b"]')
-    Process(old.child.model()).outputs([1, 2], tensors=True)
+    Process(old.child.model(), old.child.observer).outputs([1, 2], tensors=True)
     assert replayed(code, 'columns = ["b", "a"]') == {"rows": 1}
     assert replayed(code.replace("100", "10"), 'columns = ["a", "b"]') == {"rows": 1, "outputs": 1}
     assert replayed(code, 'columns = ["a", "b", "c"]') == {"rows": 1, UNREADABLE: 1}
@@ -134,7 +134,7 @@ def test_rows_that_belong_together_are_recorded_whole_or_not_at_all(recorded, re
     old = recorded(*model)
     old([{"a": a} for a in range(5000)])
     assert [record.rows for record in page.records()] == [0]
-    Process(old.child.model())([{"a": a} for a in range(30)])
+    Process(old.child.model(), old.child.observer)([{"a": a} for a in range(30)])
     assert replayed(*model) == {"rows": 30}
 
 
@@ -157,7 +157,7 @@ def test_a_row_that_is_too_large_to_record_is_still_answered(recorded, page, wid
 def test_a_process_serves_under_a_node_of_an_earlier_release_whose_page_has_no_ring(serve):
     served, file = serve(function("list[str]", "return batch")), memory_file("test")
     os.ftruncate(file, activity.SIZE + sample_page.SIZE)
-    served.child.model().watcher = _watcher(file, served.child)
+    served.child.observer = _observer(file)
     os.close(file)
     assert served(["a"]) == ["a"]
 
@@ -172,6 +172,7 @@ def test_a_renamed_output_differs_and_an_added_one_does_not(recorded, replayed):
     def returning(fields):
         return function("list[dict]", f"return [{fields} for row in batch]")
 
-    Process(recorded(returning("{'hi': 'yes'}")).child.model())([{"a": 1}])
+    old = recorded(returning("{'hi': 'yes'}"))
+    Process(old.child.model(), old.child.observer)([{"a": 1}])
     assert replayed(returning("{'high': 'yes'}")) == {"rows": 1, "outputs": 1}
     assert replayed(returning("{'hi': 'yes', 'score': 0.5}")) == {"rows": 1}

@@ -15,8 +15,8 @@ from idunno.gateway.protocols.native import docs, examples
 from idunno.gateway.server import HttpServer
 from idunno.models.columns import samples_of
 from idunno.models.signature import Column, Parameter, Signature, TensorSpec
-from idunno.runner.predictor.code_errors import _start_of
-from idunno.runner.predictor.signature import DEFAULT_INPUTS
+from idunno.runner.adapters.signature import DEFAULT_INPUTS
+from idunno.runner.signatures.example import _start_of
 from tests.support.fake_gateway import World
 from tests.support.fake_models import MODELS, FakePredictions
 from tests.unit.gateway.transport import Client

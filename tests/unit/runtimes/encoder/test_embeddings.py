@@ -13,7 +13,7 @@ from onnx import TensorProto, helper, numpy_helper
 from idunno.base.errors import DeadlineExceeded
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.openai import ApiError, Call
-from idunno.runner.jobs import tasks
+from idunno.runner.jobs import planning
 from idunno.runtimes.encoder.engine import RUN_TOKENS, runs
 from tests.support import encoders
 from tests.support.encoders import TOKENS_MAX, VOCABULARY, WIDTH
@@ -87,7 +87,7 @@ def test_a_job_counts_all_its_truncated_rows_if_there_is_time(serve, folder, mon
     model, texts = serve(folder), [LONG, *["a"] * 1_100, "é " * 31]
     model(texts)
     assert model.note.startswith("2 of 1,102 inputs were")
-    monkeypatch.setattr(tasks, "COUNT_S", 0)
+    monkeypatch.setattr(planning, "COUNT_S", 0)
     model(texts)
     assert model.note.startswith("1 of the first 128 inputs was")
 
@@ -177,21 +177,20 @@ def test_a_huge_text_is_read_only_as_far_as_needed(serve, folder):
 
 
 def test_a_large_request_takes_many_short_steps(serve, folder):
-    handler = serve(folder).child.model().handlers["embeddings"]
+    handler = serve(folder).handler("embeddings")
     assert len(list(handler(Call({"input": [LONG] * 80})))) >= 80 * TOKENS_MAX // RUN_TOKENS - 1
 
 
 def test_a_request_that_has_expired_ends_after_the_current_run(serve, folder):
     model, calls = serve(folder).child.model(), []
 
-    def before_call():
+    def heartbeat(now_s):
         calls.append(None)
         if len(calls) == 3:
             raise DeadlineExceeded("late")
 
-    model.before_call = before_call
     with pytest.raises(DeadlineExceeded):
-        model.tensors(Group(range(80), {"text": np.array([LONG] * 80, object)}, {}))
+        model.run(Group(range(80), {"text": np.array([LONG] * 80, object)}, {}), model.context(heartbeat=heartbeat))
 
 
 def test_runs_have_texts_of_similar_length_within_the_budget():

@@ -12,9 +12,9 @@ from onnx import TensorProto, helper
 
 from idunno.base.errors import ModelFailed
 from idunno.base.text import one_line
-from idunno.inputs.common.rows import Bad, Chunk
-from idunno.runner.predictor.model import load_model
+from idunno.runner.load import load_model
 from idunno.runtimes.onnx.errors import reason
+from tests.support.samples.onnx_graphs import results_of
 from tests.support.worker import save_model
 
 FLOATS = TensorProto.FLOAT
@@ -35,11 +35,10 @@ def said(folder: str, rows: Any = None) -> str:
     """Of the load, or of a run with these rows."""
     try:
         loaded = load_model("onnx", folder, 1)
-        [answer, *_] = loaded.predict(Chunk(list(range(len(rows))), rows), "2:")
+        errors = results_of(loaded, rows).errors
     except ModelFailed as error:
         return str(error)
-    assert isinstance(answer, Bad)
-    return answer.error
+    return errors[0].error
 
 
 def test_a_run_without_memory_says_how_much_was_wanted(tmp_path: Path) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 import pytest
 from onnx import TensorProto, helper
 
-from idunno.inputs.common.rows import Chunk
-from idunno.runner.predictor.model import load_model
+from idunno.runner.load import load_model
+from tests.support.samples.onnx_graphs import answers
 
 
 @pytest.mark.parametrize(
@@ -32,5 +32,5 @@ def test_probabilities_by_class_get_their_labels(tmp_path, classes, labels, best
         helper.make_model(graph, opset_imports=opsets, ir_version=8).SerializeToString()
     )
     (tmp_path / "model.toml").write_text(f"labels = {labels}\ntop_k = 1\n")
-    (answer,) = load_model("onnx", str(tmp_path), 1).predict(Chunk([0], [[0.25, 0.75]]), "2:")
-    assert answer.output == [{"label": best, "score": 0.75}]
+    (answer,) = answers(load_model("onnx", str(tmp_path), 1), [[0.25, 0.75]])
+    assert answer == [{"label": best, "score": 0.75}]

@@ -15,18 +15,14 @@ from idunno.inputs.common.rows import Bad, Chunk, EncodedImage
 from idunno.inputs.common.values import RowError
 from idunno.inputs.legacy.tensors import Input, layout, row
 from idunno.runner.batching.rejections import ALONE_MAX
-from idunno.runner.interface.model import Model, RowOutput
-from idunno.runner.predictor.model import load_model
+from idunno.runner.interface.model import Model
+from idunno.runner.load import load_model
+from idunno.runner.main import summary
 from idunno.runtimes.onnx.load import OnnxModel
+from tests.support.samples.onnx_graphs import answers, results_of
 from tests.support.worker import EXAMPLES, add_one, png, save_model
 
 RULES = "2:"
-
-
-def outputs(model: Model, rows: list[Any], rules: str = RULES) -> list[Any]:
-    """What the model says to each row; an error as its text."""
-    answers = model.predict(Chunk(list(range(len(rows))), rows), rules)
-    return [answer.error if isinstance(answer, Bad) else answer.output for answer in answers]
 
 
 def wanted(shape: tuple[int | None, ...], kind: Any = np.float32) -> Input:
@@ -98,26 +94,26 @@ def test_a_cast_that_would_change_a_number_is_refused() -> None:
 
 def test_bad_rows_among_good_ones_do_not_fail_the_batch(tmp_path: Path) -> None:
     model = load_model("onnx", str(add_one(tmp_path / "m")), 1)
-    answers = outputs(model, [[1, 2], [1, 2, 3], Bad("is not valid JSON"), [3, 4], "text"])
-    assert answers[0] == [2.0, 3.0]
-    assert answers[3] == [4.0, 5.0]
-    assert answers[1] == "has shape [3], the model's input is x float32[N, 2]"
-    assert answers[2] == "is not valid JSON"
-    assert "holds the text 'text'" in answers[4]
+    found = answers(model, [[1, 2], [1, 2, 3], Bad("is not valid JSON"), [3, 4], "text"])
+    assert found[0] == [2.0, 3.0]
+    assert found[3] == [4.0, 5.0]
+    assert found[1] == "has shape [3], the model's input is x float32[N, 2]"
+    assert found[2] == "is not valid JSON"
+    assert "holds the text 'text'" in found[4]
 
 
 def test_an_array_is_one_run_and_a_wrong_one_is_an_error_of_every_row(tmp_path: Path) -> None:
     model = load_model("onnx", str(add_one(tmp_path / "m")), 1)
-    good = model.predict(Chunk([0, 1], np.array([[1, 2], [3, 4]], np.uint8)), RULES)
-    assert good == [RowOutput([2.0, 3.0]), RowOutput([4.0, 5.0])]
-    wrong = model.predict(Chunk([0, 1], np.zeros((2, 5), np.float32)), RULES)
-    assert wrong == [Bad("has shape [5], the model's input is x float32[N, 2]")] * 2
+    good = answers(model, np.array([[1, 2], [3, 4]], np.uint8))
+    assert good == [[2.0, 3.0], [4.0, 5.0]]
+    wrong = answers(model, np.zeros((2, 5), np.float32))
+    assert wrong == ["has shape [5], the model's input is x float32[N, 2]"] * 2
 
 
 def test_a_fixed_batch_is_cut_and_filled_up(tmp_path: Path) -> None:
     model = load_model("onnx", str(add_one(tmp_path / "m", batch=4)), 1)
-    assert model.rows_max % 4 == 0
-    assert outputs(model, [[i, 0] for i in range(6)]) == [[i + 1.0, 1.0] for i in range(6)]
+    assert model.chunk_rows(model.policy) % 4 == 0
+    assert answers(model, [[i, 0] for i in range(6)]) == [[i + 1.0, 1.0] for i in range(6)]
 
 
 def test_several_inputs_are_given_by_name_and_several_outputs_come_by_name(tmp_path: Path) -> None:
@@ -129,17 +125,17 @@ def test_several_inputs_are_given_by_name_and_several_outputs_come_by_name(tmp_p
         {"sum": (floats, scalar), "rest": (floats, scalar)},
     )
     model = load_model("onnx", str(folder), 1)
-    answers = outputs(model, [{"a": 5, "b": [2], "more": "x"}, {"a": 1}, [1, 2]])
-    assert answers[0] == {"sum": [7.0], "rest": [3.0]}
-    assert answers[1] == "has fields a; the model's inputs are a, b"
-    assert answers[2] == {"sum": [3.0], "rest": [-1.0]}
+    found = answers(model, [{"a": 5, "b": [2], "more": "x"}, {"a": 1}, [1, 2]])
+    assert found[0] == {"sum": [7.0], "rest": [3.0]}
+    assert found[1] == "has fields a; the model's inputs are a, b"
+    assert found[2] == {"sum": [3.0], "rest": [-1.0]}
 
 
 def test_text_goes_to_a_model_of_text(tmp_path: Path) -> None:
     text = (TensorProto.STRING, ["N", 1])
     folder = save_model(tmp_path / "m", [helper.make_node("Identity", ["x"], ["y"])], {"x": text}, {"y": text})
     model = load_model("onnx", str(folder), 1)
-    assert outputs(model, ["héllo", ["you"], {"x": "named"}, 3]) == [["héllo"], ["you"], ["named"], ["3"]]
+    assert answers(model, ["héllo", ["you"], {"x": "named"}, 3]) == [["héllo"], ["you"], ["named"], ["3"]]
 
 
 def test_a_job_without_rules_is_read_as_the_first_release_reads(tmp_path: Path) -> None:
@@ -147,11 +143,11 @@ def test_a_job_without_rules_is_read_as_the_first_release_reads(tmp_path: Path) 
     folder = save_model(tmp_path / "m", [helper.make_node("Identity", ["x"], ["y"])], {"x": text}, {"y": text})
     model = load_model("onnx", str(folder), 1)
     refused = "holds something other than text, the model's input is x object[N, 1]"
-    assert outputs(model, ["a", 3], rules="") == [["a"], refused]
-    assert outputs(model, ["a", 3]) == [["a"], ["3"]]
+    assert answers(model, ["a", 3], rules="") == [["a"], refused]
+    assert answers(model, ["a", 3]) == [["a"], ["3"]]
     numbers = load_model("onnx", str(add_one(tmp_path / "n")), 1)
     for rows in ([[1, 2], {"a": 3, "b": 4}, [5]], np.array([[1, 2], [3, 4]], np.uint8)):
-        assert outputs(numbers, rows, rules="")[:2] == [[2.0, 3.0], [4.0, 5.0]]
+        assert answers(numbers, rows, rules="")[:2] == [[2.0, 3.0], [4.0, 5.0]]
 
 
 def zeros_and_ones(path: Path) -> Model:
@@ -166,16 +162,16 @@ def zeros_and_ones(path: Path) -> Model:
 
 def test_a_row_that_the_model_rejects_gets_the_models_own_words_and_costs_no_other(tmp_path: Path) -> None:
     model = zeros_and_ones(tmp_path / "m")
-    assert outputs(model, [[1]]) == [[1.5]]
+    assert answers(model, [[1]]) == [[1.5]]
     bad = {3, 4, 77}
-    answers = outputs(model, [[7] if at in bad else [at % 2] for at in range(100)])
-    assert [answer for at, answer in enumerate(answers) if at not in bad] == [
+    found = answers(model, [[7] if at in bad else [at % 2] for at in range(100)])
+    assert [answer for at, answer in enumerate(found) if at not in bad] == [
         [at % 2 + 0.5] for at in range(100) if at not in bad
     ]
     for at in bad:
-        assert answers[at].startswith("the model rejects this row: ")
-        assert "out of data bounds" in answers[at]
-        assert "\n" not in answers[at]
+        assert found[at].startswith("the model rejects this row: ")
+        assert "out of data bounds" in found[at]
+        assert "\n" not in found[at]
 
 
 def test_a_large_batch_that_is_rejected_all_alike_is_not_searched_row_by_row(
@@ -183,15 +179,15 @@ def test_a_large_batch_that_is_rejected_all_alike_is_not_searched_row_by_row(
 ) -> None:
     model = zeros_and_ones(tmp_path / "m")
     tried = []
-    run = OnnxModel._run
+    run = OnnxModel.run
 
-    def counted(self: OnnxModel, rows: Any, whole: Any, count: int, *options: Any) -> list[Any]:
-        tried.append(count)
-        return run(self, rows, whole, count, *options)
+    def counted(self: OnnxModel, rows: Any, context: Any) -> Any:
+        tried.append(rows.count)
+        return run(self, rows, context)
 
-    monkeypatch.setattr(OnnxModel, "_run", counted)
+    monkeypatch.setattr(OnnxModel, "run", counted)
     with pytest.raises(ModelFailed, match=r"the model rejected a batch of 20000: .*out of data bounds"):
-        outputs(model, [[7]] * 20_000)
+        answers(model, [[7]] * 20_000)
     assert tried == [20_000] + [1] * ALONE_MAX
 
 
@@ -201,8 +197,8 @@ def test_rows_that_the_model_rejects_do_not_decide_how_others_run(tmp_path: Path
     model = load_model("onnx", str(folder), 1, prove=False)
     assert model.signature.batched is None
     assert model.signature.why == "made-up queries cannot be run: the first process that loaded the model died"
-    assert outputs(model, [[7], [1], [0], [9]])[1:3] == [[1.5], [0.5]]
-    assert model.signature.batched
+    assert answers(model, [[7], [1], [0], [9]])[1:3] == [[1.5], [0.5]]
+    assert results_of(model, [[7], [1], [0], [9]]).policy.is_batched
 
 
 @pytest.mark.parametrize("content", [b"", b"not a model", b"\x08\x08" * 30])
@@ -221,7 +217,9 @@ def test_a_folder_must_say_which_file_is_the_model(tmp_path: Path) -> None:
     with pytest.raises(ModelFailed, match=r"has 2 \.onnx files: name the one to load model.onnx"):
         load_model("onnx", str(tmp_path), 1)
     shutil.copy(EXAMPLES / "digits.onnx", tmp_path / "model.onnx")
-    assert load_model("onnx", str(tmp_path), 1).summary == "image float32[N, 1, 8, 8] -> label, probabilities"
+    assert (
+        summary(load_model("onnx", str(tmp_path), 1).signature) == "image float32[N, 1, 8, 8] -> label, probabilities"
+    )
 
 
 @pytest.mark.parametrize("inside", [True, False])
@@ -236,7 +234,7 @@ def test_weights_beside_the_model_are_read_only_inside_its_folder(tmp_path: Path
     floats = (TensorProto.FLOAT, ["N", 2])
     save_model(folder, [helper.make_node("Add", ["x", "w"], ["y"])], {"x": floats}, {"y": floats}, [weights])
     if inside:
-        assert outputs(load_model("onnx", str(folder), 1), [[1, 2]]) == [[11.0, 22.0]]
+        assert answers(load_model("onnx", str(folder), 1), [[1, 2]]) == [[11.0, 22.0]]
     else:
         with pytest.raises(ModelFailed, match="escapes model directory"):
             load_model("onnx", str(folder), 1)
@@ -279,12 +277,12 @@ def test_the_memory_of_a_large_batch_is_given_back(tmp_path: Path) -> None:
     model = load_model("onnx", str(tmp_path), 1)
     before_mb = resident_mb()
     rows = Chunk(list(range(300)), np.ones((300, 1), np.float32))
-    assert model.predict(rows, RULES)[-1] == RowOutput([2**18])
+    assert answers(model, rows)[-1] == [2**18]
     assert resident_mb() > before_mb + 250
     model.free_memory()
     assert resident_mb() < before_mb + 50
     model.free_memory()  # there is nothing more
-    assert model.predict(rows, RULES)[0] == RowOutput([2**18])
+    assert answers(model, rows)[0] == [2**18]
 
 
 def test_text_is_made_small_where_the_system_knows_no_english(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -293,7 +291,7 @@ def test_text_is_made_small_where_the_system_knows_no_english(tmp_path: Path, mo
     small = helper.make_node("StringNormalizer", ["x"], ["y"], case_change_action="LOWER", is_case_sensitive=0)
     words = (TensorProto.STRING, ["N"])
     save_model(tmp_path, [small], {"x": words}, {"y": words})
-    assert outputs(load_model("onnx", str(tmp_path), 1), ["GRÜSSE aus Köln", "ПРИВЕТ"]) == ["grüsse aus köln", "привет"]
+    assert answers(load_model("onnx", str(tmp_path), 1), ["GRÜSSE aus Köln", "ПРИВЕТ"]) == ["grüsse aus köln", "привет"]
 
 
 def test_the_best_labels_are_named_for_a_row_and_for_each_token(tmp_path: Path) -> None:
@@ -302,4 +300,4 @@ def test_the_best_labels_are_named_for_a_row_and_for_each_token(tmp_path: Path) 
     (tmp_path / "model.toml").write_text('labels = ["no", "yes"]\ntop_k = 1\n')
     no, yes = {"label": "no", "score": 2.0}, {"label": "yes", "score": 3.0}
     model = load_model("onnx", str(tmp_path), 1)
-    assert outputs(model, [[[2, 1], [0, 3], [2, 0]], [[0, 3]]]) == [[[no], [yes], [no]], [[yes]]]
+    assert answers(model, [[[2, 1], [0, 3], [2, 0]], [[0, 3]]]) == [[[no], [yes], [no]], [[yes]]]

@@ -11,19 +11,18 @@ from onnx import TensorProto, helper
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.serving.signatures import deploy_notices
-from idunno.inputs.common.rows import Budget, Chunk, Table
+from idunno.inputs.common.rows import Bad, Budget, Chunk, Table
 from idunno.inputs.formats import open_source
-from idunno.runner.interface.model import Model, RowOutput
-from idunno.runner.predictor.model import load_model
+from idunno.runner.interface.model import Model
+from idunno.runner.load import load_model
 from idunno.runtimes.onnx.categories import categories_known
-from tests.support.samples.onnx_graphs import encoder
+from tests.support.samples.onnx_graphs import answers, encoder
 
 RULES = "2:"
 
 
 def codes(model: Model, chunk: Chunk) -> list[Any]:
-    answers = model.predict(chunk, RULES)
-    return [np.ravel(one.output).tolist() if isinstance(one, RowOutput) else one for one in answers]
+    return [Bad(one) if isinstance(one, str) else np.ravel(one).tolist() for one in answers(model, chunk)]
 
 
 def test_a_missing_value_in_a_text_table_is_the_category_that_the_encoder_has_for_it(tmp_path: Path) -> None:
@@ -31,7 +30,7 @@ def test_a_missing_value_in_a_text_table_is_the_category_that_the_encoder_has_fo
     assert [port.missing for port in model.signature.inputs] == ["nan", "", None, "missing", None]
     (tmp_path / "t.csv").write_text("port,deck,sex,state,land\nS,A,f,,\n,,m,,\nNA,NA,m,,\n")
     source = open_source(str(tmp_path / "t.csv"), "csv", rules=RULES, signature=model.signature)
-    outputs = [one.output for one in model.predict(source.read(0, 3, Budget()), RULES) if isinstance(one, RowOutput)]
+    outputs = answers(model, source.read(0, 3, Budget()))
     found = [[np.ravel(row[name]).tolist() for name in ("port_code", "deck_code")] for row in outputs]
     assert found == [[[1, 0], [1]], [[0, 1], [0]], [[0, 1], [0]]]
 

@@ -11,10 +11,9 @@ import pytest
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.client.serving.signatures import deploy_notices
-from idunno.inputs.common.rows import Chunk, EncodedImage
+from idunno.inputs.common.rows import EncodedImage
 from idunno.models import model_toml
 from idunno.models.signature import ImagePreprocessing, Signature
-from idunno.runner.interface.model import RowOutput
 from tests.support.samples.onnx_graphs import answers, made
 from tests.support.worker import png
 
@@ -120,9 +119,8 @@ def test_images_are_prepared_as_the_files_say(tmp_path: Path) -> None:
     )
     found = signature(tmp_path, IMAGES, {"preprocessor_config.json": json.dumps(CONFIG)})
     assert found.sources["picture"] == "preprocessor_config.json"
-    (answer,) = made(tmp_path, IMAGES).predict(Chunk([0], [EncodedImage(png(value=255))]), "2:")
-    assert isinstance(answer, RowOutput)
-    assert answer.output == [[[2.0, 2.0], [2.0, 2.0]]] * 3  # (1 - 0.5) / 0.25
+    (answer,) = answers(made(tmp_path, IMAGES), [EncodedImage(png(value=255))])
+    assert answer == [[[2.0, 2.0], [2.0, 2.0]]] * 3  # (1 - 0.5) / 0.25
     said = signature(tmp_path, IMAGES, {"model.toml": "[picture]\ndeviation = 0.5\ncrop = 8"})
     assert said.image is not None
     assert (said.image.mean, said.image.deviation) == ((0.5,) * 3, (0.5,))

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
-from idunno.runner.predictor.model import load_model
+from idunno.runner.load import load_model
 from idunno.runtimes.sklearn.find import requirements
 from tests.support.python_models import Process, serve, write  # noqa: F401
 from tests.support.samples.fitted_models import files_of, records_of

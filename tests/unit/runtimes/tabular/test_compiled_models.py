@@ -13,8 +13,8 @@ from msgspec import structs
 
 from idunno.inputs.common.rows import Origin
 from idunno.inputs.tables.frames import Frame, values_of
-from idunno.runner.predictor.batches import batch_of
-from idunno.runner.predictor.model import load_model
+from idunno.runner.adapters.batches import batch_of
+from idunno.runner.load import load_model
 from idunno.runtimes.compiled.trees import Scorer
 from tests.support.python_models import serve, write  # noqa: F401
 
@@ -129,7 +129,7 @@ def hold(served, library, *tables, accepted=1):
     """The fast path equals the library on each table, or declines one that the library rejects.
     It takes at least the first `accepted` tables."""
     assert served.signature.execution.startswith("compiled"), served.signature.execution
-    predictor = served.child.model()._predictor
+    predictor = served.child.model().inner.predictor
     for number, table in enumerate(tables):
         arrays = arrays_of(predictor, served.signature, table)
         ours = predictor.fast(arrays)
@@ -427,9 +427,9 @@ def test_nothing_is_compiled_after_a_crash_or_against_the_stored_signature(deplo
     folder = str(deploy(make("LogisticRegression").fit(table[NUMBERS], values)).work / "model")
     after_crash = load_model("sklearn", folder, 1, prove=False)
     assert after_crash.signature.execution.startswith("by its library: its process died")
-    assert load_model("sklearn", folder, 1, after_crash.signature)._predictor.fast is None
+    assert load_model("sklearn", folder, 1, after_crash.signature).inner.predictor.fast is None
     of_a_release = structs.replace(after_crash.signature, execution="")
-    assert load_model("sklearn", folder, 1, of_a_release)._predictor.fast is not None
+    assert load_model("sklearn", folder, 1, of_a_release).inner.predictor.fast is not None
 
 
 def test_a_wrong_compiler_fails_the_check(deploy, monkeypatch):

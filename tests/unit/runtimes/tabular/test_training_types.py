@@ -88,7 +88,7 @@ def test_a_typed_input_keeps_its_float_type(deploy, scaler, toml):
 def test_both_float_types_are_compiled(deploy):
     narrow, target = tenths()
     served = deploy(scaled_trees("StandardScaler", narrow, target))
-    fast = served.child.model()._predictor.fast
+    fast = served.child.model().inner.predictor.fast
     assert all(fast({"input": narrow.to_numpy(kind)}) is not None for kind in ("float32", "float64"))
 
 

@@ -1,6 +1,7 @@
 # The rows of the online requests that a process got in one message.
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from itertools import accumulate, pairwise
 from typing import Final
@@ -8,6 +9,8 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import IdunnoError
+from idunno.base.text import one_line
+from idunno.ipc.inference import BatchResponse, Output, Refusal
 from idunno.runner.batching.merging import Groups
 
 SIZE_HINT: Final = "send fewer rows, or run a batch job with `idunno infer`"
@@ -33,6 +36,24 @@ class Batch(msgspec.Struct, frozen=True):
         request = self.request_of(index)
         row = index - sum(self.rows[:request])
         self.errors.setdefault(request, cls(row_error(error, row, self.rows[request])))
+
+    def fail_all(self, error: IdunnoError) -> None:
+        """Fail the requests that have no error yet."""
+        for request in range(len(self.rows)):
+            self.errors.setdefault(request, error)
+
+    def response(
+        self, number: int, began_s: float, outputs: list[Output] | None = None, *, apart: bool = False
+    ) -> BatchResponse:
+        rows, refusals = self.rows, []
+        if self.errors:
+            refusals = [Refusal(i, one.code, one_line(str(one), characters_max=1000)) for i, one in self.errors.items()]
+            rows = [0 if i in self.errors else count for i, count in enumerate(rows)]
+        return BatchResponse(number, rows, time.monotonic() - began_s, refusals, outputs or [], self.notes, apart=apart)
+
+    def add_note(self, request: int, note: str) -> None:
+        if note and note not in self.notes.get(request, ""):
+            self.notes[request] = "; ".join(filter(None, (self.notes.get(request), note)))
 
     def spans(self) -> Iterator[tuple[int, int]]:
         """Where each request without an error begins and ends among `good_rows`."""

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
+from idunno.models.batching import Mode, Reason
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import IMAGE_FORMS, Predictor
 from idunno.models.parts import Parts, TensorSpecParts
@@ -29,9 +30,9 @@ from idunno.models.signature import (
     TensorSpec,
     takes_frame,
 )
+from idunno.runner.adapters.restoring import RestoringPredictor
 from idunno.runner.interface.axes import Length
 from idunno.runner.interface.signature import MODEL, TYPES, signature_of
-from idunno.runner.predictor.restoring import RestoringPredictor
 
 ANY_OUTPUT: Final = TensorSpec("output", JSON, (None,), 0)
 DEFAULT_INPUTS: Final = {
@@ -83,19 +84,40 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
         raise InvalidArgument(f"{model_toml.NAME}: parameters names {listed(unknown)}, which the model does not take")
     if settings.categories and not isinstance(predictor, RestoringPredictor):
         raise InvalidArgument(f"{model_toml.NAME}: categories is only for a LightGBM model")
-    made = replace(with_reading(made, predictor), categories=settings.categories)
+    made = with_declared(replace(made, categories=settings.categories), predictor)
     if predictor.one_at_a_time:
-        return replace(made, batched=False, why=predictor.one_at_a_time)
-    return made
+        made = made.with_batching(made.batching.decide(Mode.ALONE, Reason.OTHER, predictor.one_at_a_time))
+    return _with_merging(made, predictor)
 
 
-def with_reading(signature: Signature, predictor: Predictor) -> Signature:
-    """With what the input readers must preserve for this predictor. That is no part of `inputs`, so
-    versions that an earlier release deployed get it too, and its nodes still share their jobs."""
+def _with_merging(signature: Signature, predictor: Predictor) -> Signature:
+    policy = signature.batching
+    if not policy.is_decided and predictor.independent:
+        policy = policy.decide(Mode.TOGETHER, Reason.OTHER, predictor.independent)
+    if policy.mode is Mode.ALONE:
+        return signature.with_batching(replace(policy, merged=False))
+    merged = bool(predictor.independent) or predictor.is_graph or policy.is_specified
+    return signature.with_batching(replace(policy, merged=merged, whole=not merged and predictor.form == "frame"))
+
+
+def with_declared(signature: Signature, predictor: Predictor) -> Signature:
+    """With the predictor's parameters, and what the input readers must preserve for it. None of
+    that is part of `inputs`, so versions that an earlier release stored get it too, and its nodes
+    still share their jobs."""
+    if signature.batching.merged is None:
+        signature = _with_merging(signature, predictor)
     training = predictor.restore.training if isinstance(predictor, RestoringPredictor) else None
     if training is not None and takes_frame(signature) and not (signature.schema or predictor.mlflow_version):
         signature = replace(signature, schema=tuple(predictor.schema))
-    return replace(signature, nulls=predictor.form == "frame", training=training)
+    return replace(
+        signature,
+        nulls=predictor.form == "frame",
+        training=training,
+        stated_version=predictor.stated_version,
+        mlflow_version=predictor.mlflow_version,
+        parameters=tuple(predictor.parameters),
+        has_all_parameters=True,
+    )
 
 
 def _schema(predictor: Predictor, signature: Signature, settings: Parts) -> tuple[Column, ...]:

@@ -1,26 +1,26 @@
 # Runs the rows of a stepwise model, each of which may take hours: a recording to transcribe, or a
 # prompt to answer.
 #
-# Rule 1: the rows of a request, or of a job's chunk, are one call (interface/calls.py). Between its
+# Rule 1: the rows of a request, or of a job's chunk, are one call (calls.py). Between its
 #         steps the process serves other requests, and the rows can be cancelled.
 # Rule 2: a row that the model refuses is invalid, and no failure of the model. A model that is
 #         unavailable fails a job's task, which is tried again.
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable, Generator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import replace
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.base.text import one_line
 from idunno.inputs.common.rows import Bad
-from idunno.models.kinds.interface import Predictor
-from idunno.models.openai import WAIT, ApiError, Call, Handler, Reply, Steps, Wait, status_of
+from idunno.inputs.tensors.feeds import Group
+from idunno.models.openai import PREDICT, STREAM, WAIT, ApiError, Call, Reply, Steps, Wait, status_of
 from idunno.models.signature import Signature
 from idunno.runner.interface.calls import Calls
-from idunno.runner.interface.model import Rejected, RowOutput
+from idunno.runner.interface.model import CallContext, Model, Rejected, Results
 
 UNAVAILABLE: Final = (429, 502, 503, 504)
 ROUNDS: Final = 8
@@ -33,18 +33,16 @@ def task_rows(signature: Signature) -> int:
     return ROUNDS * signature.concurrency if signature.concurrency > 1 else int(signature.stepwise)
 
 
-@dataclass(frozen=True, slots=True)
 class Rows:
-    """With their caller's parameters."""
+    """The rows of these groups, one after another."""
 
-    predictor: Predictor
-    rows: Sequence[Any]
-    params: Mapping[str, Any]
+    def __init__(self, model: Model, groups: Iterable[Group], context: CallContext) -> None:
+        self._model, self._context = model, context
+        self.rows = [group.slice(row, row + 1) for group in groups for row in range(group.count)]
 
     def stream(self, call: Call) -> Steps:
         """The chunks of the only row."""
-        handler: Any = self.predictor.stream
-        return self._begin(handler, 0, call)
+        return self._begin(STREAM, 0, call)
 
     def replies(
         self, call: Call, fail: Callable[[int, IdunnoError], None]
@@ -52,11 +50,11 @@ class Rows:
         """By row. `fail` gets the other rows, and may raise to end all."""
         waiting, running, replies = iter(range(len(self.rows))), dict[int, Steps](), dict[int, Reply]()
         # A job has more rows ready, because its steps wait for live requests.
-        most = self.predictor.concurrency * (1 if call.is_live else 2)
+        most = self._context.signature.concurrency * (1 if call.is_live else 2)
         try:
             while True:
                 for row in islice(waiting, most - len(running)):
-                    running[row] = self._begin(self.predictor.predict, row, call)
+                    running[row] = self._begin(PREDICT, row, call)
                 if not running:
                     return replies
                 stepped, waits = list(running.items()), 0
@@ -74,20 +72,20 @@ class Rows:
             for steps in running.values():
                 steps.close()
 
-    def run(self, between: Callable[[], None]) -> list[RowOutput | Bad]:
+    def run(self, between: Callable[[], None]) -> Results:
         """As part of a job. `between` is called between the steps, and raises to end the rows.
         Raises ModelFailed."""
-        calls, results = Calls(), dict[int, RowOutput | Bad]()
+        calls, errors, outputs = Calls(), dict[int, Bad](), list[object]()
 
         def fail(row: int, error: IdunnoError) -> None:
             text, status = one_line(str(error)), status_of(error)
             if status in UNAVAILABLE:
                 raise error
-            results[row] = Bad(text) if status < 500 else Rejected(text, text)
+            errors[row] = Bad(text) if status < 500 else Rejected(text, text)
 
         def handler(call: Call) -> Steps:
             replies = yield from self.replies(call, fail)
-            results.update({row: RowOutput(reply.body) for row, reply in replies.items()})
+            outputs.extend(replies[row].body for row in sorted(replies))
             return Reply()
 
         call = calls.open(0, handler, {}, is_live=False)
@@ -99,12 +97,11 @@ class Rows:
             calls.close(0)
         if call.ending.failure is not None:
             raise ModelFailed(call.ending.failure.message)
-        return [results[row] for row in range(len(self.rows))]
+        return Results({"": outputs}, errors)
 
-    def _begin(self, handler: Handler, row: int, call: Call) -> Steps:
-        item, body = self.rows[row], {name: value for name, value in self.params.items() if value is not None}
+    def _begin(self, endpoint: str, row: int, call: Call) -> Steps:
         try:
-            return (yield from handler(replace(call, body=body, file=item if type(item) is bytes else b"", row=item)))
+            return (yield from self._model.open(replace(call, endpoint=endpoint, row=self.rows[row]), self._context))
         except IdunnoError:
             raise
         except Exception as error:  # an engine's error must fail only this row

@@ -1,4 +1,5 @@
-# Encodes the results of a task, as JSON Lines or as columns (models/results.py).
+"""Encodes the results of a task, as JSON Lines or as columns (models/results.py)."""
+
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
@@ -14,6 +15,7 @@ from idunno.models import results
 from idunno.models.block_joiner import BlockJoiner
 from idunno.models.results import Block, OutputColumn
 from idunno.models.signature import JSON
+from idunno.runner.encoders.json import ENCODE_ERRORS
 from idunno.runner.interface.model import Results
 from idunno.runner.interface.outputs import Column, json_rows, to_json
 
@@ -21,7 +23,7 @@ LINES_AT_ONCE: Final = 1024
 """Each output is briefly a Python value. More of them overflow the CPU cache."""
 
 
-class Encoder:
+class BlockEncoder:
     """For the chunks of one task, in order. Its methods yield the bytes to store."""
 
     def __init__(self, *, columnar: bool) -> None:
@@ -54,7 +56,7 @@ class Encoder:
 def _model_errors() -> Iterator[None]:
     try:
         yield
-    except (TypeError, ValueError, UnicodeEncodeError, RecursionError) as error:
+    except ENCODE_ERRORS as error:
         raise ModelFailed(f"an output cannot be written as JSON: {error}") from error
 
 

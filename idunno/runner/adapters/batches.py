@@ -21,8 +21,8 @@ from idunno.inputs.tables.frames import Frame
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import Form
 from idunno.models.signature import JSON, TEXT, TensorSpec
+from idunno.runner.adapters.builtin_values import as_builtin
 from idunno.runner.interface.outputs import Column, Columns
-from idunno.runner.predictor.builtin_values import as_builtin
 
 CHUNK_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of a stream's chunk as JSON. The process keeps each open stream's last chunk."""
@@ -222,25 +222,3 @@ def _json_value(value: Any) -> Any:
         return msgspec.to_builtins(value.isoformat() if hasattr(value, "isoformat") else value)
     except TypeError:
         raise UnencodableOutput(f"a value of type {cls.__name__}") from None
-
-
-def as_tensor(column: Column) -> Column:
-    """The column as one array, if it has numbers of one shape."""
-    if isinstance(column, np.ndarray) or isinstance(column[0], str | dict):
-        return column
-    try:
-        # As objects first: numpy would convert numbers beside a string to strings.
-        cells = np.asarray(column, object).reshape(-1)
-        numbers = all(isinstance(cell, int | float | np.number | np.bool_) for cell in cells)
-        array = np.asarray(column) if numbers else cells
-    except (ValueError, OverflowError):  # parts of different shapes
-        return column
-    return array if array.dtype.kind in "biuf" else column
-
-
-def spec_of(name: str, column: Column, *, fixed: bool) -> TensorSpec:
-    """The spec of such an output. `fixed`: inputs have a fixed shape, so outputs may too."""
-    tensor = as_tensor(column)
-    if isinstance(tensor, np.ndarray):
-        return TensorSpec(name, tensor.dtype.name, (None, *(n if fixed else None for n in tensor.shape[1:])), 0)
-    return TensorSpec(name, TEXT if all(isinstance(one, str) for one in column) else JSON, (None,), 0)

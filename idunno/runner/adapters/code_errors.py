@@ -1,5 +1,5 @@
-# Distinguishes a bug in a model's code from its rejection of a synthetic row. A version with a bug
-# must not replace one that serves, and a good model must not be refused.
+# Explains an exception in a model's code, and tells a bug from the rejection of a synthetic row. A
+# version with a bug must not replace one that serves, and a good model must not be refused.
 #
 # Rule 1: an exception counts as a bug only if no input could have caused it.
 # Rule 2: the example in model.toml is a real input. Any failure on it counts as a bug.
@@ -16,23 +16,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-import msgspec
-from msgspec.structs import replace
+from idunno.models.kinds.requirements import excluded_by_python
+from idunno.models.signature import TEXT, Signature, row_size, takes_raw
+from idunno.runner.adapters.batches import InvalidOutput, MissingOutput
+from idunno.sandbox.child.confine import hint_for
 
-from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.inputs.common.detection import kind_of_name
-from idunno.inputs.common.rows import Bad, Budget
-from idunno.inputs.formats import open_source
-from idunno.models import model_toml
-from idunno.models.signature import TEXT, UNTRIED, Signature, row_size, rules_of, takes_raw
-from idunno.runner.interface.model import Model
-from idunno.runner.predictor.batches import MissingOutput
-
-EXAMPLE_ROWS: Final = 16
-"""How many rows of an example are tried."""
-EXAMPLE_BYTES_SHOWN: Final = 16 * 1024
-"""Each node keeps each signature."""
-JSON_BYTES_READ: Final = 1024 * 1024
+HINTS: Final[dict[type, str]] = {
+    ModuleNotFoundError: "name its package in requirements.txt in the model's folder, and deploy the folder",
+    FileNotFoundError: "a model sees only its own files; put it into the model's folder, and deploy the folder",
+}
+_NATIVE_DETAILS: Final = re.compile(r"^\[\d\d:\d\d:\d\d\] \S+:\d+: |\nStack trace:\n.*", re.DOTALL)
+"""XGBoost's time and C++ locations. With them, each attempt would fail in other words."""
 SANDBOX_HINT: Final = "the sandbox lets a model write only below TMPDIR, and gives it no network and no processes"
 AUDIO_PROGRAMS: Final = ("ffmpeg", "ffprobe", "avconv", "sox")
 CAUSES_MAX: Final = 16
@@ -42,9 +36,26 @@ _SHAPE_ERRORS: Final = re.compile(
     r"mismatch in its core dimension|not aligned|could not be broadcast|cannot be multiplied|is expecting \d+ features"
 )
 """The messages of numpy, PyTorch and scikit-learn for weights of the wrong shape."""
-_TWO_RECORDS: Final = re.compile(rb'(?:(?:[^"\n]++|"[^"]*+")++\n){1,2}')
 _PARSED_TYPES: Final = (dict, list, str, bytes, int, float)
 """The types that code may get when it parses a row."""
+
+
+def reason(error: BaseException, folder: Path) -> str:
+    """An exception in a model's code, as a message for its deployer."""
+    if isinstance(error, MemoryError):
+        return "out of memory"
+    if isinstance(error, InvalidOutput):
+        return str(error)
+    message = _NATIVE_DETAILS.sub("", str(error))
+    text = f"{type(error).__name__}: {message}".removesuffix(": ").replace(f"{folder}/", "")
+    frames = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
+    locations = [f" ({path.relative_to(folder)} line {line})" for path, line in frames if path.is_relative_to(folder)]
+    excluded = excluded_by_python(folder) if isinstance(error, ModuleNotFoundError) else ""
+    usual = sandbox_hint(error) if is_sandbox_refusal(error) else HINTS.get(type(error))
+    hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or usual, hint_for(error)])]
+    if ".dt accessor" in text:
+        hints.append('CSV and JSON have no dates: name such columns in model.toml, as in dates = ["signup"]')
+    return f"{text}{locations[-1] if locations else ''}{''.join(f': {hint}' for hint in hints)}"
 
 
 def is_bug(error: BaseException, signature: Signature) -> bool:
@@ -132,47 +143,3 @@ def _spy_batch(accesses: list[None]) -> object:
         __getattribute__ = __bool__ = __len__ = __iter__ = __getitem__ = __eq__ = __hash__ = __repr__ = _open
 
     return Sealed()
-
-
-def example_of(folder: Path) -> Path | None:
-    name = model_toml.of_folder(folder).example
-    return folder / name if name else None
-
-
-def try_example(model: Model, example: Path) -> None:
-    """Raises ModelFailed unless the model succeeds on the first rows of this file."""
-    signature, rules = model.signature, rules_of(model.signature)
-    try:
-        source = open_source(str(example), kind_of_name(example.name) or "", rules=rules, signature=signature)
-        try:
-            count = min(source.count(), EXAMPLE_ROWS, model.rows_max)
-            results = model.predict(source.read(0, count, Budget()), rules) if count else [Bad("it has no rows")]
-        finally:
-            source.close()
-    except (InvalidArgument, ModelFailed) as error:
-        results = [Bad(str(error))]
-    if signature.why.startswith(UNTRIED):  # the deployer needs no warning
-        signature = replace(signature, why="it rejects synthetic rows, but succeeded on its example")
-    model.signature = replace(signature, example=_start_of(example))  # tasks decide whether rows are batched
-    if failed := next((result for result in results if isinstance(result, Bad)), None):
-        raise ModelFailed(f"it fails its example {example.name}: {failed.error}")
-
-
-def _start_of(example: Path) -> str:
-    """The first row as a request; "" if the file is not JSON or CSV, or the row is long."""
-    kind = kind_of_name(example.name)
-    with example.open("rb") as file:
-        head = file.read(JSON_BYTES_READ)
-    try:
-        if kind == "json":
-            rows = msgspec.json.decode(head)
-            has_rows = isinstance(rows, list) and all(isinstance(row, list | dict | str) for row in rows)
-            start = msgspec.json.encode(rows[:1] if has_rows else rows)
-        elif kind == "jsonl":
-            start = b"[%b]" % head.lstrip().partition(b"\n")[0]
-        else:  # a header and a row, whose quoted cells may have newlines
-            found = _TWO_RECORDS.match(head[: EXAMPLE_BYTES_SHOWN + 1] + b"\n")
-            start = found[0] if found and kind == "csv" else b""
-        return start.decode("utf-8-sig") if len(start) <= EXAMPLE_BYTES_SHOWN else ""
-    except (msgspec.DecodeError, UnicodeDecodeError):  # it is compressed, cut off, or in another charset
-        return ""

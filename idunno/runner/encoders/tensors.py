@@ -1,0 +1,104 @@
+"""Encodes the results of a batch of requests as bytes, for clients that want tensors."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import cache
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+from idunno.ipc.inference import Output
+from idunno.models.signature import TensorSpec
+from idunno.runner.batching.one_call import in_signature_order
+from idunno.runner.batching.request_batch import Batch
+from idunno.runner.interface.outputs import Column, Columns, as_tensor, json_rows, to_json
+
+_encode_lines = msgspec.json.Encoder().encode_lines
+
+
+class TensorEncoder:
+    """`may_split`: the gateway can read separate outputs for each request."""
+
+    def __init__(self, batch: Batch, specs: Sequence[TensorSpec], *, may_split: bool) -> None:
+        self._batch, self._specs, self._may_split = batch, specs, may_split
+        self._chunks: list[tuple[Sequence[int], Columns]] = []
+
+    def add(self, positions: Sequence[int], columns: Columns) -> None:
+        self._chunks.append((positions, columns))
+
+    def finish(self) -> tuple[list[Output], list[bytes]]:
+        """The outputs of the requests without an error. Raises ModelFailed."""
+        batch, names = self._batch, [spec.name for spec in self._specs]
+        if len(batch.errors) == len(batch.rows):
+            return [], []
+        columns = self._joined()
+        if self._may_split and len(batch.rows) > 1 and any(map(_depends_on_all_rows, columns)):
+            pairs = list(zip(names, columns, strict=True))
+            return _encode((name, column[first:last]) for first, last in batch.spans() for name, column in pairs)
+        return _encode(zip(names, columns, strict=True))
+
+    def of_columns(self, columns: Columns) -> tuple[list[Output], list[bytes]]:
+        """Instead of `add` and `finish`, for outputs that belong to no row."""
+        names = [spec.name for spec in self._specs]
+        if set(names) != set(columns):
+            columns = dict.fromkeys(names, columns.get("", json_rows(columns)))
+        return _encode((name, columns[name]) for name in names)
+
+    def _joined(self) -> list[Column]:
+        if len(self._chunks) == 1 and not self._batch.errors and isinstance(self._chunks[0][0], range):  # as usual
+            return in_signature_order(self._chunks[0][1], self._specs, len(self._chunks[0][0]))
+        good = self._batch.good_rows()
+        wanted, by_row = set(good), dict[int, tuple[Any, ...]]()
+        for positions, columns in self._chunks:
+            if not wanted.isdisjoint(positions):
+                outputs = in_signature_order(columns, self._specs, len(positions))
+                by_row.update(zip(positions, zip(*outputs, strict=True), strict=True))
+        return [[by_row[row][i] for row in good] for i in range(len(self._specs))]
+
+
+def _encode(columns: Iterable[tuple[str, Column]]) -> tuple[list[Output], list[bytes]]:
+    encoded = [encode_output(name, column) for name, column in columns]
+    return [output for output, _ in encoded], [content for _, content in encoded]
+
+
+def _kind(part: Any) -> object:
+    """Parts of one kind form an array. None: this part fits in no array."""
+    if isinstance(part, str):
+        return str
+    return (part.shape, part.dtype) if isinstance(part, np.ndarray | np.generic) else None
+
+
+@cache
+def _wire_type(kind: np.dtype[Any]) -> tuple[str, np.dtype[Any]]:
+    """The name and the little-endian form of a type. numpy takes microseconds for each."""
+    return kind.name, kind.newbyteorder("<")
+
+
+def _is_uniform(parts: list[Any]) -> bool:
+    kinds = set(map(_kind, parts))
+    return len(kinds) == 1 and None not in kinds
+
+
+def _depends_on_all_rows(column: Array | list[Any]) -> bool:
+    """Whether some of the rows alone might be encoded with another type or shape."""
+    return not (isinstance(column, np.ndarray) or _is_uniform(column) or all(isinstance(one, dict) for one in column))
+
+
+def encode_output(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:
+    """Encode an output from its rows. Without a uniform shape and type it becomes JSON."""
+    if not isinstance(column, np.ndarray) and _is_uniform(column):
+        column = np.array(list(map(str, column)), object) if isinstance(column[0], str) else np.stack(column)
+    column = as_tensor(column) if len(column) else column
+    if not isinstance(column, np.ndarray):
+        content = _encode_lines([[to_json(part)] for part in column])
+        return Output(name, "json", [], len(content)), content
+    shape = list(column.shape[1:])
+    if column.dtype.kind in "biuf":
+        kind, little = _wire_type(column.dtype)
+        content = column.astype(little, copy=False).tobytes()
+        return Output(name, kind, shape, len(content)), content
+    content = _encode_lines([np.asarray(part, object).reshape(-1).tolist() for part in column])
+    return Output(name, "text", shape, len(content)), content

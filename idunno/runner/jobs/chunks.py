@@ -1,0 +1,30 @@
+"""Runs a chunk of an input, as a reader gives it."""
+
+from __future__ import annotations
+
+from idunno.base.text import one_line
+from idunno.inputs.common.rows import Bad, Chunk
+from idunno.models.batching import Mode
+from idunno.runner.batching.joining import Part, join
+from idunno.runner.interface.model import CallContext, Model, Results
+from idunno.runner.jobs import compat
+
+
+def run_chunk(model: Model, chunk: Chunk, rules: str, context: CallContext) -> Results:
+    """`rules`: the job's parsing rules. Raises what `Model.run` does."""
+    groups, bad = compat.groups_of(chunk, context.signature, rules)
+    if not groups and (earlier := compat.as_fixed_batch(context, len(bad))) is not None:
+        results = run_chunk(model, chunk, rules, earlier)
+        return Results(results.columns, results.errors, context.policy)
+    errors = {position: Bad(one_line(error.error)) for position, error in bad.items()}
+    # Arrays keep their type in a saved table. So they stay arrays only if a chunk of any size is
+    # one call.
+    is_one_call = context.policy.mode is Mode.TOGETHER and not context.policy.size and len(groups) == 1
+    parts: list[Part] = []
+    for rows in groups:
+        results = model.run(rows, context)
+        if is_one_call and not results.errors:
+            return Results(results.columns, errors, context.policy)
+        parts.append((rows.indices, results))
+        context = context.with_policy(results.policy)
+    return join(parts, context.policy, errors)

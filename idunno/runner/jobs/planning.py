@@ -1,0 +1,92 @@
+"""Plans a job in the model's process: counts its rows, and decides how they are batched."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
+from idunno.inputs.common.rows import HEAD_ROWS, Budget, Chunk, Planned
+from idunno.inputs.tensors.feeds import Group, feeds
+from idunno.ipc.control import Count, Counted
+from idunno.models import options, parameters, plans
+from idunno.models.batching import Mode, Reason
+from idunno.models.kinds.interface import Truncation
+from idunno.models.openai import GENERATING
+from idunno.models.plans import Plan
+from idunno.models.signature import rules_of
+from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.interface import stepwise
+from idunno.runner.interface.model import CallContext, handler_of
+from idunno.runner.jobs import api_lines, verdicts
+from idunno.runner.jobs.sources import InThread, Sources, read_chunks, row_width
+
+COUNT_S: Final = 3.0
+"""How long the start of a job may wait for its truncated rows to be counted."""
+COUNT_ROWS: Final = 128
+"""Requests are served after this many. Very long ones take a second."""
+
+
+def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: InThread) -> Counted:
+    """The result has a signature if the job's rows have decided how the version is batched."""
+    signature, stored, chosen = model.signature, model.policy, options.decode(request.options)
+    if chosen.api:
+        handler_of(model, chosen.api, model.context())
+        size = stepwise.task_rows(signature) if chosen.api in GENERATING else 0
+        counted: Counted = in_thread(lambda: api_lines.plan(request.path, request.rules, size))
+        return counted
+    context = model.context(params=parameters.bind(signature.parameters, chosen.params))
+    rules = rules_of(signature) if request.rules else ""
+    source = sources.open(request, signature, rules, Plan())
+    count: int = in_thread(source.count)
+    if not rules or not count:  # the first release's readers give other rows
+        return Counted(count, rules)
+    plan: Plan = in_thread(source.plan) if isinstance(source, Planned) else Plan()
+
+    def read(spans: Sequence[range]) -> list[Chunk]:
+        chunks: list[Chunk] = in_thread(lambda: [one for rows in spans for one in read_chunks(source, rows, Budget())])
+        return chunks
+
+    def head() -> Iterator[Group]:
+        rows = min(count, HEAD_ROWS, model.chunk_rows(stored))
+        yield from feeds(in_thread(lambda: source.read(0, rows, Budget())), signature)[0]
+
+    truncation = model.truncation
+    warning = model.note(head(), context) if truncation is None else _truncation_note(truncation, context, count, read)
+    found = verdicts.check_job(model, context, count, read)
+    # Without a plan, the tasks have only the version's policy.
+    is_shared = found.is_decided and (
+        verdicts.applies_to_version(stored, found) or not (request.may_plan or stored.is_decided)
+    )
+    plan = replace(verdicts.with_verdict(plan, found), task_rows=stepwise.task_rows(signature))
+    if not request.may_plan:
+        plan = Plan()
+    apart = found.note if count > 1 and not plan.one_call else ""
+    if stored.is_batched and found.mode is Mode.ALONE and not request.may_plan:
+        apart = "the model's rows affect each other, but are split: `idunno upgrade` allows one call for a job"
+    if plan.one_call and found.reason is Reason.SORTS:
+        apart = "the model seems to sort its rows and reset their index, so outputs are not in the input's order"
+        if chosen.keeps_columns:
+            raise InvalidArgument(f"{apart}: keep the index in its code, or keep no columns")
+    note = one_line("; ".join(filter(None, (source.note, warning, apart))), characters_max=NOTE_CHARACTERS_MAX)
+    width = row_width(plan, signature)
+    whole_rows = verdicts.one_call_rows(count, width, os.path.getsize(request.path)) if plan.one_call else 0
+    return Counted(
+        count, rules, note, plans.encode(plan), whole_rows, signature.with_batching(found) if is_shared else None
+    )
+
+
+def _truncation_note(truncation: Truncation, context: CallContext, count: int, read: verdicts.Read) -> str:
+    """About as many rows as there is time for."""
+    truncated, seen, deadline_s = 0, 0, time.monotonic() + COUNT_S
+    while seen < count and (not seen or time.monotonic() < deadline_s):
+        rows = range(seen, min(count, seen + COUNT_ROWS))
+        groups = (group for chunk in read([rows]) for group in feeds(chunk, context.signature)[0])
+        truncated += sum(truncation.count(group, context) for group in groups)
+        seen = rows.stop
+    return truncation.note(truncated, seen, is_all=seen == count)

@@ -1,0 +1,151 @@
+"""The signature of a new version of code: what it declares, and what synthetic rows show.
+
+Synthetic rows can check batch invariance only for numeric and text inputs. Without an example, a
+model is refused if a bug in its code fails all of them (code_errors.py).
+"""
+
+from __future__ import annotations
+
+import io
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+
+from idunno.base.errors import ModelFailed
+from idunno.inputs.tables.frames import Frame
+from idunno.inputs.tensors.feeds import Group
+from idunno.models.batching import Reason
+from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.signature import IMAGE, JSON, Signature, takes_frame, takes_raw
+from idunno.runner.adapters import code_errors
+from idunno.runner.adapters.predictor import PredictorModel
+from idunno.runner.adapters.signature import ANY_OUTPUT, signature_for
+from idunno.runner.batching import synthetic
+from idunno.runner.batching.invariance import Check
+from idunno.runner.batching.one_call import call_raw
+from idunno.runner.interface.model import BatchRejected, CallContext, Model
+from idunno.runner.interface.outputs import Columns, as_one, spec_of
+from idunno.runner.interface.signature import metadata_files, validate_labels
+from idunno.runner.signatures.endpoints import with_endpoints
+from idunno.runner.signatures.example import example_of
+
+
+def infer_signature(kind: str, model: Model, setup: Setup) -> Signature:
+    """Raises ModelFailed, and InvalidArgument for an error in model.toml."""
+    if isinstance(model, PredictorModel):
+        predictor = model.predictor
+    else:
+        predictor = Predictor(
+            model.run, "arrays", model.inputs, independent=model.independent, parameters=model.parameters
+        )
+    signature = replace(
+        signature_for(kind, predictor, metadata_files(setup.folder)),
+        streams=predictor.stream is not None,
+        task=predictor.task,
+        stepwise=predictor.stepwise,
+        concurrency=predictor.concurrency,
+        source=predictor.source or setup.source,
+    )
+    signature = with_endpoints(signature, predictor.handlers, setup.watchdog)
+    trial = _Trial(model, predictor, setup)
+    may_try = setup.prove and not predictor.stream_only and not any(one.required for one in predictor.parameters)
+    if may_try and not (predictor.outputs and predictor.independent) and not takes_raw(signature):
+        signature = trial.check(signature)
+    elif not setup.prove and not signature.batching.is_decided:
+        signature = synthetic.after_crash(signature)
+    elif not signature.batching.is_decided:
+        signature = signature.with_batching(synthetic.without_check(signature))
+    if may_try and takes_raw(signature) and predictor.try_empty:
+        trial.try_empty_row(signature)
+    return validate_labels(signature)
+
+
+@dataclass(frozen=True, slots=True)
+class _Trial:
+    model: Model
+    predictor: Predictor
+    setup: Setup
+
+    def check(self, declared: Signature) -> Signature:
+        """With the verdict on synthetic rows, and the outputs that they have produced."""
+        seen: Columns = {}
+        failures: list[BatchRejected] = []
+
+        def run(rows: Group) -> list[Any]:
+            try:
+                columns = self._call(rows, declared)
+            except BatchRejected as error:
+                failures.append(error)
+                raise
+            seen.update(columns)
+            return [as_one(columns)]
+
+        undeclared = replace(declared, outputs=(ANY_OUTPUT,))
+        policy = synthetic.check_synthetic(undeclared, Check(undeclared.outputs, run, time.perf_counter))
+        if not seen:
+            self._refuse_bugs(failures, declared)
+        if policy.is_untried and any(spec.loose for spec in declared.inputs):
+            policy = replace(
+                policy, reason=Reason.OTHER, detail="synthetic rows need a shape, and model.toml specifies none"
+            )
+        fixed = all(None not in spec.row_shape for spec in declared.inputs)
+        specs = tuple(spec_of(name or declared.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
+        found = replace(declared, outputs=specs or declared.outputs)
+        return synthetic.with_verdict(found, replace(policy, axes=found.batching.axes))
+
+    def try_empty_row(self, signature: Signature) -> None:
+        """Look for bugs by passing an empty object, an empty file or a grey image."""
+        spec = signature.inputs[0]
+        failure = self._failure_with(
+            {} if spec.type == JSON else _grey_image() if spec.meaning == IMAGE else b"", signature
+        )
+        if failure is None:
+            return
+        # The fields of a row may become attributes, as in `itertuples`. Then a row with that field
+        # gets further.
+        field = failure.__cause__.name if spec.type == JSON and isinstance(failure.__cause__, AttributeError) else None
+        if field is None or str(self._failure_with({field: 0}, signature)) == str(failure):
+            self._refuse_bugs([failure], signature)
+
+    def _call(self, rows: Group, signature: Signature) -> Columns:
+        with self.setup.watchdog():
+            return call_raw(self.model, rows, CallContext(signature, signature.batching))
+
+    def _failure_with(self, row: object, signature: Signature) -> BatchRejected | None:
+        rows: Any = np.fromiter([row], object, 1)
+        if isinstance(row, dict) and takes_frame(signature):
+            rows = Frame({name: np.array([cell]) for name, cell in row.items()}, 1)
+        try:
+            self._call(Group([0], {signature.inputs[0].name: rows}, {}), signature)
+        except BatchRejected as error:
+            return error
+        return None
+
+    def _refuse_bugs(self, failures: Sequence[BatchRejected], signature: Signature) -> None:
+        """`failures`: the errors of all synthetic rows. Raises ModelFailed."""
+        causes, folder = [error.__cause__ for error in failures if error.__cause__ is not None], self.setup.folder
+        if not causes or example_of(folder) is not None:
+            return
+        if stopped := next(filter(code_errors.is_sandbox_refusal, causes), None):
+            raise ModelFailed(
+                f"the sandbox stops it: {code_errors.reason(stopped, folder)} (if real rows avoid that, name a file of "
+                "them as `example` in model.toml)"
+            ) from stopped
+        bug = next((cause for cause in causes if code_errors.is_bug(cause, signature)), None)
+        with self.setup.watchdog():
+            if bug is None and code_errors.ignores_input(causes[0], self.predictor.predict):
+                bug = causes[0]
+        if bug is not None:
+            raise ModelFailed(f"its code has a bug: {code_errors.reason(bug, folder)}") from bug
+
+
+def _grey_image() -> bytes:
+    from PIL import Image
+
+    file = io.BytesIO()
+    Image.new("RGB", (224, 224), "grey").save(file, "PNG")
+    return file.getvalue()

@@ -1,0 +1,53 @@
+# The batching policy, and its stored form.
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from idunno.models import batching
+from idunno.models.batching import BatchPolicy, Mode, Reason
+from idunno.models.plans import Verdict
+from idunno.models.signature import Signature, TensorSpec
+
+BARE = Signature("onnx", (), (TensorSpec("y", "float32", (None, None), 0),))
+STORED = {
+    "made-up queries cannot be run: the first process that loaded the model died": Reason.LOAD_CRASHED,
+    "made-up queries cannot be run: KeyError: '{x}'": Reason.UNTRIED,
+    "the check was inconclusive: all outputs so far are equal": Reason.INCONCLUSIVE,
+    "rows have the same outputs alone and together": Reason.PASSED,
+    "rows have the same outputs alone and together, apart from random fields": Reason.PASSED_WITH_RANDOM,
+    "the place of the output of a query changes with the other queries of a run": Reason.SORTS,
+    "the number of outputs of a query changes with the other queries of a run": Reason.INTERACT,
+    "its outputs are random, so they cannot be checked": Reason.ALL_RANDOM,
+    "the model fails on a batch of rows that it takes alone": Reason.FAILS_TOGETHER,
+    "model.toml specifies it": Reason.OTHER,
+    "": Reason.OTHER,
+}
+"""As released nodes write and match them."""
+
+
+@pytest.mark.parametrize(("why", "reason"), STORED.items())
+def test_a_released_sentence_has_its_reason_and_is_stored_unchanged(why, reason):
+    signature = Signature("onnx", (), (), batched=False, why=why)
+    assert signature.batching.reason is reason
+    assert signature.with_batching(signature.batching) == signature
+
+
+@given(st.text())
+def test_any_stored_sentence_is_kept(why):
+    assert batching.to_stored(BatchPolicy(*batching.from_stored(True, False, why))) == (True, False, why)
+
+
+@pytest.mark.parametrize("mode", Mode)
+def test_a_policy_survives_a_signature_and_a_plan(mode):
+    policy = BatchPolicy(mode, Reason.INTERACT, "y", merged=False, whole=True, size=4, axes=(1,))
+    assert BARE.with_batching(policy).batching == policy
+    other = BatchPolicy(merged=False, size=4, axes=(1,))
+    assert Verdict.of(policy).applied_to(other) == (policy if policy.is_decided else other)
+
+
+def test_rewording_a_reason_changes_only_what_users_read(monkeypatch):
+    policy = BatchPolicy(axes=(0,)).interacting("y")
+    stored = BARE.with_batching(policy)
+    monkeypatch.setitem(batching._SHOWN, Reason.INTERACT, "{} depends on its neighbours")
+    assert (policy.explanation, policy.rows_interact) == ("y depends on its neighbours", True)
+    assert BARE.with_batching(policy) == stored
