@@ -34,6 +34,7 @@ from idunno.runner.interface.model import CallContext, handler_of
 GATHER_S: Final = 0.05
 """How long a poll gathers the events of streams that have begun. Each response wakes the gateway
 and the client, and while they run, all threads of an engine wait for the one that they displace."""
+OPENING: Final = ("open", "try")
 
 Response: TypeAlias = tuple[BatchResponse, Sequence[Bytes]]
 _decode_opening: Final = msgspec.msgpack.Decoder(Opening).decode
@@ -63,7 +64,7 @@ class CallServer(Calls):
 
     def _serve(self, request: StreamRequest, data: memoryview, began_s: float) -> Response:
         """Raises IdunnoError."""
-        if request.step not in ("open", "try"):
+        if request.step not in OPENING:
             return self._poll(request, _decoded(decode_poll, data), began_s)
         model, chosen, notes = self._model(), options.decode(request.options), dict[int, str]()
         if chosen.api:
@@ -82,30 +83,35 @@ class CallServer(Calls):
             stream = Call({}, row=batch.groups[0][0], endpoint=STREAM)
             self.open(request.stream, lambda _: model.open(stream, context), {}, is_generator=True)
             notes = batch.notes
-        response, line = self._poll(request, Poll({request.stream: 0}), began_s, is_opening=True)
+        response, line = self._poll(request, Poll({request.stream: 0}), began_s)
         return msgspec.structs.replace(response, notes=notes), line
 
-    def _poll(self, request: StreamRequest, poll: Poll, began_s: float, *, is_opening: bool = False) -> Response:
+    def _poll(self, request: StreamRequest, poll: Poll, began_s: float) -> Response:
         for number in poll.cancelled:
             self.close(number)
-        progress, wanted = list[Progress](), dict[int, OpenCall]()
+        progress: list[Progress] = []
+        wanted: dict[int, OpenCall] = {}
+        chunks, has_turns = 0, bool(poll.paused)
         for number, arrived in poll.wanted.items():
             if (call := self._open.get(number)) is None:
                 progress.append(Progress(number, is_lost=True))
             elif arrived >= call.dropped:  # else the poll is late
                 del call.events[: arrived - call.dropped]
                 call.dropped, wanted[number] = arrived, call
-        if all(call.is_generator for call in wanted.values()) and not poll.paused:
-            load = CallLoad([], 0.0, 0.0, sum(map(self._pull, wanted.values())))
-        else:
-            load = self._share_slice(wanted.values(), 0.0 if is_opening else SLICE_S)
+                if call.is_generator:
+                    chunks += self._pull(call)
+                else:
+                    has_turns = True
+        load = self._share_slice(wanted.values(), request) if has_turns else CallLoad([], 0.0, 0.0, chunks)
         now_s = time.monotonic()
-        for number in self._open.keys() & {*wanted, *poll.paused}:
-            self._open[number].expires_s = now_s + request.keep_s
+        for number in poll.paused:
+            if number in self._open:
+                self._open[number].expires_s = now_s + request.keep_s
         for number, call in wanted.items():
+            call.expires_s = now_s + request.keep_s
             if call.events or call.ending is not None:
                 progress.append(Progress(number, call.events, call.ending))
-            if call.ending is not None and is_opening:  # else it stays until its end has arrived
+            if call.ending is not None and request.step in OPENING:  # else it stays until its end has arrived
                 self.close(number)
         return BatchResponse(request.id, [1], now_s - began_s, streamed=True, calls=load), [_encode(progress), b"\n"]
 
@@ -115,12 +121,12 @@ class CallServer(Calls):
             self._step(generator)
         return len(generator.events)
 
-    def _share_slice(self, calls: Collection[OpenCall], wait_s: float) -> CallLoad:
+    def _share_slice(self, calls: Collection[OpenCall], request: StreamRequest) -> CallLoad:
         began_s, cpu_s = time.monotonic(), time.process_time()
         quiet_s = began_s - self._opened_s  # requests come in bursts, and would wait behind this poll
         if calls and all(call.is_between_events for call in calls):
             time.sleep(min(GATHER_S, quiet_s))
-        self.advance(calls, min(wait_s, quiet_s))
+        self.advance(calls, 0.0 if request.step in OPENING else min(SLICE_S, quiet_s))
         busy_s = min(time.monotonic() - began_s, time.process_time() - cpu_s)  # waiting for a server is no load
         ended = [call.stepped_s - call.opened_s for call in calls if call.ending is not None]
         return CallLoad(ended, busy_s, busy_s * max(0, len(self) - 1))

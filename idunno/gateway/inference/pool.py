@@ -68,7 +68,7 @@ class ReplicaPool:
         processes |= {one.peer.node: one.processes - one.reported_stuck for one in self._replicas(self._owner.clock())}
         loads = {node: counts[node] / number for node, number in processes.items() if number > 0}
         node = min(loads, key=loads.__getitem__, default=None)
-        self._streams.append((node, first.parent))
+        self._streams.append((node, first.call.request))
         if node is not None:
             self.send_to(node, first, now)
         return node is not None

@@ -147,7 +147,8 @@ class Calls:
             step = next(call.steps)
             if step is not WAIT:
                 call.woken_s = 0.0
-                call.events += () if step is None else [msgspec.Raw(_encode(step))]
+                if step is not None:
+                    call.events.append(step if type(step) is msgspec.Raw else msgspec.Raw(_encode(step)))
         except StopIteration as stop:
             call.ending = _ending(stop.value)
         except IdunnoError as error:

@@ -119,7 +119,7 @@ class SimChannel:
         poll = Poll({request.stream: 0}) if (is_opening := request.step in ("open", "try")) else decode_poll(data)
         if is_opening:
             self._streams.open(request.stream, lambda call: self._generate(data), {}, is_generator=True)
-        response, (line, _) = self._streams._poll(request, poll, 0.0, is_opening=is_opening)
+        response, (line, _) = self._streams._poll(request, poll, 0.0)
         for number in poll.wanted.keys() & self._streams._open.keys():  # by the world's clock
             self._streams._open[number].expires_s = self.last_request_s + request.keep_s
         return msgspec.structs.replace(response, took_s=took_s), [bytes(line)]

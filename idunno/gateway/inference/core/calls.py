@@ -42,6 +42,8 @@ PAUSE_S: Final = 60.0
 """How long a client may leave no room for the next event."""
 GRACE_S: Final = 1.0
 """After a step's deadline, the dispatcher has this long to report what the step waited for."""
+SWEEP_S: Final = 0.5
+"""How late a timeout may be noticed. A timer for each step would slow a generator down."""
 MISMATCH: Final = "the model's process sent a response that does not match the request"
 
 Outcome: TypeAlias = Outputs | IdunnoError
@@ -68,8 +70,10 @@ class Calls:
         later: Callable[[float, Callable[[], None]], Timer],
         salt: int,
     ) -> None:
-        self.backend, self.clock, self.later = backend, clock, later
+        self.backend, self.clock, self._later = backend, clock, later
         self.open: set[OpenCall] = set()
+        self.steps: dict[StepRequest, None] = {}  # those without an outcome
+        self._timer: Timer | None = None
         self.pollers: dict[PollerKey, Poller] = {}
         self.ids = itertools.count(salt + 1)  # random, because a process serves the calls of all gateways
 
@@ -93,11 +97,26 @@ class Calls:
         for call in list(self.open):
             call.finish(error)
 
+    def submit(self, step: StepRequest) -> None:
+        self.steps[step] = None
+        self._timer = self._timer or self._later(SWEEP_S, self._sweep)
+        self.backend.submit(step)
+
+    def _sweep(self) -> None:
+        self._timer = self._later(SWEEP_S, self._sweep) if self.open or self.steps else None
+        now = self.clock()
+        for step in list(self.steps):
+            if step.deadline + GRACE_S < now and not step.finished:
+                step.failed(step.call.timeout_error())
+        for call in list(self.open):
+            if call.paused_at is not None and now - call.paused_at > PAUSE_S:
+                call.finish(DeadlineExceeded(f"the client has not read the stream for {PAUSE_S:g} s"))
+
 
 class StepRequest(InferenceRequest):
     """Opens `call`, or polls the process in `key`. It has the options and timeout of `call`."""
 
-    __slots__ = ("_on_outcome", "_timer", "can_read_logs", "parent", "pin")
+    __slots__ = ("_on_outcome", "call", "can_read_logs", "pin")
 
     def __init__(
         self, call: OpenCall, data: bytes, on_outcome: Callable[[Outcome], None], key: PollerKey | None = None
@@ -115,12 +134,11 @@ class StepRequest(InferenceRequest):
         )
         content, deadline = StreamStep(data, body.kind, body.options, message=message), calls.clock() + call.timeout_s
         super().__init__(request.model, content, client=request.client, deadline=deadline, version=version)
-        self.parent, self.can_read_logs, self._on_outcome = request, request.can_read_logs, on_outcome
-        self._timer = calls.later(call.timeout_s + GRACE_S, lambda: self.failed(call.timeout_error()))
+        self.call, self.can_read_logs, self._on_outcome = call, request.can_read_logs, on_outcome
 
     def withdraw(self) -> None:
         self.finished = True
-        self._timer.cancel()
+        self.call.calls.steps.pop(self, None)
 
     def done(self, outcome: Outcome) -> None:
         self.withdraw()
@@ -146,14 +164,14 @@ class OpenCall:
             self.keep_s = self.timeout_s + 2 * GRACE_S
         self.id = self.events = self._attempts = 0
         self.note = ""  # on how its input was read, or on a wait for the model to load
-        self.pause: Timer | None = None  # set while the client has no room
+        self.paused_at: float | None = None  # since then, the client has no room
         self.poller: Poller | None = None
         self._opening: StepRequest | None = None
 
     def start(self) -> None:
         self.id, self._attempts = next(self.calls.ids), self._attempts + 1
         self._opening = StepRequest(self, self.body.content, self._on_opened)
-        self.calls.backend.submit(self._opening)
+        self.calls.submit(self._opening)
 
     def timeout_error(self) -> IdunnoError:
         text = "model {} has produced no chunk" if self.is_generator else "the process of model {} has not responded"
@@ -161,9 +179,7 @@ class OpenCall:
 
     def resume(self) -> None:
         """The client has room again."""
-        if self.pause is not None:
-            self.pause.cancel()
-            self.pause = None
+        self.paused_at = None
         if self.poller is not None:
             self.poller.wake()
 
@@ -188,8 +204,8 @@ class OpenCall:
         request = self.request
         for event in progress.events:
             self.events += 1
-            if not request.finished and not request.chunk(bytes(event)) and not (self.pause or request.finished):
-                self.pause = self.calls.later(PAUSE_S, self._on_long_pause)
+            if not request.finished and not request.chunk(bytes(event)) and self.paused_at is None:
+                self.paused_at = self.calls.clock()
         if (ending := progress.ending) is None:
             return
         if (failure := ending.failure) is None:
@@ -217,7 +233,7 @@ class OpenCall:
         if isinstance(found := _progress_in(outcome), IdunnoError):
             return self.finish(found)
         self.note = join_notes(self.note, outcome.note)
-        progress = found.get(self.id) or Progress(self.id)
+        progress = found[0] if found else Progress(self.id)
         self.on_progress(progress, outcome.version)
         if progress.ending is None:
             key = (
@@ -228,9 +244,6 @@ class OpenCall:
             )
             (self.calls.pollers.get(key) or Poller(key, self)).add(self)
         return None
-
-    def _on_long_pause(self) -> None:
-        self.finish(DeadlineExceeded(f"the client has not read the stream for {PAUSE_S:g} s"))
 
     def _end(self, answered: Answered) -> None:
         self.finish(answered)
@@ -283,7 +296,7 @@ class Poller:
             if call.request.finished:
                 self._remove(number).cancel()  # an application has only marked its request
                 poll.cancelled.append(number)
-            elif call.pause is None:
+            elif call.paused_at is None:
                 poll.wanted[number] = call.events
             else:
                 poll.paused.append(number)
@@ -292,22 +305,22 @@ class Poller:
         elif not (self._first.is_generator and poll.paused):
             self._cancelled = poll.cancelled
             self._pending = StepRequest(self._first, encode(poll), self._on_outcome, self._key)
-            self._calls.backend.submit(self._pending)
+            self._calls.submit(self._pending)
 
     def _on_outcome(self, outcome: Outcome) -> None:
         found = outcome if isinstance(outcome, IdunnoError) else _progress_in(outcome)
         if isinstance(found, IdunnoError):
             return self._on_failed(found)
-        model, version = self._key[:2]
-        for number in self._open.keys() & found.keys():
-            if not found[number].is_lost:
-                self._open[number].on_progress(found[number], version)
-            elif self._first.is_generator:
-                self._remove(number).finish(ModelFailed(LOST_STREAM))
+        for progress in found:
+            if (call := self._open.get(progress.call)) is None:
+                continue
+            if not progress.is_lost:
+                call.on_progress(progress, self._key[1])
+            elif call.is_generator:
+                self._remove(call.id).finish(ModelFailed(LOST_STREAM))
             else:
-                self._remove(number).on_lost(
-                    Unavailable(f"the process of model {model} has lost this request: send it again")
-                )
+                text = f"the process of model {self._key[0]} has lost this request: send it again"
+                self._remove(call.id).on_lost(Unavailable(text))
         return self._poll()
 
     def _on_failed(self, error: IdunnoError) -> None:
@@ -316,7 +329,7 @@ class Poller:
         lost = [self._remove(number) for number in list(self._open)]
         # The process may be alive, and go on working for these calls until they expire.
         closing = encode(Poll({}, [], [*(call.id for call in lost), *self._cancelled]))
-        self._calls.backend.submit(StepRequest(self._first, closing, lambda outcome: None, self._key))
+        self._calls.submit(StepRequest(self._first, closing, lambda outcome: None, self._key))
         if isinstance(error, ModelFailed) and len(lost) > 1:  # most of them have not killed the process
             error = Unavailable(f"the process of model {self._key[0]} died during this request: send it again")
         for call in lost:
@@ -344,8 +357,8 @@ def check_api(route: ModelRoute, api: str) -> None:
         raise ApiError(f"model {name} does not serve /v1/{api[:40]}: use {' or '.join(paths)}", param="model")
 
 
-def _progress_in(outputs: Outputs) -> dict[int, Progress] | ModelFailed:
+def _progress_in(outputs: Outputs) -> list[Progress] | ModelFailed:
     try:
-        return {progress.call: progress for progress in decode_progress(outputs.values[0])}
+        return decode_progress(outputs.values[0])
     except (IdunnoError, IndexError):
         return ModelFailed(MISMATCH)

@@ -90,7 +90,8 @@ async def test_no_chunk_is_requested_while_the_client_has_no_room_and_that_wait_
     world.client.connection.pause_writing()
     world.produce(b"2")
     assert world.steps() == ["open", "next"]
-    await asyncio.sleep(calls.PAUSE_S + 1)
+    world.now += calls.PAUSE_S + 1
+    await asyncio.sleep(1)
     assert world.steps() == ["open", "next", "close"]
     assert b"event: error" in world.written()
 
@@ -112,7 +113,8 @@ async def test_a_step_without_a_response_ends_the_stream_with_an_error():
     world = Streaming()
     world.open()
     world.produce(b"1")
-    await asyncio.sleep(32)
+    world.now += 32
+    await asyncio.sleep(1)
     assert b'"code":"deadline-exceeded"' in world.written()
 
 

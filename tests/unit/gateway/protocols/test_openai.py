@@ -214,7 +214,8 @@ async def test_a_client_that_does_not_read_gets_no_events_and_is_ended_in_time(a
     api.serve()
     assert events(client) == ['{"n":1}']
     for _ in range(4):
-        await asyncio.sleep(PAUSE_S / 4 + 1)
+        api.now += PAUSE_S / 4 + 1
+        await asyncio.sleep(1)
         api.serve()
     api.serve()
     assert "error" in json.loads(events(client)[-1])
@@ -224,7 +225,8 @@ async def test_a_client_that_does_not_read_gets_no_events_and_is_ended_in_time(a
 async def test_a_process_that_does_not_respond_fails_its_requests(api):
     client = api.post()
     api.serve()
-    await asyncio.sleep(40)
+    api.now += 40
+    await asyncio.sleep(1)
     assert error_of(client) == (504, "deadline_exceeded", "false")
     api.serve()
     assert api.closed == [""]
