@@ -66,6 +66,17 @@ def test_tensors_go_to_a_model_and_back(
     np.testing.assert_array_equal(found.reshape(output["shape"]), array)
 
 
+def test_a_model_without_a_batch_axis_gets_one_only_for_several_rows() -> None:
+    signature = Signature("python", (TensorSpec("x", "float64", (2,)),), (TensorSpec("y", "float64", (None,), 0),))
+    route = ModelRoute(model="m", version=1, state="deployed", signature=signature, digest="d")
+    body = json.dumps({"inputs": [{"name": "x", "shape": [2], "datatype": "FP64", "data": [1, 2]}]}).encode()
+    writer, (request, _) = Writer(route), Reader(route).read(body, None)
+    for rows, shape in ((3, [3]), (1, []), (2, [2])):
+        sums = Tensor("y", "float64", (rows,), np.ones(rows).tobytes())
+        (output,) = json.loads(writer.write(request, Outputs(1, tensors=(sums,)))[0])["outputs"]
+        assert (output["shape"], output["data"]) == (shape, [1] * rows)
+
+
 def test_a_text_without_an_end_is_read_once() -> None:
     """Else it would take hours, in which nobody is served."""
     with pytest.raises(DecodeError, match="inference request"):

@@ -101,7 +101,7 @@ class Writer:
                 if wanted.parameters.get("classification"):  # its client would take the numbers for classes
                     raise InvalidArgument(NO_CLASSES)
                 is_binary = wanted.parameters.get("binary_data", every) is True  # it overrides the request's
-            if self._one:
+            if self._one and tensor.shape[0] == 1:
                 tensor = Tensor(tensor.name, tensor.type, tensor.shape[1:], tensor.data)
             elif self._axes:
                 tensor = _as_in_model(tensor, self._axes.get(tensor.name, 0))
