@@ -37,7 +37,7 @@ class RowsRequest(msgspec.Struct, frozen=True, gc=False, tag="rows"):
     left_s: float
     """The time until the deadline."""
     apart: bool = False
-    """Whether the sender can read separate outputs for each request. Earlier releases cannot."""
+    """Whether the sender can read separate outputs for each request. Only 0.3.0 still asks."""
     options: bytes = b""
     """Of all requests of the batch (models/options.py)."""
 

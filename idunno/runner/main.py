@@ -32,7 +32,7 @@ from idunno.base.text import one_line
 from idunno.features.drift.runner import Sampler
 from idunno.features.replay.runner import Outputs, Recorder, replay
 from idunno.inputs.tensors.feeds import Group
-from idunno.ipc import control, replay_page
+from idunno.ipc import control
 from idunno.ipc.activity import Activity
 from idunno.ipc.control import (
     Count,
@@ -49,6 +49,7 @@ from idunno.ipc.control import (
     Stop,
 )
 from idunno.ipc.packets import Ended, Packets, inherited_socket
+from idunno.ipc.replay_page import ReplayPage
 from idunno.ipc.sample_page import SamplePage
 from idunno.ipc.spawn import MODEL_NICE
 from idunno.models import model_toml
@@ -262,9 +263,7 @@ def _unhindered_s() -> float:
 
 def _observer(page: int) -> Observer:
     sample = Sampler(SamplePage(page), time.time, random.Random()).saw
-    if os.fstat(page).st_size < replay_page.OFFSET + replay_page.SIZE:  # the node still runs an earlier release
-        return sample
-    record = Recorder(replay_page.ReplayPage(page), time.monotonic).saw
+    record = Recorder(ReplayPage(page), time.monotonic).saw
 
     def saw(context: CallContext, group: Group, outputs: Outputs) -> None:
         sample(context, group, outputs)

@@ -116,7 +116,7 @@ class RequestHandler:
             return invocations.serve(message, data, model, context, chosen)
         else:
             batch = self._bodies.read(message, data, model, context, chosen)
-        run = _BatchRun(model, context, message, self._chunk_size)
+        run = _BatchRun(model, context, self._chunk_size, tensors=message.tensors)
         outputs, parts = run.outputs(batch)
         if run.context.policy is not policy:
             self._verdicts.add(model.policy, run.context.policy, time.monotonic() - began_s)
@@ -151,16 +151,12 @@ class RequestVerdicts:
 class _BatchRun:
     """Runs the requests of one message. `context` has the policy that their rows have led to."""
 
-    def __init__(self, model: BatchedModel, context: CallContext, message: BatchRequest, size: ChunkSize) -> None:
-        self._model, self.context, self._message, self._chunk_size = model, context, message, size
+    def __init__(self, model: BatchedModel, context: CallContext, size: ChunkSize, *, tensors: bool) -> None:
+        self._model, self.context, self._chunk_size, self._tensors = model, context, size, tensors
 
     def outputs(self, batch: Batch) -> Encoded:
         """Those of the requests without an error. It adds errors and notes to the batch."""
-        message = self._message
-        if self.context.policy.whole and (message.apart or not message.tensors or len(batch.rows) == 1):
-            encoded = self._each_request(batch)
-        else:
-            encoded = self._all_requests(batch, may_resize=False)
+        encoded = self._each_request(batch) if self.context.policy.whole else self._all_requests(batch)
         if not self.context.policy.merged and not self.context.policy.whole:
             _warn_unbatched(batch, self.context.policy)
         return encoded
@@ -173,7 +169,7 @@ class _BatchRun:
             alone, first = Batch([count], list(groups), {}), first + count
             if request in batch.errors:
                 continue
-            some, data = self._all_requests(alone, may_resize=True)
+            some, data = self._all_requests(alone)
             batch.rows[request] = alone.rows[0]
             batch.add_note(request, alone.notes.get(0, ""))
             if alone.errors:
@@ -182,22 +178,15 @@ class _BatchRun:
                 outputs, parts = outputs + some, parts + data
         return outputs, parts
 
-    def _all_requests(self, batch: Batch, *, may_resize: bool) -> Encoded:
-        encoder: JsonEncoder | TensorEncoder
-        if self._message.tensors:
-            encoder = TensorEncoder(batch, self.context.signature.outputs, may_split=self._message.apart)
-        else:
-            encoder = JsonEncoder(batch)
+    def _all_requests(self, batch: Batch) -> Encoded:
+        encoder = TensorEncoder(batch, self.context.signature.outputs) if self._tensors else JsonEncoder(batch)
         try:
             for rows, positions in self._chunks(batch):
                 self._run(rows, positions, batch, encoder)
             return encoder.finish()
         except (DeadlineExceeded, ModelFailed) as error:  # the latest deadline has passed, or no row is to blame
             batch.fail_all(from_code(error.code, str(error)))
-        except Resized as resized:
-            if not may_resize:  # the gateway of an earlier release cannot read such a response
-                batch.fail_all(ModelFailed(str(resized)))
-                return [], []
+        except Resized as resized:  # only of a request that runs whole
             batch.rows[0], batch.notes[0] = resized.count, str(resized)
             if resized.count <= ROWS_MAX and len(batch.groups) == 1:
                 return encoder.of_columns(resized.columns)

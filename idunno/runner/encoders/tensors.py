@@ -20,10 +20,8 @@ _encode_lines = msgspec.json.Encoder().encode_lines
 
 
 class TensorEncoder:
-    """`may_split`: the gateway can read separate outputs for each request."""
-
-    def __init__(self, batch: Batch, specs: Sequence[TensorSpec], *, may_split: bool) -> None:
-        self._batch, self._specs, self._may_split = batch, specs, may_split
+    def __init__(self, batch: Batch, specs: Sequence[TensorSpec]) -> None:
+        self._batch, self._specs = batch, specs
         self._chunks: list[tuple[Sequence[int], Columns]] = []
 
     def add(self, positions: Sequence[int], columns: Columns) -> None:
@@ -35,7 +33,7 @@ class TensorEncoder:
         if len(batch.errors) == len(batch.rows):
             return [], []
         columns = self._joined()
-        if self._may_split and len(batch.rows) > 1 and any(map(_depends_on_all_rows, columns)):
+        if len(batch.rows) > 1 and any(map(_depends_on_all_rows, columns)):
             pairs = list(zip(names, columns, strict=True))
             return _encode((name, column[first:last]) for first, last in batch.spans() for name, column in pairs)
         return _encode(zip(names, columns, strict=True))

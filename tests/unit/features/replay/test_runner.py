@@ -13,9 +13,8 @@ from PIL import Image
 from idunno.base.memory_files import memory_file
 from idunno.features.replay.core import PARAMETER, SANDBOX, UNREADABLE, input_changes
 from idunno.features.replay.runner import BURST, Recorder, replay
-from idunno.ipc import activity, replay_page, sample_page
+from idunno.ipc import replay_page
 from idunno.ipc.replay_page import RECORD_BYTES_MAX, Record, ReplayPage
-from idunno.runner.main import _observer
 from tests.support.python_models import Process, serve  # noqa: F401
 
 
@@ -152,14 +151,6 @@ def test_a_row_that_is_too_large_to_record_is_still_answered(recorded, page, wid
     np.save(file, np.ones((2, width), np.float32))
     assert old(file.getvalue(), "npy") == [1.0] * 2
     assert [record.rows for record in page.records()] == rows
-
-
-def test_a_process_serves_under_a_node_of_an_earlier_release_whose_page_has_no_ring(serve):
-    served, file = serve(function("list[str]", "return batch")), memory_file("test")
-    os.ftruncate(file, activity.SIZE + sample_page.SIZE)
-    served.child.observer = _observer(file)
-    os.close(file)
-    assert served(["a"]) == ["a"]
 
 
 def test_the_ring_keeps_the_newest_records_that_are_intact(page):
