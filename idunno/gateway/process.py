@@ -115,6 +115,7 @@ class Process:
         self._keys.change(keys)
 
     def change_routes(self, routes: Routes) -> None:
+        self.dispatcher.set_absent(routes.absent)
         self.dispatcher.change_routes(routes.changed, routes.gone, is_caught_up=routes.is_caught_up)
         self.service.applications.change(routes.applications, routes.applications_gone)
         self.service.clashes = frozenset(routes.clashes)

@@ -301,7 +301,6 @@ class Parts:
                 pair=platform.packet_pair,
                 wake=self.agent.wake,
                 on_demand=self.agent.report_demand,
-                rng=rng,
                 certificate=HttpCertificate(
                     me, held, lambda: self.keys.ca_key_pem, self.known, self.disk, self.peers, self.server
                 ),

@@ -96,6 +96,8 @@ class ChannelOwner(Protocol):
     clock: Callable[[], float]
     """Finer than the loop's, which counts only milliseconds."""
     rng: random.Random
+    node: str
+    """The name of this node."""
 
     def on_idle(self, channel: Channel) -> None: ...
     def on_computed(self, channel: LocalChannel, response: BatchResponse) -> None: ...
@@ -122,6 +124,7 @@ class Channel:
         self.rows = 0  # in the last batch; a file counts as one row
         self.crash_reason = ""  # how its process last died, if known
         self.is_stuck = False
+        self._is_timed = True  # else its round trip includes a load, and says nothing about the next
         self._is_retried = False  # its requests are being retried elsewhere
         self._owner = owner
         self._batch_id = owner.rng.getrandbits(48)  # differs from the ids of an earlier gateway
@@ -140,8 +143,10 @@ class Channel:
         self.latency.on_send(trip.sent)
         self._send(with_options(message) if message.options else message, data)
 
-    def is_overdue(self, peak: PeakLatency, now: float) -> bool:
-        return bool(self.in_flight) and not self.is_stuck and now - self._trip.sent > self.latency.stuck_after_s(peak)
+    def is_overdue(self, peak: PeakLatency, now: float, allowed_s: float) -> bool:
+        """`allowed_s`: how long model.toml allows a call to take."""
+        waited_s = now - self._trip.sent - allowed_s
+        return bool(self.in_flight) and not self.is_stuck and waited_s > self.latency.stuck_after_s(peak)
 
     def mark_stuck(self) -> list[InferenceRequest]:
         """Mark the batch as stuck. Returns the requests to retry; another node retries its own."""
@@ -183,7 +188,7 @@ class Channel:
         """Handle the response to the batch in flight. `head`: its encoded form."""
         requests, self.in_flight, content = self.in_flight, [], bytes(data)
         self._trip.returned, self._trip.compute_s = self._owner.clock(), max(response.took_s, 0.0)
-        self.latency.on_return(self._trip, self.rows)
+        self.latency.on_return(self._trip, self.rows if self._is_timed else 0)
         self.latency.min_s = self.latency.row_s * self.rows / max(self.rows, sum(response.rows))
         if not (self._is_retried and self._is_overtaken(requests)):
             self._owner.on_round_trip(self, self._trip)

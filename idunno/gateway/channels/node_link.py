@@ -1,7 +1,7 @@
 # The gateway's end of its connection to the node.
 #
-# Rule 1: the node sends its state (routes, channels), and relays batches for which this node has no
-#         process.
+# Rule 1: the node sends its state (routes, channels), and relays batches to nodes to which there is
+#         no link.
 # Rule 2: the gateway ends with the node: when the connection does.
 # Rule 3: the node sends its state only once. A gateway that cannot read or apply it exits, and the
 #         next one is sent everything again.
@@ -14,9 +14,10 @@ import socket
 from collections.abc import Callable, Hashable, Sequence
 from typing import Final, Protocol, TypeAlias
 
-from idunno.base.errors import DecodeError, Exhausted, IdunnoError, from_code
+from idunno.base.errors import DecodeError, Exhausted, IdunnoError
 from idunno.gateway.access.core.keys import Key
-from idunno.gateway.channels.channel import Channel, ChannelOwner, RelayedRequest
+from idunno.gateway.channels.channel import RelayedRequest
+from idunno.gateway.channels.remote import RemoteChannel
 from idunno.gateway.control.messages import (
     ChannelCloses,
     ChannelFree,
@@ -48,7 +49,7 @@ from idunno.gateway.control.messages import (
 )
 from idunno.gateway.control.outbox import Outbox
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, InferenceRequest, Pin, Relayed
-from idunno.ipc.inference import BatchRequest, StreamRequest, decode_request, decode_response
+from idunno.ipc.inference import BatchRequest, StreamRequest, decode_request
 from idunno.ipc.inference import encode as encode_request
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, close_all
 from idunno.scheduler.core.common.messages import Demand
@@ -88,7 +89,7 @@ class NodeLink:
         self._packets, self._now, self.rng = packets, now, rng or random.Random()
         # The node may still respond to an earlier gateway, so the ids must differ from its ids.
         self._numbers = itertools.count(self.rng.getrandbits(48))
-        self._relayed: dict[int, RelayChannel] = {}
+        self._relayed: dict[int, RemoteChannel] = {}
         self._outbox: Outbox[FromGateway] = Outbox(self._send_message)
         self.gateway: Gateway | None = None
 
@@ -136,11 +137,12 @@ class NodeLink:
     def report_demands(self, demands: list[Demand]) -> None:
         self._send_message(Demands(demands))
 
-    def relay(self, channel: RelayChannel, batch: BatchRequest, data: Sequence[Bytes]) -> None:
+    def relay(self, channel: RemoteChannel, batch: BatchRequest, data: Sequence[Bytes]) -> None:
         """Relay a batch through the node. Raises Exhausted."""
-        number = next(self._numbers)
-        model, version = channel.key
-        if not self._send_message(Predict(number, model, version, encode_request(batch), node=channel.node), data):
+        number, node = next(self._numbers), channel.choice.replica.node
+        pinned_to = node if channel.is_pinned else ""
+        predict = Predict(number, *channel.key, encode_request(batch), channel.choice.wake, pinned_to, to=node)
+        if not self._send_message(predict, data):
             raise Exhausted("this node cannot relay more requests: try again, or use a node that has the model")
         self._relayed[number] = channel
 
@@ -235,38 +237,3 @@ class InboundRequest(RelayedRequest):
 
     def on_death(self, reason: str) -> None:
         self._reply(Predicted(self._number, died=True, text=reason), ())
-
-
-class RemoteChannel(Channel):
-    """A channel to a process of another node."""
-
-    def receive(self, predicted: Predicted, data: bytes | memoryview) -> None:
-        """Handle the other side's response."""
-        self._trip.worker, self._trip.process = predicted.worker or self._trip.worker, predicted.process
-        if predicted.died:
-            self.crash_reason = predicted.text
-            self._owner.on_death(self, self._clear_batch())
-        elif predicted.again:
-            self._owner.on_retry(self, self._clear_batch())
-        elif predicted.code:
-            self._fail(from_code(predicted.code, predicted.text))
-        else:
-            try:
-                self._on_response(decode_response(predicted.response), predicted.response, data)
-            except DecodeError as error:
-                self._fail(error)
-
-
-class RelayChannel(RemoteChannel):
-    """A channel through this node to any node that holds the model, or only to `node`."""
-
-    def __init__(self, key: tuple[str, int], owner: ChannelOwner, link: NodeLink, node: str = "") -> None:
-        super().__init__(key, owner)
-        self._link, self.node = link, node
-
-    def _send(self, batch: BatchRequest, data: Sequence[Bytes]) -> None:
-        self._trip.worker = ""  # until a node has responded
-        try:
-            self._link.relay(self, batch, data)
-        except Exhausted as error:
-            self._fail(error)

@@ -14,14 +14,11 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
-from idunno.base.errors import DecodeError, Exhausted, NotFound, NotReady, Unavailable
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
-from idunno.gateway.channels.channel import ChannelOwner
 from idunno.gateway.channels.links import Link, LinkConnection, Message, Ping, ProcessList, Ticket
-from idunno.gateway.channels.node_link import RemoteChannel
+from idunno.gateway.channels.remote import RemoteChannel
 from idunno.gateway.control.messages import Invitation, Predict, Predicted
-from idunno.gateway.inference.core.routing import LatencyTracker
 from idunno.ipc.inference import BatchRequest, encode
 from idunno.ipc.packets import Bytes
 from idunno.wire.certificates import client_context, fingerprint
@@ -36,53 +33,21 @@ INVITATION_INTERVAL_S: Final = 5.0
 """The minimum interval between requests to a node for an invitation."""
 INVITATIONS_MAX: Final = 8
 """The limit on invitations requested at once, because each link costs two handshakes."""
-BACKOFF_S: Final = 0.5
-"""How long a replica that has refused a batch gets no other."""
-REPLICA_ERRORS: Final = frozenset(cls.code for cls in (NotReady, NotFound, Unavailable, Exhausted, DecodeError))
-"""Errors that say nothing about other replicas. Earlier releases refuse streams and options."""
 
 Key = tuple[str, int]
 
 
-class Replica(LatencyTracker):
-    """The processes that another node has for a version of a model."""
-
-    __slots__ = ("backoff_until", "peer")
-
-    def __init__(self, peer: OutboundPeer) -> None:
-        super().__init__()
-        self.peer, self.backoff_until = peer, 0.0
-
-
-class PeerChannel(RemoteChannel):
-    """A direct channel to the gateway of another node, for one batch."""
-
-    def __init__(self, key: Key, owner: ChannelOwner, replica: Replica) -> None:
-        super().__init__(key, owner, replica)
-        self._replica = replica
-
-    def _send(self, batch: BatchRequest, data: Sequence[Bytes]) -> None:
-        self._trip.worker = self._replica.peer.node
-        self._replica.peer.send(self, batch, data)
-
-    def receive(self, predicted: Predicted, data: bytes | memoryview) -> None:
-        try_another = predicted.code in REPLICA_ERRORS and not any(one.pin for one in self.in_flight)
-        if predicted.died or try_another:
-            self._replica.backoff_until = self._owner.clock() + BACKOFF_S
-        super().receive(Predicted(predicted.id, again=True) if try_another else predicted, data)
-
-
 class OutboundPeer:
-    """Implements links.Listener. `on_change` gets the versions whose replicas have changed."""
+    """Implements links.Listener. `on_change` gets each version whose processes have changed."""
 
-    def __init__(self, node: str, on_change: Callable[[Collection[Key]], None]) -> None:
+    def __init__(self, node: str, on_change: Callable[[Key], None]) -> None:
         self.node, self._on_change = node, on_change
-        self.replicas: dict[Key, Replica] = {}
+        self.processes: dict[Key, tuple[int, int]] = {}  # how many there are, and how many are stuck
         self.is_closed = self.is_connected = False
         self._small, self._large = LinkConnection(self), LinkConnection(self)
         self._link = Link(self._small, self._large)
         self._numbers = itertools.count()
-        self._in_flight: dict[int, PeerChannel] = {}
+        self._in_flight: dict[int, RemoteChannel] = {}
         self._missed_pings = 0  # since the last message
         self._timer: asyncio.TimerHandle | None = None
 
@@ -98,7 +63,7 @@ class OutboundPeer:
             connection.trust()
             connection.send(Ticket(invitation.ticket, connection is self._large))
 
-    def send(self, channel: PeerChannel, batch: BatchRequest, data: Sequence[Bytes]) -> None:
+    def send(self, channel: RemoteChannel, batch: BatchRequest, data: Sequence[Bytes]) -> None:
         number = next(self._numbers)
         self._in_flight[number] = channel
         self._link.send(Predict(number, *channel.key, encode(batch)), data)
@@ -110,7 +75,7 @@ class OutboundPeer:
         self._link.close()
         if self._timer is not None:
             self._timer.cancel()
-        self._update_replicas(ProcessList([]))
+        self._update_processes(ProcessList([]))
         in_flight, self._in_flight = self._in_flight, {}
         for number, channel in in_flight.items():
             channel.receive(Predicted(number, again=True), b"")
@@ -123,22 +88,18 @@ class OutboundPeer:
             self._in_flight.pop(message.id).receive(message, data)
         elif isinstance(message, ProcessList):
             self.is_connected = True
-            self._update_replicas(message)
+            self._update_processes(message)
 
     def on_lost(self, connection: LinkConnection) -> None:
         self.close()
 
     # -- inside ------------------------------------------------------------------------------------
 
-    def _update_replicas(self, announcement: ProcessList) -> None:
-        before, self.replicas = self.replicas, {}
-        freed = set()
-        for model, version, processes, stuck in announcement.processes:
-            replica = self.replicas[model, version] = before.get((model, version)) or Replica(self)
-            if stuck < replica.reported_stuck:
-                freed.add((model, version))
-            replica.processes, replica.reported_stuck = processes, stuck
-        self._on_change(sorted(before.keys() ^ self.replicas.keys() | freed))
+    def _update_processes(self, announcement: ProcessList) -> None:
+        before = self.processes
+        self.processes = {(model, version): (count, stuck) for model, version, count, stuck in announcement.processes}
+        for key in sorted({key for key, _ in before.items() ^ self.processes.items()}):
+            self._on_change(key)
 
     def _ping(self) -> None:
         self._timer = None
@@ -155,26 +116,23 @@ class OutboundPeer:
 
 class OutboundPeers:
     """`fetch_invitation` gets another node's invitation through this node. `on_change` is called
-    with each version whose replicas came or went."""
+    with each version whose processes have changed."""
 
     def __init__(
         self, fetch_invitation: Callable[[str], None], on_change: Callable[[Key], None], rng: random.Random
     ) -> None:
         self._fetch_invitation, self._on_change, self._rng = fetch_invitation, on_change, rng
         self._peers: dict[str, OutboundPeer] = {}
-        self._replicas: dict[Key, list[Replica]] = {}
         self._attempts: dict[str, float] = {}  # when an invitation was last requested
         self._tasks = Tasks()
 
-    def replicas(self, key: Key, now: float) -> list[Replica]:
-        return [replica for replica in self._replicas.get(key, ()) if replica.backoff_until <= now]
+    def announced(self, key: Key) -> dict[str, tuple[int, int]]:
+        """By linked node: how many processes it has for this version, and how many are stuck."""
+        return {node: peer.processes[key] for node, peer in self._peers.items() if key in peer.processes}
 
-    def replica_at(self, node: str, key: Key) -> Replica | None:
-        """The replica for a stream, whose process may be draining. None: there is no link."""
+    def link_to(self, node: str) -> OutboundPeer | None:
         peer = self._peers.get(node)
-        if peer is None or peer.is_closed or not peer.is_connected:
-            return None
-        return peer.replicas.get(key) or Replica(peer)
+        return peer if peer is not None and peer.is_connected and not peer.is_closed else None
 
     def discover(self, nodes: Sequence[str], now: float) -> None:
         """Make links to some of these nodes that have none."""
@@ -188,7 +146,7 @@ class OutboundPeers:
     def invited(self, node: str, invitation: Invitation) -> None:
         if node in self._peers:
             self._peers[node].close()
-        peer = self._peers[node] = OutboundPeer(node, self._index_replicas)
+        peer = self._peers[node] = OutboundPeer(node, self._on_change)
         self._tasks.begin(self._connect(peer, invitation), "link to another gateway")
 
     def retain_nodes(self, nodes: Collection[str]) -> None:
@@ -209,13 +167,3 @@ class OutboundPeers:
             peer.is_closed = True
         if peer.is_closed:
             peer.close()
-
-    def _index_replicas(self, keys: Collection[Key]) -> None:
-        for key in keys:
-            found = [one.replicas[key] for one in self._peers.values() if key in one.replicas]
-            if found:
-                self._replicas[key] = found
-            else:
-                self._replicas.pop(key, None)
-        for key in keys:
-            self._on_change(key)

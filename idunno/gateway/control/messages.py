@@ -12,6 +12,7 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.features.canary.core.pairs import Sample
 from idunno.gateway.access.core.keys import Key
+from idunno.gateway.control.compat import Obsolete
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.core.stats import Counts
@@ -75,6 +76,8 @@ class Routes(msgspec.Struct, frozen=True, tag="routes"):
     applications_gone: list[str] = []
     clashes: list[tuple[str, str]] = []
     """All aliases that hide a name of another owner, each with that name."""
+    absent: list[str] = []
+    """The members that the roster does not list as present."""
 
 
 class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):
@@ -107,10 +110,6 @@ class RpcControl(msgspec.Struct, frozen=True, tag="rpc-control"):
 
     id: int
     cancel: bool = False
-
-
-class Obsolete(msgspec.Struct, frozen=True, tag="node-request"):
-    """Ignored. A node of an earlier release sends it if it starts this gateway after an install."""
 
 
 class ChannelOpened(msgspec.Struct, frozen=True, tag="door"):
@@ -258,6 +257,8 @@ class Predict(msgspec.Struct, frozen=True, tag="predict"):
     """Whether to load the model for it. Only one node needs to."""
     node: str = ""
     """Only this node can serve it, because it has the stream."""
+    to: str = ""
+    """From a gateway to its node: the node to relay it to."""
 
 
 class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
@@ -271,7 +272,7 @@ class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
     died: bool = False
     """The process died while it had the batch. Each request may be retried alone."""
     again: bool = False
-    """Submit the requests again: the route has changed, or there is a local process now."""
+    """Submit the requests again: the batch has not reached a process, or its response is lost."""
     worker: str = ""
     """The node that served it."""
     process: int = 0

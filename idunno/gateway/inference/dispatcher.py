@@ -6,29 +6,33 @@
 #         process it is *poison*: equal requests from any client are refused for POISON_S. A process
 #         that died before it read the request does not count.
 # Rule 3: a request fails at its deadline, wherever it is.
-# Rule 4: a request that is stuck in a process (core/routing.py) is retried as soon as another
+# Rule 4: a request that is stuck in a process (core/routing.py) is retried once, as soon as another
 #         process is idle. Until then, or if there is no other, it waits for the first process.
 # Rule 5: a step of a stream is pinned to its process, which alternates between steps and queued
 #         batches. The step fails if the process dies. A draining process finishes its streams.
+# Rule 6: a batch that a node refuses, or whose link closes, is queued again. That is no attempt.
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
+from idunno.base.errors import Conflict, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
 from idunno.gateway.channels.channel import Channel, LocalChannel, RelayedRequest, finish
 from idunno.gateway.channels.inbound import InboundPeers
 from idunno.gateway.channels.links import ProcessList
-from idunno.gateway.channels.node_link import NodeLink, RelayChannel
+from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.channels.outbound import OutboundPeers
+from idunno.gateway.channels.remote import RemoteChannel
 from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.demand import Meter
 from idunno.gateway.inference.core.parts import RequestPart
 from idunno.gateway.inference.core.queue import BATCH_S
+from idunno.gateway.inference.core.replicas import Replicas
 from idunno.gateway.inference.core.request import (
     Body,
     InferenceRequest,
@@ -50,8 +54,10 @@ log = logging.getLogger("idunno.gateway")
 
 POISON_S: Final = 600.0
 POISON_MAX: Final = 1_000
-SWEEP_S: Final = 0.5
-"""How late a request may fail after its deadline."""
+SWEEP_S: Final = 0.1
+"""How late a request may fail after its deadline, or be retried."""
+SUSPECT_S: Final = 5.0
+"""For this long a silent node is tried last. If it is dead, the roster shows that by then."""
 DEMAND_S: Final = 1.0
 """How often the models' load is reported to the node."""
 
@@ -72,6 +78,7 @@ class Dispatcher:
         self._peaks: defaultdict[tuple[str, int], PeakLatency] = defaultdict(PeakLatency)
         self._poison: dict[bytes, tuple[float, str]] = {}  # by request digest: expiry time, crash reason
         self._sweep_timer: asyncio.TimerHandle | None = None  # set while any request is unfinished
+        self._suspects: dict[str, float] = {}  # the nodes that are tried last, and until when
         self._meter, self._demand_due = Meter(), 0.0
         self._refusal: IdunnoError | None = None  # of all further requests
         self.run_in_steps: Callable[[InferenceRequest], None]
@@ -129,11 +136,19 @@ class Dispatcher:
         for model in gone:
             self.routes.pop(model, None)
             self._past_batches.pop(model, None)
-        for pool in self._pools.values():
-            self._apply_route(pool)
+        for key, pool in list(self._pools.items()):
+            if pool.route is not self._serving_route(key):
+                self._on_replicas_changed(key)
         for model, version in list(self._peaks):
             if model not in self.routes or self.routes[model].of(version) is None:
                 del self._peaks[model, version]
+
+    def set_absent(self, nodes: Iterable[str]) -> None:
+        """They are still tried, since this node's roster may be outdated."""
+        now = self.clock()
+        silent = {node: until for node, until in self._suspects.items() if now < until < math.inf}
+        self._suspects.clear()
+        self._suspects |= silent | dict.fromkeys(nodes, math.inf)
 
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
         pool = self._pool(key)
@@ -165,7 +180,9 @@ class Dispatcher:
     def is_busy(self) -> bool:
         """Whether a request is unfinished, or a process has an open stream of any gateway."""
         return bool(self._draining) or any(
-            pool.queue or any(pool.busy_channels()) or any(one.has_streams for one in pool.channels.values())
+            pool.queue.requests()
+            or any(not request.finished for channel in pool.busy_channels() for request in channel.in_flight)
+            or any(channel.has_streams for channel in pool.channels.values())
             for pool in self._pools.values()
         )
 
@@ -195,7 +212,7 @@ class Dispatcher:
     def on_idle(self, channel: Channel) -> None:
         pool = self._pool(channel.key)
         if not isinstance(channel, LocalChannel):
-            pool.release_remote(channel)
+            pool.busy_remote.pop(channel, None)
         elif channel.number in self._draining:
             pool.send_step(channel, self._loop.time())
             if not channel.in_flight and not channel.has_streams:
@@ -299,29 +316,37 @@ class Dispatcher:
     def _pool(self, key: tuple[str, int]) -> ReplicaPool:
         pool = self._pools.get(key)
         if pool is None:
-            pool = self._pools[key] = ReplicaPool(key, self, self._link, self.outbound)
-            self._apply_route(pool)
+            replicas = Replicas(self.node, self._suspects, self.rng)
+            pool = self._pools[key] = ReplicaPool(key, self, self._link, self.outbound, replicas)
+            pool.set_route(self._serving_route(key))
         return pool
 
-    def _apply_route(self, pool: ReplicaPool) -> None:
-        route = self.routes.get(pool.key[0])
-        target = None if route is None else route.of(pool.key[1])
-        pool.remote_nodes = () if target is None else target.remote_nodes
-        pool.queue.signature = None if target is None else target.signature
-        pool.is_stepwise = target is not None and target.is_stepwise
+    def _serving_route(self, key: tuple[str, int]) -> ModelRoute | None:
+        route = self.routes.get(key[0])
+        return None if route is None else route.of(key[1])
+
+    def _may_load(self, route: ModelRoute | None) -> bool:
+        return not (
+            route is None or route.state == "failed" or route.is_unloaded or self.routes[route.model].is_unloaded
+        )
 
     def _scheduled_flush(self, pool: ReplicaPool) -> None:
         pool.flush_scheduled = False
         self._flush(pool)
 
     def _flush(self, pool: ReplicaPool, *, has_waited: bool = False) -> None:
+        if not pool.channels and not self._may_load(pool.route) and not pool.replicas.linked(self.clock()):
+            for request in pool.queue.clear():  # it fails, or goes to the version that serves now
+                self.submit(request)
         if forwarded := pool.flush(self._loop.time(), has_waited=has_waited):
             self._meter.add_forwarded(pool.key, forwarded)
         self._meter.set_waiting(pool.key, pool.queue.rows, self.clock())
 
     def _on_replicas_changed(self, key: tuple[str, int]) -> None:
-        if key in self._pools and self._pools[key].queue:
-            self._flush(self._pools[key])
+        if (pool := self._pools.get(key)) is not None:
+            pool.set_route(self._serving_route(key))
+            if pool.queue:
+                self._flush(pool)
 
     def _announce_processes(self) -> None:
         for pool in self._pools.values():
@@ -330,7 +355,7 @@ class Dispatcher:
         self.inbound.announce(ProcessList(processes))
 
     def _drop_channel(self, channel: Channel) -> None:
-        """Discard a channel: its process has ended, or there is a more direct channel."""
+        """Discard a channel: its process has ended, or its node has not served the batch."""
         if isinstance(channel, LocalChannel):
             self._remove_from_pool(channel)
             if self._draining.pop(channel.number, None) is not None:
@@ -340,7 +365,7 @@ class Dispatcher:
                 self.submit(channel.steps.popleft())
         else:
             pool = self._pool(channel.key)
-            pool.release_remote(channel)
+            pool.busy_remote.pop(channel, None)
             self._loop.call_soon(self._flush, pool)
 
     def _remove_from_pool(self, channel: LocalChannel) -> None:
@@ -362,20 +387,21 @@ class Dispatcher:
         now, sweep_again = self._loop.time(), False
         self._poison = {key: found for key, found in self._poison.items() if found[0] > now}
         for key, pool in list(self._pools.items()):
-            # Only the nodes know whether the model is loading, and they may respond too late.
-            is_relayed = any(isinstance(channel, RelayChannel) for channel in pool.busy_channels())
-            why = f"; it may still be loading: see `idunno explain {key[0]}`" if is_relayed else ""
-            for request in pool.queue.expired(now):
-                finish(request, DeadlineExceeded(f"the request timed out in the queue of model {key[0]}{why}"))
+            if pool.channels and len(pool.idle) == len(pool.channels) and not (pool.queue or pool.busy_remote):
+                continue
+            # The reason for a refusal must reach the client before its own timeout.
+            is_refused = pool.replicas.refusal is not None and not pool.channels
+            for request in pool.queue.expired(now + SWEEP_S if is_refused else now):
+                pool.time_out(request, "in the queue of")
             self._retry_stuck(pool)
             if pool.queue:
                 self._flush(pool)  # a local process may hang while a remote one is idle
             busy = list(pool.busy_channels())
             for request in (one for channel in busy for one in channel.in_flight if one.deadline <= now):
-                finish(request, DeadlineExceeded(f"the request timed out waiting for model {key[0]}{why}"))
+                pool.time_out(request, "waiting for")
             if pool.queue or busy:
                 sweep_again = True
-            elif not pool.channels:
+            elif not pool.channels and now >= self._demand_due:  # until then, its measurements are of use
                 del self._pools[key]
                 self._past_batches[key[0]] = self._past_batches.get(key[0], 0) + pool.batches
         if now < self._demand_due:
@@ -386,13 +412,15 @@ class Dispatcher:
         self._sweep_timer = self._loop.call_later(SWEEP_S, self._sweep) if sweep_again else None
 
     def _retry_stuck(self, pool: ReplicaPool) -> None:
-        """Retry stuck requests elsewhere. The nodes do that for the batches that they relay."""
         peak, now = self._peaks[pool.key], self.clock()
         signature = pool.queue.signature
         # A call that model.toml allows is not stuck, and a second one would block another process.
         allowed_s = 0.0 if signature is None else signature.timeout_s
         for channel in list(pool.busy_channels()):
-            if not isinstance(channel, RelayChannel) and channel.is_overdue(peak, now - allowed_s):
+            if channel.is_overdue(peak, now, allowed_s):
+                if isinstance(channel, RemoteChannel) and channel.choice.is_relayed:
+                    node = channel.choice.replica.node
+                    self._suspects[node] = max(self._suspects.get(node, 0.0), now + SUSPECT_S)
                 for request in channel.mark_stuck():
                     request.failed_attempts += 1
                     self.submit(request)

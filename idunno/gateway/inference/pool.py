@@ -2,7 +2,7 @@
 #
 # Rule 1: an idle process of this node goes first. A replica on another node gets a batch if it
 #         responds sooner than the busy processes here (core/routing.py).
-# Rule 2: batches are relayed through the nodes only while no replica is known.
+# Rule 2: without a process here, core/replicas.py chooses the node.
 # Rule 3: a request that can no longer finish before its deadline does not run.
 from __future__ import annotations
 
@@ -12,15 +12,16 @@ from typing import Final
 
 from idunno.base.errors import DeadlineExceeded
 from idunno.gateway.channels.channel import Channel, ChannelOwner, LocalChannel, finish
-from idunno.gateway.channels.node_link import NodeLink, RelayChannel
-from idunno.gateway.channels.outbound import OutboundPeers, PeerChannel, Replica
+from idunno.gateway.channels.node_link import NodeLink
+from idunno.gateway.channels.outbound import OutboundPeers
+from idunno.gateway.channels.remote import RemoteChannel
 from idunno.gateway.inference.core import routing
 from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.queue import Queue
-from idunno.gateway.inference.core.request import Body, InferenceRequest, PackedRows
+from idunno.gateway.inference.core.replicas import Choice, Replica, Replicas
+from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE, Body, InferenceRequest, ModelRoute, PackedRows
+from idunno.wire.calls import MARGIN_S
 
-RELAYS_MAX: Final = 2
-"""The limit on one model's batches in flight through the nodes."""
 DISCOVER_S: Final = 1.0
 """How often a pool that needs more replicas tries to link to other nodes."""
 RESOLUTION_S: Final = 0.01
@@ -30,42 +31,48 @@ BYPASS_AFTER: Final = 8
 
 
 class ReplicaPool:
-    def __init__(self, key: tuple[str, int], owner: ChannelOwner, link: NodeLink, outbound: OutboundPeers) -> None:
+    def __init__(
+        self, key: tuple[str, int], owner: ChannelOwner, link: NodeLink, outbound: OutboundPeers, replicas: Replicas
+    ) -> None:
         self.key, self._owner, self._link, self._outbound = key, owner, link, outbound
         self.queue = Queue()
         self.channels: dict[int, LocalChannel] = {}
         self.idle: list[LocalChannel] = []
-        self.remote_nodes: tuple[str, ...] = ()  # other nodes that may have a process for this version
+        self.replicas = replicas
+        self.route: ModelRoute | None = None  # None: this version does not serve
         self.is_stepwise = self.flush_scheduled = False
         self.reported_stuck = 0  # the number of stuck local channels, as announced to other gateways
         self.batches = 0
         self.singles = 0  # consecutive batches with a single request that did not wait
-        self._idle_relays = [RelayChannel(key, owner, link) for _ in range(RELAYS_MAX)]
-        self._busy_remote: dict[Channel, None] = {}
+        self.busy_remote: dict[Channel, None] = {}
         self._streams: list[tuple[str | None, InferenceRequest]] = []  # this gateway's streams, with their nodes
         self._is_flushing = False
         self._discover_due = 0.0
 
+    def set_route(self, route: ModelRoute | None) -> None:
+        self.route = route
+        self.queue.signature = None if route is None else route.signature
+        self.is_stepwise = route is not None and route.is_stepwise
+        self.replicas.update(() if route is None else route.holders, self._outbound.announced(self.key))
+
     def busy_channels(self) -> Iterator[Channel]:
         yield from (channel for channel in self.channels.values() if channel.in_flight)
-        yield from self._busy_remote
+        yield from self.busy_remote
 
     def stuck_channels(self) -> int:
         return sum(channel.is_stuck for channel in self.channels.values())
 
-    def release_remote(self, channel: Channel) -> None:
-        """Mark a channel to another node as idle."""
-        self._busy_remote.pop(channel, None)
-        if isinstance(channel, RelayChannel) and not channel.node:
-            self._idle_relays.append(channel)
-
     def place_stream(self, first: StepRequest, now: float) -> bool:
         """Choose the node with the fewest of this gateway's streams for each process, since a
         stream stays where it begins. Returns whether the step was sent to another node."""
-        self._streams = [(node, request) for node, request in self._streams if not request.finished]
+        # A stream that a node has refused is placed again.
+        self._streams = [
+            (node, one) for node, one in self._streams if not one.finished and one is not first.call.request
+        ]
         counts = Counter(node for node, _ in self._streams)
+        self._discover(self._owner.clock())
         processes: dict[str | None, int] = {None: len(self.channels) - self.stuck_channels()}
-        processes |= {one.peer.node: one.processes - one.reported_stuck for one in self._replicas(self._owner.clock())}
+        processes |= {one.node: one.processes - one.reported_stuck for one in self.replicas.linked(self._owner.clock())}
         loads = {node: counts[node] / number for node, number in processes.items() if number > 0}
         node = min(loads, key=loads.__getitem__, default=None)
         self._streams.append((node, first.call.request))
@@ -75,13 +82,11 @@ class ReplicaPool:
 
     def send_to(self, node: str, step: InferenceRequest, now: float) -> None:
         """Send the step of a stream to the node that has its process."""
-        replica = self._outbound.replica_at(node, self.key)
-        channel: Channel
-        if replica is None:
-            channel = RelayChannel(self.key, self._owner, self._link, node)
-        else:
-            channel = PeerChannel(self.key, self._owner, replica)
-        self._busy_remote[channel] = None
+        is_relayed, replica = self._outbound.link_to(node) is None, self.replicas.by_node.get(node)
+        if is_relayed or replica is None:  # relayed steps would take all the room of its one assumed process
+            replica = Replica(node)
+        channel = self._channel_to(Choice(replica, is_relayed))
+        self.busy_remote[channel] = None
         channel.send([step], None, now)
 
     def send_step(self, channel: LocalChannel, now: float) -> None:
@@ -116,27 +121,38 @@ class ReplicaPool:
                 batch, subqueue = self.queue.take(len(self.idle) or 1, is_remote=not self.idle)
                 if not batch:
                     break
-                if has_waited and channel.latency.min_s > RESOLUTION_S:
+                if isinstance(channel, RemoteChannel) and channel.choice.wake:
+                    batch = self._shed_late(batch, now + MARGIN_S)  # too late to begin a load
+                elif has_waited and channel.latency.min_s > RESOLUTION_S:
                     batch = self._shed_late(batch, now + channel.latency.min_s)
                 if batch:
-                    is_local = self._mark_busy(channel)
-                    self.batches += 1
                     self.singles = 0 if has_waited or len(batch) > 1 else self.singles + 1
+                    if isinstance(channel, LocalChannel):
+                        self.idle.remove(channel)
+                    else:
+                        self.busy_remote[channel] = None
+                    # A batch that is offered to one holder after another counts once.
+                    is_new = batch[0].trip is None or batch[0].trip.worker != ""
+                    self.batches += is_new
                     channel.send(batch, subqueue, now)
-                    forwarded += 0 if is_local else channel.rows
+                    forwarded += channel.rows if is_new and isinstance(channel, RemoteChannel) else 0
         finally:
             self._is_flushing = False
         return forwarded
 
-    def _mark_busy(self, channel: Channel) -> bool:
-        """Mark the channel busy. Returns whether it is local."""
-        if isinstance(channel, LocalChannel):
-            self.idle.remove(channel)
-            return True
-        if isinstance(channel, RelayChannel):
-            self._idle_relays.remove(channel)
-        self._busy_remote[channel] = None
-        return False
+    def time_out(self, request: InferenceRequest, where: str) -> None:
+        """Fail a request at its deadline, with the reason if no holder serves the model."""
+        model, route = self.key[0], self.route
+        text = f"the request timed out {where} model {model}"
+        if not self.channels and self.replicas.refusal is not None:
+            why = str(self.replicas.refusal)
+            if route is not None and route.state != "deployed":
+                why = f"it is {route.state}: {route.reason}"
+            if request.load_began:
+                waited = LOAD_WAIT_NOTE.format(self._owner.clock() - request.load_began)
+                why = f"{waited} ({why}); see `idunno explain {model}`"
+            text = f"no process of model {model} responded in time: {why}"
+        finish(request, DeadlineExceeded(text))
 
     def _idle_channel(self) -> LocalChannel:
         """The idle channel with the lowest latency, which avoids a process that runs a job."""
@@ -145,37 +161,37 @@ class ReplicaPool:
         now = self._owner.clock()
         return min(self.idle, key=lambda channel: channel.latency.wait_s(now))
 
-    def _remote_channel(self) -> Channel | None:
+    def _remote_channel(self) -> RemoteChannel | None:
         """None if waiting is quicker than forwarding."""
-        if not self.channels:
-            return self._any_remote_channel(self._owner.clock())
-        if not self.remote_nodes:
-            return None
         now = self._owner.clock()
+        if not self.channels:
+            self._discover(now)
+            choice = self.replicas.choose(now)
+            return None if choice is None else self._channel_to(choice)
+        if len(self.replicas.by_node) == 1 and self._owner.node in self.replicas.by_node:
+            return None
         local_s = routing.last_wait_s([channel.latency for channel in self.channels.values()], self.queue.rows, now)
         if local_s < routing.GAIN_MIN_S:
             return None
-        replica = routing.better_of_two(self._replicas(now), now, self._owner.rng)
+        self._discover(now)
+        replica = routing.better_of_two(self.replicas.linked(now), now, self._owner.rng)
         if replica is None or local_s < replica.wait_s(now) + routing.GAIN_MIN_S:
             return None
-        return PeerChannel(self.key, self._owner, replica)
+        return self._channel_to(Choice(replica))
 
-    def _any_remote_channel(self, now: float) -> Channel | None:
-        """A channel for a model that has no local process."""
-        replicas = self._replicas(now)
-        if not replicas:
-            return self._idle_relays[-1] if self._idle_relays else None
-        replica = routing.better_of_two(replicas, now, self._owner.rng)
-        return None if replica is None else PeerChannel(self.key, self._owner, replica)
+    def _channel_to(self, choice: Choice) -> RemoteChannel:
+        link = None if choice.is_relayed else self._outbound.link_to(choice.replica.node)
+        return RemoteChannel(
+            self.key, self._owner, self.replicas, choice, self._link.relay if link is None else link.send
+        )
 
-    def _replicas(self, now: float) -> list[Replica]:
+    def _discover(self, now: float) -> None:
         if now >= self._discover_due:
             self._discover_due = now + DISCOVER_S
-            self._outbound.discover(self.remote_nodes, now)
-        return self._outbound.replicas(self.key, now)
+            self._outbound.discover([node for node in self.replicas.by_node if node != self._owner.node], now)
 
     def _shed_late(self, batch: list[InferenceRequest], end_time: float) -> list[InferenceRequest]:
         for request in batch:
             if request.deadline < end_time:
-                finish(request, DeadlineExceeded(f"the request timed out in the queue of model {self.key[0]}"))
+                self.time_out(request, "in the queue of")
         return [request for request in batch if not request.finished]

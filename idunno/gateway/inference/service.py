@@ -264,7 +264,7 @@ class ClientRequest(InferenceRequest):
         # Calling the base class would take a twentieth of a small request's time.
         self.model, self.content, self.version, self.values = endpoint.route.model, content, version, values
         self.client, self.deadline = client, now + endpoint.deadline_s
-        self.failed_attempts, self.finished, self.trip = 0, False, None
+        self.failed_attempts, self.load_began, self.finished, self.trip = 0, 0.0, False, None
 
     # -- what a transport implements ---------------------------------------------------------------
 

@@ -48,13 +48,12 @@ class GatewayRoutes:
 
     def __init__(
         self,
-        name: str,
         machine: ClusterStateMachine,
         channels: ProcessChannels,
         store: Store | None,
         on_change: Callable[[str], None],
     ) -> None:
-        self._name, self._machine, self._channels, self._store = name, machine, channels, store
+        self._machine, self._channels, self._store = machine, channels, store
         self._on_change = on_change
         self._versions: dict[str, dict[int, _VersionState]] = {}  # by model and number
         self._reads, self._tasks = asyncio.Semaphore(READS_MAX), Tasks()
@@ -116,7 +115,7 @@ class GatewayRoutes:
             digest="" if signature is None else rules_of(signature),
             signature_pending=signature is None and version.read_task is not None and not version.was_tried,
             is_tracked=self._machine.namespace.find(tracking_name(record.model)) is not None,
-            remote_nodes=tuple(name for name in ready if name != self._name),
+            holders=tuple(ready),
         )
 
     async def _fetch(self, store: Store, version: _VersionState) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import socket
 from collections.abc import Awaitable, Callable, Collection
 from importlib.util import find_spec
@@ -57,7 +56,6 @@ class Serving:
         spawn: Spawn,
         pair: Pair,
         wake: Callable[[str, int, float], Awaitable[None]],
-        rng: random.Random,
         certificate: HttpCertificate,
         key: str,
         store: FileClient | None = None,
@@ -84,7 +82,7 @@ class Serving:
         )
         self.stats = self._gateway.stats
         invitations = GatewayInvitations(lambda: machine.roster, self.stats.invitation, peers, server)
-        self._relay = Relay(me, machine, self._gateway, peers, server, wake=wake, rng=rng)
+        self._relay = Relay(me, machine, self._gateway, peers, server, wake=wake)
         RpcPredictions(machine, self._gateway, self._gateway.rpcs, server)
         self.take_pairs = AllStats(machine, self._gateway.rpcs, peers, server).take_pairs
         RouteUpdates(read, self._gateway.sync, peers, server)

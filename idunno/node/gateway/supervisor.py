@@ -112,7 +112,7 @@ class GatewaySupervisor:
         self._listen = Listen(name, [])
         self._relay, self._user_calls = relay, user_calls
         self._get_invitation, self._on_demand = get_invitation, on_demand
-        self._gateway_routes = GatewayRoutes(name, machine, channels, store, self.route_changed)
+        self._gateway_routes = GatewayRoutes(machine, channels, store, self.route_changed)
         self._keys_due = user_calls is not None  # the gateway lacks the current keys
         self._packets: Packets | None = None
         self._outbox: Outbox[FromNode] = Outbox(self._send)
@@ -233,8 +233,6 @@ class GatewaySupervisor:
 
     def respond(self, predicted: Predicted, data: bytes) -> None:
         """Return the response to a batch that the gateway had relayed."""
-        if predicted.again:  # the gateway needs the changed route first
-            self.sync()
         if self._packets is not None:
             self._outbox.put(predicted, [data])
 
@@ -398,7 +396,8 @@ class GatewaySupervisor:
         found = {name: self._machine.applications.find(name) for name in self._unsent_applications}
         applications = [application_of(record) for record in found.values() if record is not None]
         removed = [name for name, record in found.items() if record is None]
-        return Routes(changed, gone, self._is_caught_up, nodes, applications, removed, self._current_clashes())
+        absent = [node.name for node in self._machine.roster.nodes() if node.presence != "present"]
+        return Routes(changed, gone, self._is_caught_up, nodes, applications, removed, self._current_clashes(), absent)
 
     def _current_clashes(self) -> list[tuple[str, str]]:
         """Only changed names are looked at, since a start sends routes again for each signature."""

@@ -126,7 +126,10 @@ class RoundTrip(msgspec.Struct, gc=False):
 class InferenceRequest:
     """One request. Its sender subclasses this to receive the outcome."""
 
-    __slots__ = ("client", "content", "deadline", "failed_attempts", "finished", "model", "trip", "values", "version")
+    __slots__ = (
+        *("client", "content", "deadline", "failed_attempts", "finished", "load_began", "model", "trip", "values"),
+        "version",
+    )
 
     pin: Pin | None = None
     """Only this process can serve the request."""
@@ -156,6 +159,7 @@ class InferenceRequest:
         self.values = values  # JSON values, or else tensors
         # The backend owns the rest.
         self.failed_attempts = 0  # attempts in which the process died or was stuck
+        self.load_began = 0.0  # when a node was first asked to load the model for it
         self.finished = False  # done, failed or cancelled
         self.trip: RoundTrip | None = None  # the latest attempt
 
@@ -193,8 +197,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """The digest of the signature's inputs, for PackedRows."""
     signature_pending: bool = msgspec.field(default=False, name="contract_comes")
     """The node is reading the signature, and replaces this route within seconds in any case."""
-    remote_nodes: tuple[str, ...] = msgspec.field(default=(), name="holders")
-    """The other nodes that have a process for it, or start one on demand."""
+    holders: tuple[str, ...] = ()
+    """The nodes that have a process for it, or start one on demand."""
     others: tuple[ModelRoute, ...] = ()
     """The other versions that are served, because an application or a rollout names them."""
     rollout: tuple[int, int] | None = msgspec.field(default=None, name="trial")

@@ -38,6 +38,11 @@ class PeakLatency:
     def __init__(self) -> None:
         self.seconds, self._measured_at = INITIAL_LATENCY_S, -math.inf
 
+    @property
+    def measured_s(self) -> float:
+        """0 before the first response."""
+        return 0.0 if self._measured_at == -math.inf else self.seconds
+
     def record(self, seconds: float, now: float) -> None:
         self.seconds = max(seconds, self.seconds * 0.5 ** ((now - self._measured_at) / PEAK_HALF_LIFE_S))
         self._measured_at = now
@@ -47,8 +52,8 @@ class LatencyTracker:
     """How soon a replica responds: a process of this node, or all processes of another one."""
 
     __slots__ = (
-        *("_batch_s", "_last_sent", "_measured_at", "_transit_s", "in_flight", "min_s"),
-        *("processes", "reported_stuck", "row_s", "stuck"),
+        *("_batch_s", "_measured_at", "in_flight", "last_sent", "min_s"),
+        *("processes", "reported_stuck", "row_s", "stuck", "transit_s"),
     )
 
     def __init__(self, processes: int = 1) -> None:
@@ -56,9 +61,9 @@ class LatencyTracker:
         self.in_flight = 0  # batches
         self.stuck = 0  # batches in flight that are stuck
         self.reported_stuck = 0  # stuck processes, according to their own gateway
-        self.row_s = self._batch_s = self._transit_s = 0.0
+        self.row_s = self._batch_s = self.transit_s = 0.0
         self.min_s = 0.0  # the duration of a one-row request; `row_s` counts a file as one row
-        self._measured_at = self._last_sent = 0.0
+        self._measured_at = self.last_sent = 0.0
 
     @property
     def has_room(self) -> bool:
@@ -67,11 +72,11 @@ class LatencyTracker:
         return working > 0 and self.in_flight - self.stuck <= working
 
     def stuck_after_s(self, peak: PeakLatency) -> float:
-        return max(STUCK_MIN_S, STUCK_FACTOR * (peak.seconds + self._transit_s))
+        return max(STUCK_MIN_S, STUCK_FACTOR * (peak.seconds + self.transit_s))
 
     def on_send(self, now: float) -> None:
         self.in_flight += 1
-        self._last_sent = now
+        self.last_sent = now
 
     def on_return(self, trip: RoundTrip, rows: int) -> None:
         """A batch has ended. `rows`: 0 if it got no response."""
@@ -80,22 +85,22 @@ class LatencyTracker:
             weight = EWMA_WEIGHT if trip.returned - self._measured_at < HALF_LIFE_S else 1.0
             self.row_s += weight * (trip.compute_s / rows - self.row_s)
             self._batch_s += weight * (trip.compute_s - self._batch_s)
-            self._transit_s += weight * (max(0.0, trip.returned - trip.sent - trip.compute_s) - self._transit_s)
+            self.transit_s += weight * (max(0.0, trip.returned - trip.sent - trip.compute_s) - self.transit_s)
             self._measured_at = trip.returned
 
     def wait_s(self, now: float) -> float:
         """How long a row sent now would wait for its response."""
-        seconds: float = (self._transit_s + self.row_s) * 0.5 ** (max(0.0, now - self._measured_at) / HALF_LIFE_S)
+        seconds: float = (self.transit_s + self.row_s) * 0.5 ** (max(0.0, now - self._measured_at) / HALF_LIFE_S)
         if self.in_flight >= self.processes:
             # Add the running batch's remaining time or, if it is overdue, the time it is overdue.
-            seconds += abs(self._batch_s - (now - self._last_sent))
+            seconds += abs(self._batch_s - (now - self.last_sent))
         return seconds
 
 
-Replica = TypeVar("Replica", bound=LatencyTracker)
+Tracker = TypeVar("Tracker", bound=LatencyTracker)
 
 
-def better_of_two(replicas: Sequence[Replica], now: float, rng: random.Random) -> Replica | None:
+def better_of_two(replicas: Sequence[Tracker], now: float, rng: random.Random) -> Tracker | None:
     """The quicker of two random replicas that have room."""
     free = [replica for replica in replicas if replica.has_room]
     drawn = rng.sample(free, 2) if len(free) > 1 else free

@@ -22,7 +22,7 @@ KEY = ("m", 1)
 
 
 def has_replica(w: World) -> bool:
-    return bool(w.dispatcher.outbound.replicas(KEY, float("inf")))
+    return bool(w.dispatcher.outbound.announced(KEY))
 
 
 @asynccontextmanager
@@ -30,7 +30,7 @@ async def linked() -> AsyncIterator[tuple[World, World, Process]]:
     """n1, n2, and the process of n2."""
     async with world() as here, world() as there:
         process = Process(there)
-        here.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", remote_nodes=("n2",))], [])
+        here.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", holders=("n2",))], [])
         await invite(here, there)
         await until(lambda: has_replica(here))
         yield here, there, process
@@ -49,7 +49,7 @@ async def passed_to_node(w: World) -> bytes:
 
 async def test_a_gateway_without_the_model_asks_for_a_link_and_does_not_wait_for_it() -> None:
     async with world() as w:
-        w.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", remote_nodes=("n2",))], [])
+        w.dispatcher.change_routes([ModelRoute(model="m", version=1, state="deployed", holders=("n2",))], [])
         w.submit(content=b"aaaa")
         assert from_gateway((await w.next_packet()).head) == GetInvitation("n2")
         assert await passed_to_node(w) == b"aaaa"
@@ -142,11 +142,10 @@ async def test_what_is_stuck_at_another_node_is_asked_again_and_nothing_follows_
 
 async def test_other_gateways_hear_that_a_process_hangs_and_that_it_works_again(monkeypatch) -> None:
     async with linked() as (here, there, process):
-        (replica,) = here.dispatcher.outbound.replicas(KEY, float("inf"))
         there.submit()
         await until(lambda: there.dispatcher.load("m").batches == 1)
         hang(there, monkeypatch)
-        await until(lambda: not replica.has_room)
+        await until(lambda: here.dispatcher.outbound.announced(KEY) == {"n2": (1, 1)})
         request = here.submit()
         await process.answer()
         await process.answer()

@@ -65,7 +65,7 @@ async def test_who_is_late_does_not_wait_for_another_node(monkeypatch: pytest.Mo
         late, patient = w.submit(in_s=0.05), w.submit()
         asked, _ = await w.asked()
         await late.ended()
-        assert "timed out waiting for model m; it may still be loading" in str(late.error)
+        assert "timed out waiting for model m" in str(late.error)
         w.tell(Predicted(asked.id, encode(BatchResponse(1, [1, 1], 0.001))), b"1\n2\n")
         await patient.ended()
         assert patient.answer == Outputs(1, (b"2",))
@@ -286,9 +286,9 @@ async def test_a_model_without_a_process_here_is_asked_through_the_node() -> Non
 
         request = w.submit()
         asked, _ = await w.asked()
-        w.tell(Predicted(asked.id, code="not-ready", text="nobody has it"))
+        w.tell(Predicted(asked.id, code="model-failed", text="no node would do better"))
         await request.ended()
-        assert str(request.error) == "nobody has it"
+        assert str(request.error) == "no node would do better"
 
         request = w.submit()
         asked, _ = await w.asked()

@@ -34,10 +34,10 @@ async def test_the_signature_is_read_from_the_store_and_nobody_waits_for_a_secon
 
     store = SimpleNamespace(get=get)
     routes = GatewayRoutes(
-        "n1", machine_with(registry), ProcessChannels(), store, lambda model: told.append(routes.of(model))
+        machine_with(registry), ProcessChannels(), store, lambda model: told.append(routes.of(model))
     )
     first = routes.of("m")
-    assert (first.signature, first.signature_pending, first.remote_nodes) == (None, True, ("n2",))
+    assert (first.signature, first.signature_pending, first.holders) == (None, True, ("n1", "n2"))
     await until(lambda: len(told) == 2)
     assert [(route.signature, route.signature_pending) for route in told] == [(None, False), (signature, False)]
     assert len(reads) == 2

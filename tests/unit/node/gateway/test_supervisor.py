@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
-from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, NotReady, Unavailable
-from idunno.base.ids import Index, NodeId
+from idunno.base.errors import Conflict, NotReady, Unavailable
+from idunno.base.ids import Index
 from idunno.coordinator.state_machine.schema.effects import ModelChanged, RosterChanged
 from idunno.gateway.access.core.keys import Key
 from idunno.gateway.control.messages import (
@@ -29,16 +28,13 @@ from idunno.gateway.control.messages import (
     encode,
     from_node,
 )
-from idunno.ipc.inference import BatchResponse, BodyRequest, decode_response
-from idunno.ipc.inference import encode as encode_question
 from idunno.ipc.packets import Packet, Packets, close_all
 from idunno.node.gateway import sockets, supervisor
-from idunno.node.gateway.relay import Relay
 from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from tests.support.worker import until
-from tests.unit.node.gateway.support import ME, OTHER, THIRD, Registry, machine_with, record
+from tests.unit.node.gateway.support import Registry, machine_with, record
 
 
 class Gateways:
@@ -234,7 +230,7 @@ async def test_a_process_ends_when_the_gateway_has_left_its_channel(monkeypatch:
 
 
 async def test_a_withdrawn_process_gets_only_the_steps_of_its_streams(monkeypatch: pytest.MonkeyPatch) -> None:
-    """If it counted as a process, the relay would hand each request back to the gateway at once."""
+    """If it counted as a process, the relay would not load the model for a request."""
     async with world(monkeypatch) as w:
         channel = w.load()
         await next_kind(w, ChannelOpened)
@@ -261,146 +257,3 @@ def test_a_port_that_the_user_chose_must_be_free_and_the_default_is_the_next_one
         assert sockets.addresses([listener]) == [f"127.0.0.1:{listener.getsockname()[1]}"]
         listener.close()
     assert sockets.listen("off") == []
-
-
-class Nodes:
-    """Other nodes, and the gateway of this one. `answers`: what each says, one after the other."""
-
-    def __init__(self, **answers: list[Any]) -> None:
-        self.answers, self.asked = answers, list[str]()
-        self.told: list[Predicted] = []
-        self.woken: list[bool] = []
-
-    def to(self, node: NodeId, lane: object) -> Nodes:
-        self.now = {ME: "me", OTHER: "other", THIRD: "third"}[node]
-        return self
-
-    def open(self, method: object, request: Predict, *, timeout_s: float) -> _Stream:
-        self.woken.append(request.wake)
-        return _Stream(self._next(self.now))
-
-    def register(self, method: object, handler: Callable[..., object]) -> None: ...
-
-    def has_process(self, model: str, version: int) -> bool:
-        return "here" in self.answers
-
-    async def send_batch(self, *_: object) -> tuple[Predicted, bytes]:
-        raise AssertionError("only handlers ask here")
-
-    async def wake(self, model: str, version: int) -> None:
-        raise AssertionError("only handlers wake")
-
-    def respond(self, answer: Predicted, data: bytes) -> None:
-        self.told.append(answer)
-
-    def _next(self, who: str) -> Any:
-        self.asked.append(who)
-        answers = self.answers[who]
-        return answers.pop(0) if len(answers) > 1 else answers[0]
-
-
-class _Stream:
-    def __init__(self, outcome: Any) -> None:
-        self._outcome = outcome
-
-    async def __aenter__(self) -> _Stream:
-        return self
-
-    async def __aexit__(self, *_: object) -> None: ...
-    async def send(self, data: object) -> None: ...
-    async def end(self) -> None: ...
-
-    async def receive(self) -> None:
-        if isinstance(self._outcome, IdunnoError):
-            raise self._outcome
-        if self._outcome == "silent":
-            await asyncio.Event().wait()
-
-    async def response(self) -> Predicted:
-        assert isinstance(self._outcome, Predicted)
-        return self._outcome
-
-
-async def passed(nodes: Nodes, registry: Registry, *, left_s: float = 5.0) -> Predicted:
-    machine = machine_with(registry)
-    questions = Relay(
-        ME,
-        machine,
-        nodes,  # type: ignore[arg-type]
-        nodes,  # type: ignore[arg-type]
-        nodes,  # type: ignore[arg-type]
-        wake=nodes.wake,
-        rng=random.Random(3),
-    )
-    questions.submit(Predict(9, "m", 1, encode_question(BodyRequest(1, "", [1], False, left_s))), b"x")
-    await until(lambda: bool(nodes.told))
-    return nodes.told[0]
-
-
-@pytest.mark.virtual_time
-async def test_another_node_is_asked_until_one_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    registry = Registry()
-    registry.record = record(on=(ME, OTHER, THIRD))
-    lost, not_ready = Unavailable("it is off"), Predicted(0, code="not-ready", text="it is being loaded")
-    nodes = Nodes(me=[not_ready], other=[lost], third=[not_ready, Predicted(0, b"answer")])
-    assert await passed(nodes, registry) == Predicted(9, b"answer")
-    assert set(nodes.asked) == {"me", "other", "third"}
-    assert nodes.woken[:4] == [False, False, False, True]  # nobody has it loaded
-
-    nodes = Nodes(me=[Predicted(0, code="model-failed", text="no")])
-    assert await passed(nodes, registry) == Predicted(9, code="model-failed", text="no")
-    assert len(nodes.asked) == 1  # another one would say the same
-
-    nodes = Nodes(me=[lost], other=[lost], third=[lost])
-    late = await passed(nodes, registry, left_s=0.15)
-    assert (late.code, late.text) == (DeadlineExceeded.code, "no process of model m responded in time: it is off")
-
-
-@pytest.mark.virtual_time
-async def test_a_request_is_told_how_long_it_waited_for_its_model(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.node.gateway.relay.NOTE_MIN_S", 0.0)
-    registry = Registry()
-    registry.record = record(on=(OTHER,))
-    asleep = Predicted(0, code="not-ready", text="it has no process")
-    answer = Predicted(0, encode_question(BatchResponse(1, [1, 1], 0.0, notes={1: "guessed"})))
-    notes = decode_response((await passed(Nodes(other=[asleep, answer]), registry)).response).notes
-    assert notes[0].endswith(" s for the model to be loaded")
-    assert notes[1] == f"guessed; {notes[0]}"
-    assert (await passed(Nodes(other=[answer]), registry)).response == answer.response
-    for then in ("silent", asleep):
-        late = await passed(Nodes(other=[asleep, then]), registry, left_s=0.4)
-        assert late.text.endswith(" s for the model to be loaded (it has no process); see `idunno explain m`")
-
-
-async def test_a_mistake_of_ours_is_a_response_too() -> None:
-    registry = Registry()
-    registry.record = record(on=(OTHER,))
-    assert (await passed(Nodes(other=["no answer at all"]), registry)).code == "internal"
-
-
-async def test_nobody_waits_for_a_node_that_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("idunno.node.gateway.relay.HEDGE_S", 0.01)
-    registry = Registry()
-    registry.record = record(on=(ME, OTHER))
-    nodes = Nodes(me=["silent"], other=[Predicted(0, b"answer")])
-    assert await passed(nodes, registry) == Predicted(9, b"answer")
-    assert nodes.asked == ["me", "other"]
-
-
-async def test_a_batch_waits_for_a_model_that_is_being_set_up() -> None:
-    registry = Registry()
-    registry.record = record(state="undeployed")
-    asking = asyncio.create_task(passed(Nodes(other=[Predicted(0, b"answer")]), registry))
-    await asyncio.sleep(0)
-    registry.record = record(on=(OTHER,))
-    assert await asking == Predicted(9, b"answer")
-
-    registry.record = record(state="failed")
-    assert (await passed(Nodes(), registry)).code == NotReady.code
-
-
-async def test_the_gateway_looks_again_when_the_model_is_here_or_another_version_serves() -> None:
-    registry = Registry()
-    assert (await passed(Nodes(here=[]), registry)).again
-    registry.record = record(2)
-    assert (await passed(Nodes(), registry)).again

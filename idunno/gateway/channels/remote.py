@@ -1,0 +1,92 @@
+"""A channel to a process of another node, for one batch: over a link, or relayed by the nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import ConnectionLost, DecodeError, Exhausted, NotFound, NotReady, Unavailable, from_code
+from idunno.gateway.channels.channel import Channel, ChannelOwner
+from idunno.gateway.control import compat
+from idunno.gateway.control.messages import Predicted
+from idunno.gateway.inference.core.replicas import Choice, Replicas
+from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE
+from idunno.gateway.inference.core.routing import PeakLatency
+from idunno.ipc.inference import BatchRequest, BatchResponse, decode_response
+from idunno.ipc.packets import Bytes
+
+REFUSALS: Final = NotReady, NotFound, Unavailable, Exhausted, ConnectionLost
+"""Errors that say nothing about other replicas."""
+BACKOFF_S: Final = 0.5
+"""How long a replica that has failed a batch gets no other over its link."""
+NOTE_MIN_S: Final = 0.5
+"""A shorter wait for a model to be loaded is not worth a note."""
+
+Send = Callable[["RemoteChannel", BatchRequest, Sequence[Bytes]], None]
+
+
+class RemoteChannel(Channel):
+    """`replicas` has made the choice, and learns its outcome. `send` may raise Exhausted."""
+
+    def __init__(
+        self, key: tuple[str, int], owner: ChannelOwner, replicas: Replicas, choice: Choice, send: Send
+    ) -> None:
+        super().__init__(key, owner, choice.replica)
+        self.choice, self._replicas, self._transport = choice, replicas, send
+        self._is_timed = not choice.wake
+
+    @property
+    def is_pinned(self) -> bool:
+        """Whether only this node can serve the batch, because it has the stream."""
+        return self.in_flight[0].pin is not None
+
+    def is_overdue(self, peak: PeakLatency, now: float, allowed_s: float) -> bool:
+        if not self.choice.is_relayed:
+            return super().is_overdue(peak, now, allowed_s)
+        if not self.in_flight or self.is_stuck or self.is_pinned:
+            return False
+        return self._replicas.is_overdue(self.choice, now - self._trip.sent, peak)
+
+    def receive(self, predicted: Predicted, data: bytes | memoryview) -> None:
+        """Handle the other side's response."""
+        choice, now = self.choice, self._owner.clock()
+        self._trip.worker, self._trip.process = predicted.worker or self._trip.worker, predicted.process
+        error = compat.error_of_node(from_code(predicted.code, predicted.text)) if predicted.code else None
+        refusal = error if isinstance(error, REFUSALS) and not self.is_pinned else None
+        if choice.is_relayed and not self.is_pinned:
+            self._replicas.on_relayed(choice, refusal, now)
+        elif predicted.died or refusal is not None:
+            choice.replica.link_backoff_until = now + BACKOFF_S
+        if predicted.died:
+            self.crash_reason = predicted.text
+            self._owner.on_death(self, self._clear_batch())
+        elif predicted.again or refusal is not None:
+            self._owner.on_retry(self, self._clear_batch())
+        elif error is not None:
+            self._fail(error)
+        else:
+            try:
+                self._on_response(self._with_wait_notes(decode_response(predicted.response)), predicted.response, data)
+            except DecodeError as unreadable:
+                self._fail(unreadable)
+
+    def _send(self, batch: BatchRequest, data: Sequence[Bytes]) -> None:
+        self._trip.worker = "" if self.choice.is_relayed else self.choice.replica.node  # "": it may refuse
+        if self.choice.wake and isinstance(self._replicas.refusal, NotReady):
+            for request in self.in_flight:
+                request.load_began = request.load_began or self._trip.sent
+        try:
+            self._transport(self, batch, data)
+        except Exhausted as error:
+            self._fail(error)
+
+    def _with_wait_notes(self, response: BatchResponse) -> BatchResponse:
+        """With a note for each request that had to wait for the model to be loaded."""
+        loaded, notes = self._owner.clock() - response.took_s, {}
+        for index, request in enumerate(self.in_flight):
+            if request.load_began and loaded - request.load_began >= NOTE_MIN_S:
+                note = LOAD_WAIT_NOTE.format(loaded - request.load_began)
+                notes[index] = "; ".join(filter(None, (response.notes.get(index), note)))
+        return msgspec.structs.replace(response, notes=response.notes | notes) if notes else response

@@ -1,0 +1,77 @@
+"""The relay calls the node that the gateway has chosen, once."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from idunno.base.errors import ConnectionLost, DeadlineExceeded, NotReady
+from idunno.gateway.control.messages import Predict, Predicted
+from idunno.ipc.inference import BodyRequest, encode
+from idunno.node.gateway import relay
+from tests.support.worker import until
+from tests.unit.node.gateway.support import ME, OTHER, THIRD
+
+BATCH = encode(BodyRequest(1, "", [1], False, 5.0))
+
+
+class World:
+    """The relay of n1, its gateway and its peers. `outcomes`: of a call, by node; None: silence."""
+
+    def __init__(self, outcomes) -> None:
+        self.outcomes, self.called, self.responses = outcomes, [], []
+        nodes = [SimpleNamespace(node=OTHER, name="n2"), SimpleNamespace(node=THIRD, name="n3")]
+        machine = SimpleNamespace(roster=SimpleNamespace(nodes=lambda: nodes))
+        self.relay = relay.Relay(ME, machine, self, self, self, wake=None)
+
+    def register(self, method, handler) -> None: ...
+
+    def respond(self, predicted, data) -> None:
+        self.responses.append(predicted)
+
+    def to(self, node, lane):
+        async def nothing(*_) -> None: ...
+
+        async def response():
+            outcome = self.outcomes[node] or await asyncio.Event().wait()
+            if isinstance(outcome, Exception):
+                raise outcome
+            return outcome
+
+        @asynccontextmanager
+        async def call(method, request, *, timeout_s):
+            self.called.append(node)
+            yield SimpleNamespace(send=nothing, end=nothing, receive=nothing, response=response)
+
+        return SimpleNamespace(open=call)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "has_stream", "code"),
+    [
+        (Predicted(0, b"response"), False, ""),
+        (NotReady("no process"), False, "not-ready"),
+        (ConnectionLost("reset"), False, "connection-lost"),
+        (ConnectionLost("reset"), True, "unavailable"),
+        (DeadlineExceeded("late"), False, "deadline-exceeded"),
+        (KeyError("a bug"), False, "internal"),
+    ],
+)
+async def test_each_outcome_of_the_one_call_reaches_the_gateway(outcome, has_stream, code) -> None:
+    world = World({OTHER: outcome})
+    world.relay.submit(Predict(9, "m", 1, BATCH, node="n2" * has_stream, to="n2"), b"x")
+    await until(lambda: bool(world.responses))
+    assert (world.called, world.responses[0].id, world.responses[0].code) == ([OTHER], 9, code)
+
+
+async def test_a_silent_or_removed_node_holds_up_no_other(monkeypatch) -> None:
+    monkeypatch.setattr(relay, "RELAYED_MAX", 1)
+    world = World({OTHER: None, THIRD: Predicted(0, b"response")})
+    for number, node in enumerate(("n2", "n2", "n3", "removed")):
+        world.relay.submit(Predict(number, "m", 1, BATCH, to=node), b"x")
+    await until(lambda: len(world.responses) == 3)
+    assert {one.id: one.code for one in world.responses} == {1: "exhausted", 2: "", 3: "unavailable"}
+    await world.relay.stop()
