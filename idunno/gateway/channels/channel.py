@@ -32,7 +32,7 @@ from idunno.base.errors import (
     from_code,
 )
 from idunno.base.safe_logs import kind_of
-from idunno.gateway.channels import compat
+from idunno.gateway import compat
 from idunno.gateway.channels.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
 from idunno.gateway.inference.core.queue import Subqueue
 from idunno.gateway.inference.core.request import (

@@ -8,8 +8,8 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import ConnectionLost, DecodeError, Exhausted, NotFound, NotReady, Unavailable, from_code
+from idunno.gateway import compat
 from idunno.gateway.channels.channel import Channel, ChannelOwner
-from idunno.gateway.control import compat
 from idunno.gateway.control.messages import Predicted
 from idunno.gateway.inference.core.replicas import Choice, Replicas
 from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE

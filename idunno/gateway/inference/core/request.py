@@ -82,6 +82,11 @@ class Tensor(msgspec.Struct, frozen=True, gc=False):
     data: bytes
     """Row-major and little-endian; a JSON list of its items for "text" and "json"."""
 
+    def row(self, index: int) -> Tensor:
+        """Only for numbers."""
+        size = len(self.data) // self.shape[0]
+        return Tensor(self.name, self.type, (1, *self.shape[1:]), self.data[index * size : (index + 1) * size])
+
 
 class Outputs(msgspec.Struct, frozen=True, gc=False):
     """The result of an InferenceRequest."""

@@ -4,7 +4,7 @@
 # Rule 1: the first request, the *leader*, takes the ordinary path until it is submitted. The others
 #         have the same head, and the same bytes around the row, so that all that was decided for it
 #         holds for them. They join within the same iteration of the loop.
-# Rule 2: a response is the one that the leader's protocol writes, with other values.
+# Rule 2: the leader's protocol finds the row in a body, and encodes the responses of all rows.
 # Rule 3: a bundle only ever succeeds or times out as a whole. After any other error, a crash or a
 #         note, its requests take the ordinary path, with their deadline and failed attempts.
 # Rule 4: only for quick models whose requests may share a call, and only for connections with
@@ -12,20 +12,17 @@
 from __future__ import annotations
 
 import asyncio
-import re
-import struct
 from copy import copy
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError
 from idunno.features.accuracy.core.segments import Entry
 from idunno.features.tracing.core.propagation import TRACE_HEADERS
-from idunno.gateway.http.encodings import COMPRESSED_BYTES_MIN
 from idunno.gateway.http.request import JSON, Request, Siblings
-from idunno.gateway.inference.core.packing import STRUCT_CODES, Packer
-from idunno.gateway.inference.core.request import Outputs, PackedRows, Tensor
+from idunno.gateway.inference.core.packing import Packer
+from idunno.gateway.inference.core.request import Outputs, PackedRows
 from idunno.gateway.inference.service import CROWDING, ClientRequest
 from idunno.gateway.protocols.common.notes import set_note
 
@@ -43,31 +40,6 @@ SPECIAL_HEADERS: Final = frozenset(
 )
 """They change how the body is read, or what is done for each request."""
 _ACCEPTS_JSON: Final = (b"*/*", JSON)
-_VALUE: Final = b'"\\u0000"'
-"""Stands for a row's value while the leader's response is recorded."""
-_DATA: Final = re.compile(rb'(?<="data":)\[[^\]]*\]')
-"""Within a JSON string, the second quote would be escaped."""
-_encode_lines: Final = msgspec.json.Encoder().encode_lines
-
-
-class _Input(msgspec.Struct, gc=False):
-    data: msgspec.Raw
-
-
-class _TensorRequest(msgspec.Struct, gc=False):
-    inputs: tuple[_Input]
-
-
-class _Output(msgspec.Struct, gc=False):
-    name: str
-
-
-class _TensorResponse(msgspec.Struct, gc=False):
-    outputs: list[_Output]
-
-
-_decode_request: Final = msgspec.json.Decoder(_TensorRequest).decode
-_decode_response: Final = msgspec.json.Decoder(_TensorResponse).decode
 
 
 def open_bundle(leader: HttpPrediction) -> bool:
@@ -82,7 +54,7 @@ def open_bundle(leader: HttpPrediction) -> bool:
         return False
     if not SPECIAL_HEADERS.isdisjoint(request.headers) or request.headers.get(b"accept", JSON) not in _ACCEPTS_JSON:
         return False
-    row = request.body if leader.values else _tensor_data(request.body)
+    row = leader.row_text()
     if not row or request.body.count(row) != 1 or packer.pack_row(row) != content.inputs[0]:
         return False
     before, _, after = request.body.partition(row)
@@ -90,14 +62,6 @@ def open_bundle(leader: HttpPrediction) -> bool:
     request.siblings.handler = bundle.join
     asyncio.get_running_loop().call_soon(bundle.close)
     return True
-
-
-def _tensor_data(body: bytes) -> bytes:
-    """The values of the only input in a request of the Open Inference Protocol, or nothing."""
-    try:
-        return bytes(_decode_request(body).inputs[0].data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return b""
 
 
 class Bundle(ClientRequest):
@@ -140,8 +104,8 @@ class Bundle(ClientRequest):
             self.service.submit(self)
 
     def done(self, outputs: Outputs) -> None:
-        bodies = None if outputs.note else _responses(self._leader, outputs, self.count)
-        if bodies is None:
+        bodies = [] if outputs.note else self._leader.encode_rows(outputs)
+        if len(bodies) != self.count:
             self._run_each()
             return
         service, endpoint, trip, requests = self.service, self.endpoint, self.trip, self._requests
@@ -176,11 +140,10 @@ class Bundle(ClientRequest):
 
     def _keep_each(self, numbers: range, outputs: Outputs) -> None:
         version, values, tensors = outputs.version, outputs.values, outputs.tensors
-        entries: list[Entry] = (
-            [(number, version, False, (value,), ()) for number, value in zip(numbers, values, strict=True)]
-            if values
-            else [(number, version, False, (), _row(tensors, at)) for at, number in enumerate(numbers)]
-        )
+        entries: list[Entry] = [
+            (number, version, False, values[at : at + 1], tuple(tensor.row(at) for tensor in tensors))
+            for at, number in enumerate(numbers)
+        ]
         self.service.kept.add(self.model, entries, sum(map(len, values)) + sum(len(one.data) for one in tensors))
 
     def _run_each(self) -> None:
@@ -205,58 +168,3 @@ class Bundle(ClientRequest):
                 one.trip, one.failed_attempts = self.trip, self.failed_attempts
                 predictions.append(one)
         return predictions
-
-
-class _Recorder(Request):
-    """Keeps the body of a plain response instead of sending it."""
-
-    __slots__ = ()
-
-    def respond(self, body: bytes, status: int = 200, kind: bytes = JSON, headers: bytes = b"") -> None:
-        self.body = body if (status, kind, headers) == (200, JSON, b"") else b""
-
-
-def _responses(leader: HttpPrediction, outputs: Outputs, count: int) -> list[bytes] | None:
-    """The body for each of the `count` rows. None: they differ in more than their values."""
-    if leader.values:
-        parts = _record(leader, Outputs(outputs.version, (_VALUE,), (), leader.note)).split(_VALUE)
-        return (
-            [value.join(parts) for value in outputs.values] if (len(parts), len(outputs.values)) == (2, count) else None
-        )
-    if not all(one.type in STRUCT_CODES and one.shape[0] == count and one.data for one in outputs.tensors):
-        return None
-    body = _record(leader, Outputs(outputs.version, (), _row(outputs.tensors, 0), leader.note))
-    if not body or (len(body) >= COMPRESSED_BYTES_MIN and b"accept-encoding" in leader.request.headers):
-        return None
-    by_name = {one.name: one for one in outputs.tensors}
-    wanted = [by_name[one.name] for one in _decode_response(body).outputs if one.name in by_name]
-    template, places = _DATA.subn(b"%b", body.replace(b"%", b"%%"))
-    if places != len(wanted):
-        return None
-    return list(map(template.__mod__, zip(*(_json_rows(one, count) for one in wanted), strict=True)))
-
-
-def _row(tensors: tuple[Tensor, ...], at: int) -> tuple[Tensor, ...]:
-    row = []
-    for one in tensors:
-        size = len(one.data) // one.shape[0]
-        row.append(Tensor(one.name, one.type, (1, *one.shape[1:]), one.data[at * size : (at + 1) * size]))
-    return tuple(row)
-
-
-def _record(leader: HttpPrediction, outputs: Outputs) -> bytes:
-    """The body that the leader would get for these outputs. Empty: it is not plain JSON."""
-    request = leader.request
-    recorder = leader.request = _Recorder(request.connection)
-    try:
-        leader.write(outputs)
-    finally:
-        leader.request = request
-    return recorder.body
-
-
-def _json_rows(tensor: Tensor, count: int) -> list[bytes]:
-    code = STRUCT_CODES[tensor.type]
-    width = len(tensor.data) // count // struct.calcsize(f"<{code}")
-    rows: list[Any] = list(struct.iter_unpack(f"<{width}{code}", tensor.data))
-    return _encode_lines(rows).splitlines()

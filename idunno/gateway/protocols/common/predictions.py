@@ -96,6 +96,14 @@ class HttpPrediction(ClientRequest):
         """Send the response in the protocol's format. `outputs` has all notes."""
         raise NotImplementedError
 
+    def row_text(self) -> bytes:
+        """The JSON of this request's row, as it stands in the body. Empty: it gets no bundle."""
+        return b""
+
+    def encode_rows(self, outputs: Outputs) -> list[bytes]:
+        """For a bundle: the JSON that `write` would send for each row alone, or else nothing."""
+        return []
+
 
 def prefers_async(request: Request) -> bool:
     return b"respond-async" in request.headers.get(PREFER, b"").lower()

@@ -149,6 +149,13 @@ class _Values(HttpPrediction):
             return
         self.request.respond(json_response(self.endpoint, outputs))
 
+    def row_text(self) -> bytes:
+        return self.request.body
+
+    def encode_rows(self, outputs: Outputs) -> list[bytes]:
+        endpoint, version, note = self.endpoint, outputs.version, self.note
+        return [json_response(endpoint, Outputs(version, (value,), (), note)) for value in outputs.values]
+
     def repack(self, endpoint: ModelEndpoint) -> PackedRows | Body:
         content, self.note = content_of(self.service, self.request, endpoint)
         return content

@@ -243,13 +243,30 @@ class TensorPrediction(HttpPrediction):
 
     def write(self, outputs: Outputs) -> None:
         try:
-            endpoint = self.endpoint
-            if outputs.version != endpoint.route.version:  # it was replaced meanwhile, or is a canary
-                serving = self.service.endpoint(self.model)
-                endpoint = serving.others.get(outputs.version, serving)
-            self.send(endpoint.codecs[Writer], outputs)
+            self.send(self._writer(outputs.version), outputs)
         except IdunnoError as error:
             self.request.refuse(error)
+
+    def row_text(self) -> bytes:
+        return oip.data_text(self.request.body)
+
+    def encode_rows(self, outputs: Outputs) -> list[bytes]:
+        noted = msgspec.structs.replace(outputs, note=self.note)
+        try:
+            bodies = self._writer(outputs.version).write_rows(self._parsed, noted, self.stated_version)
+        except IdunnoError:  # `write` reports it
+            return []
+        may_compress = b"accept-encoding" in self.request.headers
+        return [] if may_compress and max(map(len, bodies), default=0) >= encodings.COMPRESSED_BYTES_MIN else bodies
+
+    def _writer(self, version: int) -> Writer:
+        """Raises NotFound."""
+        endpoint = self.endpoint
+        if version != endpoint.route.version:  # it was replaced meanwhile, or is a canary
+            serving = self.service.endpoint(self.model)
+            endpoint = serving.others.get(version, serving)
+        writer: Writer = endpoint.codecs[Writer]
+        return writer
 
     def send(self, writer: Writer, outputs: Outputs) -> None:
         """Raises IdunnoError."""

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from idunno.gateway.control.messages import Predict, Predicted, encode, from_gateway
+from idunno.gateway.inference.core.calls import Calls
 from idunno.gateway.inference.core.replicas import LOAD_STUCK_S
 from idunno.gateway.inference.core.request import Body, ModelRoute
-from idunno.gateway.inference.core.stream import Streams
 from idunno.ipc.inference import BatchResponse, decode_request
 from tests.unit.gateway.fake_replicas import Request, world
 
@@ -121,7 +121,9 @@ async def test_an_absent_node_is_tried_last() -> None:
 
 async def test_a_stream_is_opened_on_one_node_only() -> None:
     async with cluster(n2="frozen", n3="frozen") as c:
-        Streams(c.gateway.dispatcher, c.loop.time, c.loop.call_later, 0).add(Request(), 0).start(Body(b"1"), "open")
+        request = Request()
+        request.content = Body(b"1")
+        Calls(c.gateway.dispatcher, c.loop.time, c.loop.call_later, 0).add(request, "", "open").start()
         await asyncio.sleep(10)
         assert len(c.calls) == 1
 

@@ -203,6 +203,14 @@ class Reader:
         return request, PackedRows((packed,), rows, self._route.digest)
 
 
+def data_text(body: bytes) -> bytes:
+    """The JSON of the first input's values. Empty if the body is not strict JSON."""
+    try:
+        return bytes(_decode(body).inputs[0].data)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return b""
+
+
 def model_parameters(request: ParsedRequest) -> dict[str, Any]:
     """The request's parameters without those of the protocol."""
     given = request.parameters or {}

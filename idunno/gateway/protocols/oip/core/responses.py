@@ -71,19 +71,38 @@ class Writer:
                 parts.append(raw_bytes(tensor))
                 listed.append(b'%b"parameters":{"binary_data_size":%d}}' % (head, len(parts[-1])))
             else:
-                if self._is_mlserver:  # its client chooses a codec by this
-                    head += b'"parameters":{"content_type":"%b"},' % (b"np" if tensor.type in ITEM_CODES else b"str")
-                listed.append(b'%b"data":%b}' % (head, _encode(items(tensor.data))))
-        id_ = b"" if request.id is None else b'"id":%b,' % _encode(request.id)
-        if (request.parameters or outputs.note) and (warning := self.warning(request, outputs.note)):
-            id_ += b'"parameters":%b,' % _encode({"warning": warning})
-        named = _encode(version) if version else b'"%d"' % outputs.version
-        json = b'%b%b,%b"outputs":[%b]}' % (self._start, named, id_, b",".join(listed))
+                listed.append(b"%b%b%b}" % (head, self._data_key(tensor), _encode(items(tensor.data))))
+        json = b"%b%b]}" % (self._opening(request, outputs, version), b",".join(listed))
         return (b"".join([json, *parts]), len(json)) if parts else (json, None)
+
+    def write_rows(self, request: ParsedRequest, outputs: Outputs, version: str) -> list[bytes]:
+        """What `write` returns for each row alone. Empty unless all is numbers in JSON. Raises
+        InvalidArgument."""
+        is_numeric = all(tensor.type in ITEM_CODES and tensor.data for tensor in outputs.tensors)
+        if self._whole_of or not is_numeric or len({tensor.shape[0] for tensor in outputs.tensors}) != 1:
+            return []
+        columns = []
+        for tensor, is_binary in self._wanted(request, outputs):
+            if is_binary:
+                return []
+            first = self._shaped(tensor.row(0))
+            head, items = self._heads.get((first.name, first.type, first.shape)) or self._head(first)
+            head, data, size = head + self._data_key(first), tensor.data, len(first.data)
+            columns.append(
+                [b"%b%b}" % (head, _encode(items(data[at : at + size]))) for at in range(0, len(data), size)]
+            )
+        opening = self._opening(request, outputs, version)
+        return [b"%b%b]}" % (opening, b",".join(row)) for row in zip(*columns, strict=True)]
 
     def tensors(self, request: ParsedRequest, outputs: Outputs) -> list[tuple[Tensor, bool]]:
         """The outputs that the request wants, in the model's own shapes, each with whether it is
         wanted as binary data. Raises InvalidArgument."""
+        wanted = self._wanted(request, outputs)
+        return (
+            [(self._shaped(tensor), is_binary) for tensor, is_binary in wanted] if self._one or self._axes else wanted
+        )
+
+    def _wanted(self, request: ParsedRequest, outputs: Outputs) -> list[tuple[Tensor, bool]]:
         every = request.parameters is not None and request.parameters.get("binary_data_output") is True
         found, tensors = [], outputs.tensors
         default = tensors
@@ -101,10 +120,6 @@ class Writer:
                 if wanted.parameters.get("classification"):  # its client would take the numbers for classes
                     raise InvalidArgument(NO_CLASSES)
                 is_binary = wanted.parameters.get("binary_data", every) is True  # it overrides the request's
-            if self._one and tensor.shape[0] == 1:
-                tensor = Tensor(tensor.name, tensor.type, tensor.shape[1:], tensor.data)
-            elif self._axes:
-                tensor = _as_in_model(tensor, self._axes.get(tensor.name, 0))
             found.append((tensor, is_binary))
         return found
 
@@ -113,6 +128,24 @@ class Writer:
         timeout_us = request.parameters.get("timeout") if request.parameters else None
         is_longer = isinstance(timeout_us, int) and timeout_us > self._call_us
         return "; ".join(filter(None, (note, self._warning if is_longer else "")))
+
+    def _shaped(self, tensor: Tensor) -> Tensor:
+        if self._one and tensor.shape[0] == 1:
+            return Tensor(tensor.name, tensor.type, tensor.shape[1:], tensor.data)
+        return _as_in_model(tensor, self._axes.get(tensor.name, 0))
+
+    def _opening(self, request: ParsedRequest, outputs: Outputs, version: str) -> bytes:
+        """The JSON before the first output."""
+        id_ = b"" if request.id is None else b'"id":%b,' % _encode(request.id)
+        if (request.parameters or outputs.note) and (warning := self.warning(request, outputs.note)):
+            id_ += b'"parameters":%b,' % _encode({"warning": warning})
+        named = _encode(version) if version else b'"%d"' % outputs.version
+        return b'%b%b,%b"outputs":[' % (self._start, named, id_)
+
+    def _data_key(self, tensor: Tensor) -> bytes:
+        if self._is_mlserver:  # its client chooses a codec by this
+            return b'"parameters":{"content_type":"%b"},"data":' % (b"np" if tensor.type in ITEM_CODES else b"str")
+        return b'"data":'
 
     def _head(self, tensor: Tensor) -> tuple[bytes, Callable[[bytes], object]]:
         """The tensor's JSON prefix, and the decoder of its values. Most responses share a few."""

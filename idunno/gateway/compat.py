@@ -1,15 +1,28 @@
-"""Streams from a generator in a process of the previous release (e2d7df0b).
+"""What the gateway does only for nodes of earlier releases.
 
-That process opens a generator as this release does. But it reads no Poll, and sends no Progress.
+A process of the previous release (e2d7df0b) opens a generator as this release does. But it reads no
+Poll, and sends no Progress.
 """
 
 from __future__ import annotations
 
 import msgspec
 
+from idunno.base.errors import DecodeError, IdunnoError, NotReady
 from idunno.gateway.inference.core.request import InferenceRequest, StreamStep
 from idunno.ipc.calls import Ending, Progress, decode_poll
 from idunno.ipc.inference import BatchResponse, StreamRequest
+
+
+class Obsolete(msgspec.Struct, frozen=True, tag="node-request"):
+    """Ignored. A node of an earlier release sends it if it starts this gateway after an install."""
+
+
+def error_of_node(error: IdunnoError) -> IdunnoError:
+    """A node that cannot decode a batch runs an earlier release, so another node may serve it."""
+    if isinstance(error, DecodeError):
+        return NotReady("the node with the model runs an earlier release, which has no streams and no parameters")
+    return error
 
 
 def for_any_release(request: StreamRequest, data: bytes) -> StreamRequest:
