@@ -45,6 +45,6 @@ async def write(url, *blocks, table="scores", timeout_s=30, **attributes):
         async def opened():
             yield rows
 
-        cluster = SimpleNamespace(_deadline=lambda default_s: Deadline(timeout_s, default_s))
-        await Target(url, table).write(SimpleNamespace(table=opened, cluster=cluster))
+        client = SimpleNamespace(_deadline=lambda default_s: Deadline(timeout_s, default_s))
+        await Target(url, table).write(SimpleNamespace(table=opened, client=client))
         return rows.notes
