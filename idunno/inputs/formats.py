@@ -5,14 +5,17 @@ from __future__ import annotations
 
 import errno
 import io
+import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from gzip import GzipFile
 from typing import IO, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from idunno.base.descriptors import write
 from idunno.base.errors import InvalidArgument
+from idunno.base.memory_files import memory_file
 from idunno.inputs.arrays import numpy_files
 from idunno.inputs.common import decompression
 from idunno.inputs.common.archive_names import wanted as wanted_member
@@ -37,7 +40,7 @@ from idunno.inputs.tensors.columns import Tensors
 from idunno.models.columns import MISSING_MARKERS
 from idunno.models.options import NO_OPTIONS, Options, split_kind
 from idunno.models.plans import Plan
-from idunno.models.signature import IMAGE, JSON, SPEECH, TEXT, Column, Signature, takes_files, takes_frame
+from idunno.models.signature import IMAGE, JSON, SPEECH, TEXT, Column, Signature, rules_of, takes_files, takes_frame
 
 _LEGACY_READERS: Final[dict[str, Callable[[str], Reader]]] = {
     "image": OneImage,
@@ -301,3 +304,18 @@ READERS: Final[dict[str, Callable[[_Input], Reader]]] = {
     "zip": _open_zip,
 }
 """By format. A new format needs a line here, and its magic bytes in common/detection.py."""
+
+
+@contextmanager
+def open_bytes(
+    content: bytes | memoryview, kind: str, signature: Signature, options: Options = NO_OPTIONS
+) -> Iterator[Reader]:
+    """A reader of an input that is in memory. Raises IdunnoError, OSError."""
+    file = memory_file("input")
+    try:
+        write(file, 0, [content])
+        path, rules = f"/proc/self/fd/{file}", rules_of(signature)
+        with closing(open_source(path, kind, rules=rules, signature=signature, options=options)) as source:
+            yield source
+    finally:
+        os.close(file)

@@ -8,25 +8,20 @@ from __future__ import annotations
 
 import os
 import traceback
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Sequence
 from functools import partial
 from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 
-from idunno.base.descriptors import write
 from idunno.base.errors import DiskFailed, IdunnoError, InternalError, InvalidArgument, TooLarge, Unavailable, from_code
-from idunno.base.memory_files import memory_file
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import Budget, Reader
-from idunno.inputs.formats import open_source
+from idunno.inputs.common.rows import Budget
+from idunno.inputs.formats import open_bytes
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.inference import ROWS_MAX, BodyRequest
-from idunno.ipc.packets import Bytes
 from idunno.models import envelopes
 from idunno.models.batching import BatchPolicy
-from idunno.models.options import NO_OPTIONS, Options
-from idunno.models.signature import Signature, rules_of
+from idunno.models.options import Options
 from idunno.runner.batching import merging
 from idunno.runner.batching.merging import Groups
 from idunno.runner.batching.request_batch import SIZE_HINT, Batch, row_error
@@ -55,7 +50,7 @@ class BodyReader:
         signature, kind = context.signature, message.kind
         bodies = [data[first:last] for first, last in pairwise(accumulate(message.sizes, initial=0))]
         if self._records is None or self._records.signature is not signature:
-            self._records = RecordReader(signature, partial(_open_body, kind="json", signature=signature))
+            self._records = RecordReader(signature, partial(open_bytes, kind="json", signature=signature))
         reader = None if chosen.column or signature.parameters else self._records  # a key may be a parameter
         try:
             plain = reader and _read_records(reader, bodies, kind, model, context)
@@ -113,19 +108,6 @@ def _note(of_reader: str, of_model: str) -> str:
     return note and one_line(note, characters_max=NOTE_CHARACTERS_MAX)
 
 
-@contextmanager
-def _open_body(content: Bytes, kind: str, signature: Signature, chosen: Options = NO_OPTIONS) -> Iterator[Reader]:
-    """Raises IdunnoError, OSError."""
-    file = memory_file("request")
-    try:
-        write(file, 0, [content])
-        path = f"/proc/self/fd/{file}"
-        with closing(open_source(path, kind, rules=rules_of(signature), signature=signature, options=chosen)) as source:
-            yield source
-    finally:
-        os.close(file)
-
-
 def parse_body(
     content: memoryview, kind: str, model: Model, context: CallContext, chosen: Options
 ) -> tuple[list[Group], str]:
@@ -133,7 +115,7 @@ def parse_body(
     signature = context.signature
     if signature.parameters:
         envelopes.check_none_left(bytes(content), signature, context.params)
-    with _open_body(content, kind, signature, chosen) as source:
+    with open_bytes(content, kind, signature, chosen) as source:
         count = source.count()
         if count > ROWS_MAX:
             raise TooLarge(f"the request has {count} rows; the limit is {ROWS_MAX}: {SIZE_HINT}")

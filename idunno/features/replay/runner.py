@@ -11,7 +11,6 @@ import dataclasses
 import io
 import json
 import math
-import os
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -20,20 +19,18 @@ from typing import Any, Final, TypeAlias
 import msgspec
 import numpy as np
 
-from idunno.base.descriptors import write
 from idunno.base.errors import InvalidArgument, TooLarge
-from idunno.base.memory_files import memory_file
 from idunno.features.drift.runner import output_cells
 from idunno.features.replay.core import EXCEPTIONS, OTHER, PARAMETER, SANDBOX, UNREADABLE
 from idunno.inputs.common.rows import Budget, Origin
-from idunno.inputs.formats import open_source
+from idunno.inputs.formats import open_bytes
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group, feeds, origin_of
 from idunno.ipc.control import Replayed
 from idunno.ipc.inference import ROWS_MAX
 from idunno.ipc.replay_page import RECORD_BYTES_MAX, Record, ReplayPage
 from idunno.models import parameters
-from idunno.models.signature import BYTES, TEXT, Signature, TensorSpec, rules_of, takes_raw
+from idunno.models.signature import BYTES, TEXT, Signature, TensorSpec, takes_raw
 from idunno.runner.adapters.code_errors import SANDBOX_HINT
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.interface.model import BatchRejected, CallContext, Model, Rejected, Resized
@@ -253,24 +250,16 @@ def replay(model: BatchedModel, content: bytes) -> Replayed:
 
 def _read(content: bytes, origin: Origin | None, count: int, signature: Signature) -> list[Group]:
     """The valid rows. Raises InvalidArgument."""
-    file = memory_file("replay")
-    try:
-        write(file, 0, [content])
-        source = open_source(f"/proc/self/fd/{file}", "json", rules=rules_of(signature), signature=signature)
-        try:
-            if source.count() != count:
-                raise InvalidArgument("this version divides the input into other rows")
-            groups, first = list[Group](), 0
-            while first < count:
-                chunk = dataclasses.replace(source.read(first, count, Budget()), origin=origin)
-                found, _ = feeds(chunk, signature)
-                groups += [Group([first + i for i in group.indices], group.rows, group.shared) for group in found]
-                first += len(chunk.ids)
-            return groups
-        finally:
-            source.close()
-    finally:
-        os.close(file)
+    with open_bytes(content, "json", signature) as source:
+        if source.count() != count:
+            raise InvalidArgument("this version divides the input into other rows")
+        groups, first = list[Group](), 0
+        while first < count:
+            chunk = dataclasses.replace(source.read(first, count, Budget()), origin=origin)
+            found, _ = feeds(chunk, signature)
+            groups += [Group([first + i for i in group.indices], group.rows, group.shared) for group in found]
+            first += len(chunk.ids)
+        return groups
 
 
 def _failures(model: Model, group: Group, context: CallContext, *, may_split: bool) -> Iterator[tuple[int, str]]:

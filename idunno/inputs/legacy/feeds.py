@@ -8,17 +8,33 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 import numpy as np
+from msgspec.structs import replace
 
 from idunno.inputs.common.rows import Array, ArrowRows, Bad, Chunk, Converted, Table
 from idunno.inputs.common.values import RowError, type_of
 from idunno.inputs.legacy.tensors import Input, cast, fit, row
 from idunno.inputs.tensors.feeds import Group
-from idunno.models.signature import Signature
+from idunno.models.batching import Mode
+from idunno.models.signature import Signature, declares_tensors
 
 
 def fits(signature: Signature) -> bool:
     """Whether the first release fed this model correctly."""
-    return all(spec.batch_axis == 0 for spec in signature.inputs)
+    return declares_tensors(signature.kind) and all(spec.batch_axis == 0 for spec in signature.inputs)
+
+
+def as_fixed_batch(signature: Signature, rows: int) -> Signature | None:
+    """The first release took a model whose inputs and outputs all begin with the length `rows` for
+    one with that batch size. None if it did not."""
+    is_each = (
+        spec.batch_axis is None and spec.shape[:1] == (rows,) for spec in (*signature.inputs, *signature.outputs)
+    )
+    if rows < 2 or not declares_tensors(signature.kind) or not all(is_each):
+        return None
+    policy = replace(signature.batching, mode=Mode.TOGETHER, size=rows, axes=(0,) * len(signature.outputs))
+    return replace(signature, inputs=tuple(replace(spec, batch_axis=0) for spec in signature.inputs)).with_batching(
+        policy
+    )
 
 
 def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Bad]]:

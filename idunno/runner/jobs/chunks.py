@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from idunno.base.text import one_line
 from idunno.inputs.common.rows import Bad, Chunk
+from idunno.inputs.legacy import feeds as legacy
+from idunno.inputs.tensors.feeds import feeds
 from idunno.models.batching import Mode
 from idunno.runner.batching.joining import Part, join
 from idunno.runner.interface.model import CallContext, Model, Results
-from idunno.runner.jobs import compat
 
 
 def run_chunk(model: Model, chunk: Chunk, rules: str, context: CallContext) -> Results:
-    """`rules`: the job's parsing rules. Raises what `Model.run` does."""
-    groups, bad = compat.groups_of(chunk, context.signature, rules)
-    if not groups and (earlier := compat.as_fixed_batch(context, len(bad))) is not None:
-        results = run_chunk(model, chunk, rules, earlier)
-        return Results(results.columns, results.errors, context.policy)
+    """`rules`: the job's parsing rules; "" for the first release's. Raises what `Model.run`
+    does."""
+    signature = context.signature
+    groups, bad = (legacy.feeds if not rules and legacy.fits(signature) else feeds)(chunk, signature)
+    if not groups and (fixed := legacy.as_fixed_batch(signature, len(bad))) is not None:
+        results = run_chunk(model, chunk, rules, replace(context, signature=fixed, policy=fixed.batching))
+        return replace(results, policy=context.policy)
     errors = {position: Bad(one_line(error.error)) for position, error in bad.items()}
     # Arrays keep their type in a saved table. So they stay arrays only if a chunk of any size is
     # one call.

@@ -10,11 +10,11 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from idunno.inputs import formats
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.inference import BodyRequest
 from idunno.models.options import NO_OPTIONS
 from idunno.models.signature import Signature, TensorSpec
-from idunno.runner import bodies
 from idunno.runner.batching.request_batch import Batch
 from idunno.runner.bodies import BodyReader
 from idunno.runner.interface.model import CallContext
@@ -109,6 +109,6 @@ def test_records_are_read_as_jobs_read_them(
 @pytest.mark.parametrize("inputs", [*INPUTS[:2], *INPUTS[-2:]])
 def test_only_the_first_request_with_its_keys_opens_a_reader(inputs: tuple[TensorSpec, ...]) -> None:
     values: list[object] = [{"id": "c1", "B": 0.5, "plan": "pro", "a": a} for a in range(5)]
-    with patch.object(bodies, "open_source", wraps=bodies.open_source) as opened:
+    with patch.object(formats, "open_source", wraps=formats.open_source) as opened:
         batch = read(model_of(inputs), values)
     assert (batch.rows, len(batch.groups), opened.call_count) == ([1] * 5, 1, 1)
