@@ -1,4 +1,4 @@
-"""What the gateway does only for nodes of earlier releases.
+"""What the gateway does only for nodes of earlier releases, and for signatures that they stored.
 
 A process of the previous release (0.3.0) opens a generator as this release does. But it reads no
 Poll, and sends no Progress.
@@ -12,10 +12,7 @@ from idunno.base.errors import DecodeError, IdunnoError, NotReady
 from idunno.gateway.inference.core.request import InferenceRequest, StreamStep
 from idunno.ipc.calls import Ending, Progress, decode_poll
 from idunno.ipc.inference import BatchResponse, StreamRequest
-
-
-class Obsolete(msgspec.Struct, frozen=True, tag="node-request"):
-    """Ignored. A node of an earlier release sends it if it starts this gateway after an install."""
+from idunno.models.signature import Signature
 
 
 def error_of_node(error: IdunnoError) -> IdunnoError:
@@ -38,3 +35,13 @@ def as_progress(step: InferenceRequest, response: BatchResponse, chunk: bytes) -
     call = step.content.message.stream if isinstance(step.content, StreamStep) else 0
     progress = Progress(call, [msgspec.Raw(chunk.rstrip())]) if chunk else Progress(call, ending=Ending())
     return msgspec.structs.replace(response, rows=[1]), msgspec.json.encode([progress]) + b"\n"
+
+
+def may_lack_parameters(signature: Signature) -> bool:
+    """Whether the model may have parameters that its signature does not list."""
+    return not signature.has_all_parameters and signature.kind in ("python", "mlflow", "mlserver")
+
+
+def is_mlflow_by_kind(signature: Signature) -> bool:
+    """For a signature that was stored before signatures had `mlflow_version`."""
+    return signature.kind == "mlflow" or (signature.kind == "mlserver" and signature.inputs[0].meaning != "request")

@@ -12,7 +12,6 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.features.canary.core.pairs import Sample
 from idunno.gateway.access.core.keys import Key
-from idunno.gateway.compat import Obsolete
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.core.stats import Counts
@@ -288,7 +287,6 @@ FromNode: TypeAlias = (
     | Readiness
     | Drain
     | GetStats
-    | Obsolete
     | RpcControl
     | RpcRequest
     | Invite

@@ -5,16 +5,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
+from idunno.gateway import compat
 from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
 from idunno.models import envelopes, options
 from idunno.models.parameters import check_declared, ignored_note
-
-KINDS_WITH_PARAMETERS: Final = ("python", "mlflow", "mlserver")
-"""A model of these kinds may have parameters that an earlier release did not store."""
 
 Content = TypeVar("Content", bound=Body | PackedRows)
 Declared: TypeAlias = tuple[str, ...] | None
@@ -26,7 +24,7 @@ def declared_by(routes: Iterable[ModelRoute | None]) -> Declared:
     names: dict[str, None] = {}
     for route in filter(None, routes):
         signature = route.signature
-        if signature is None or not (signature.has_all_parameters or signature.kind not in KINDS_WITH_PARAMETERS):
+        if signature is None or compat.may_lack_parameters(signature):
             return None
         names.update(dict.fromkeys(one.name for one in signature.parameters))
     return tuple(names)

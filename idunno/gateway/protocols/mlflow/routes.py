@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, ModelFailed, NotReady
+from idunno.gateway import compat
 from idunno.gateway.http.request import JSON, TEXT, Request, error_headers
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core import parameters
@@ -20,7 +21,6 @@ from idunno.gateway.inference.parameters import of_query, signature_and_names
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bodies import content_of
 from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, check_serves, wait_for_signature
-from idunno.gateway.protocols.oip.core.requests import takes_requests
 from idunno.models import invocations, options
 from idunno.models.signature import Signature, declares_tensors
 from idunno.wire.calls import Role
@@ -105,10 +105,7 @@ def _invoke(request: Request, service: InferenceService, endpoint: ModelEndpoint
 
 
 def _is_mlflow(signature: Signature) -> bool:
-    if signature.has_all_parameters:
-        return bool(signature.mlflow_version)
-    # An earlier release has stored it.
-    return signature.kind == "mlflow" or (signature.kind == "mlserver" and not takes_requests(signature))
+    return bool(signature.mlflow_version) if signature.has_all_parameters else compat.is_mlflow_by_kind(signature)
 
 
 class _OfRows(HttpPrediction):

@@ -8,7 +8,7 @@ import pytest
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unauthenticated
 from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.node.gateway.user_calls import UserCalls
-from idunno.scheduler.api.calls import UNDEPLOY
+from idunno.scheduler.api.applications import REMOVE_APPLICATION
 from idunno.wire.calls import Empty
 from idunno.wire.rpc import Server, connect_socket
 from tests.support.state_machine import SYSTEM, World, c, user
@@ -19,7 +19,7 @@ async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_
     world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
     calls = UserCalls(lambda: world.machine.roster, server.serve_socket)
 
-    async def undeploy(call):
+    async def remove(call):
         heard.append((call.actor.name, call.actor.role.value, call.peer.local))
         return Empty()
 
@@ -28,13 +28,13 @@ async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_
         await calls.serve(there, user)
         return await connect_socket(here, "this node", timeout_s)
 
-    server.register(UNDEPLOY, undeploy)
+    server.register(REMOVE_APPLICATION, remove)
     user_calls = UserClients(None, connect)
     async with user_calls.cluster_of("ada") as cluster:
-        await cluster.undeploy("digits")
+        await cluster.remove_application("digits")
     with pytest.raises(PermissionDenied):
         async with user_calls.as_reader() as cluster:
-            await cluster.undeploy("digits")
+            await cluster.remove_application("digits")
     with pytest.raises(Unauthenticated, match="eve has no access"):
         async with user_calls.cluster_of("eve"):
             pass
