@@ -13,9 +13,9 @@ import logging
 import math
 import random
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from operator import attrgetter
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
@@ -34,12 +34,14 @@ from idunno.base.errors import (
 from idunno.base.safe_logs import kind_of
 from idunno.gateway import compat
 from idunno.gateway.channels.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
+from idunno.gateway.control.messages import Predict, Predicted
 from idunno.gateway.inference.core.queue import Subqueue
 from idunno.gateway.inference.core.request import (
     Body,
     Chunk,
     InferenceRequest,
     Outputs,
+    Pin,
     Relayed,
     RoundTrip,
     StreamStep,
@@ -77,17 +79,30 @@ _DEADLINE, _FILE = attrgetter("deadline"), attrgetter("content.content")
 _INPUTS, _ROWS = attrgetter("content.inputs"), attrgetter("content.rows")
 
 
+Reply: TypeAlias = Callable[[Predicted, Sequence[Bytes]], None]
+
+
 class RelayedRequest(InferenceRequest):
     """A batch from another node. Its response is returned unchanged."""
 
-    __slots__ = ()
+    __slots__ = ("_number", "_reply", "pin")
+
+    def __init__(self, predict: Predict, content: Relayed, client: Hashable, deadline: float, reply: Reply) -> None:
+        super().__init__(predict.model, content, client=client, deadline=deadline, version=predict.version)
+        self.values = not content.batch.tensors
+        self._number, self._reply = predict.id, reply
+        process = content.batch.process if isinstance(content.batch, StreamRequest) else 0
+        self.pin = Pin(None, process) if process else None
 
     def forward(self, response: bytes, data: bytes) -> None:
-        raise NotImplementedError
+        self._reply(Predicted(self._number, response, process=self.trip.process if self.trip else 0), [data])
+
+    def failed(self, error: IdunnoError) -> None:
+        self._reply(Predicted(self._number, code=error.code, text=str(error)), ())
 
     def on_death(self, reason: str) -> None:
         """The process died. The sender knows the requests, and retries each alone."""
-        raise NotImplementedError
+        self._reply(Predicted(self._number, died=True, text=reason), ())
 
 
 class ChannelOwner(Protocol):

@@ -12,11 +12,11 @@ import logging
 import random
 import socket
 from collections.abc import Callable, Hashable, Sequence
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
-from idunno.base.errors import DecodeError, Exhausted, IdunnoError
+from idunno.base.errors import DecodeError, Exhausted
 from idunno.gateway.access.core.keys import Key
-from idunno.gateway.channels.channel import RelayedRequest
+from idunno.gateway.channels.channel import RelayedRequest, Reply
 from idunno.gateway.channels.remote import RemoteChannel
 from idunno.gateway.control.messages import (
     ChannelCloses,
@@ -48,8 +48,8 @@ from idunno.gateway.control.messages import (
     from_node,
 )
 from idunno.gateway.control.outbox import Outbox
-from idunno.gateway.inference.core.request import DEADLINE_MAX_S, InferenceRequest, Pin, Relayed
-from idunno.ipc.inference import BatchRequest, StreamRequest, decode_request
+from idunno.gateway.inference.core.request import DEADLINE_MAX_S, InferenceRequest, Relayed
+from idunno.ipc.inference import BatchRequest, decode_request
 from idunno.ipc.inference import encode as encode_request
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, close_all
 from idunno.scheduler.core.common.messages import Demand
@@ -199,9 +199,6 @@ class NodeLink:
             close_all(descriptors)
 
 
-Reply: TypeAlias = Callable[[Predicted, Sequence[Bytes]], None]
-
-
 def accept_batch(
     predict: Predict,
     data: bytes,
@@ -216,24 +213,4 @@ def accept_batch(
     except DecodeError as error:
         reply(Predicted(predict.id, code=error.code, text=str(error)), ())
         return
-    submit(InboundRequest(predict, Relayed(batch, data), client, now + min(batch.left_s, DEADLINE_MAX_S), reply))
-
-
-class InboundRequest(RelayedRequest):
-    __slots__ = ("_number", "_reply", "pin")
-
-    def __init__(self, predict: Predict, content: Relayed, client: Hashable, deadline: float, reply: Reply) -> None:
-        super().__init__(predict.model, content, client=client, deadline=deadline, version=predict.version)
-        self.values = not content.batch.tensors
-        self._number, self._reply = predict.id, reply
-        process = content.batch.process if isinstance(content.batch, StreamRequest) else 0
-        self.pin = Pin(None, process) if process else None
-
-    def forward(self, response: bytes, data: bytes) -> None:
-        self._reply(Predicted(self._number, response, process=self.trip.process if self.trip else 0), [data])
-
-    def failed(self, error: IdunnoError) -> None:
-        self._reply(Predicted(self._number, code=error.code, text=str(error)), ())
-
-    def on_death(self, reason: str) -> None:
-        self._reply(Predicted(self._number, died=True, text=reason), ())
+    submit(RelayedRequest(predict, Relayed(batch, data), client, now + min(batch.left_s, DEADLINE_MAX_S), reply))
