@@ -15,9 +15,10 @@ from idunno.models.kinds import entry_of, import_object, kind, settings_of
 from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.models.signature import Signature
 from idunno.runner.adapters.code_errors import reason
+from idunno.runner.adapters.plugin import PluginModel
 from idunno.runner.adapters.predictor import PredictorModel
 from idunno.runner.batching.batched_model import BatchedModel
-from idunno.runner.interface.model import Model
+from idunno.runner.interface.model import Model, SelfDescribing
 from idunno.runner.signatures.example import example_of, with_example
 from idunno.runner.signatures.inferred import infer_signature
 
@@ -45,12 +46,20 @@ def load_model(
         loaded: Model | Predictor = import_object(model_kind.load)(setup)
         if model_kind.runs_code and getattr(loaded, "form", "") == "frame":
             import pandas  # noqa: F401 - a deploy fails without it, not the first row
-    model = PredictorModel(loaded, path) if isinstance(loaded, Predictor) else loaded
+    model = adapt(loaded, path)
     if signature is None:
-        signature = model.describe() or infer_signature(model_kind.name, model, setup)
+        signature = (
+            infer_signature(model_kind.name, model, setup) if isinstance(model, PredictorModel) else model.describe()
+        )
         if (example := example_of(path)) is not None:
             signature = with_example(BatchedModel(model, signature), example)
     return BatchedModel(model, signature)
+
+
+def adapt(loaded: Model | Predictor, folder: Path) -> PredictorModel | SelfDescribing:
+    if isinstance(loaded, Predictor):
+        return PredictorModel(loaded, folder)
+    return loaded if isinstance(loaded, SelfDescribing) else PluginModel(loaded, folder)
 
 
 def import_libraries(kind: Kind) -> None:

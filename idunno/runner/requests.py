@@ -40,7 +40,7 @@ from idunno.runner.bodies import BodyReader
 from idunno.runner.compat import CompatCallServer
 from idunno.runner.encoders.json import JsonEncoder
 from idunno.runner.encoders.tensors import TensorEncoder
-from idunno.runner.interface.model import CallContext, Observer, Resized, Unit
+from idunno.runner.interface.model import CallContext, Expired, Observer, Resized, Unit
 from idunno.runner.jobs.time_slicer import CHUNK_S
 from idunno.runner.packed_rows import PackedRowReader
 
@@ -156,10 +156,7 @@ class _BatchRun:
 
     def outputs(self, batch: Batch) -> Encoded:
         """Those of the requests without an error. It adds errors and notes to the batch."""
-        encoded = self._each_request(batch) if self.context.policy.whole else self._all_requests(batch)
-        if not self.context.policy.merged and not self.context.policy.whole:
-            _warn_unbatched(batch, self.context.policy)
-        return encoded
+        return self._each_request(batch) if self.context.policy.whole else self._all_requests(batch)
 
     def _each_request(self, batch: Batch) -> Encoded:
         """Each is a batch of its own, since it may get any number of outputs."""
@@ -183,6 +180,8 @@ class _BatchRun:
         try:
             for rows, positions in self._chunks(batch):
                 self._run(rows, positions, batch, encoder)
+            if not self.context.policy.merged and not self.context.policy.whole:
+                _warn_unbatched(batch, self.context.policy)
             return encoder.finish()
         except (DeadlineExceeded, ModelFailed) as error:  # the latest deadline has passed, or no row is to blame
             batch.fail_all(from_code(error.code, str(error)))
@@ -196,6 +195,9 @@ class _BatchRun:
     def _run(self, rows: Group, positions: Sequence[int], batch: Batch, encoder: JsonEncoder | TensorEncoder) -> None:
         try:
             results = self._model.run(rows, self.context)
+        except Expired as expired:
+            self.context = self.context.with_policy(expired.policy)
+            raise
         except ModelFailed as error:  # one request may have most of the rows: retry each request alone
             each = list(merging.by_request(rows, positions, list(map(batch.request_of, positions))))
             if len(each) == 1:

@@ -85,7 +85,7 @@ def _parts(outputs: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _are_shares(values: Collection[Any]) -> bool:
-    return all(isinstance(value, float) for value in values) and abs(sum(values) - 1) < 0.01
+    return len(values) > 1 and all(isinstance(value, float) for value in values) and abs(sum(values) - 1) < 0.01
 
 
 def _best(value: object, labels: Sequence[str]) -> tuple[str, object] | None:

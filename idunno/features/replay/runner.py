@@ -274,7 +274,7 @@ def _failures(model: Model, group: Group, context: CallContext, *, may_split: bo
         return
     if may_split and len(group.indices) > 1:  # they may be of different requests
         for at, index in enumerate(group.indices):
-            row = dataclasses.replace(group.slice(at, at + 1), indices=[index])
+            row = Group([index], group.slice(at, at + 1).rows, group.shared)
             yield from _failures(model, row, context, may_split=False)
         return
     failure = errors[min(errors)]

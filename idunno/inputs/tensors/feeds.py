@@ -11,11 +11,11 @@ import math
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 from unicodedata import normalize
 
+import msgspec
 import numpy as np
 
 from idunno.inputs.common import values
@@ -35,8 +35,7 @@ _INTEGER: Final = re.compile(r"(-?\d+)(\.0+)?")
 _JSON: Final = Origin()
 
 
-@dataclass(frozen=True, slots=True)
-class Group:
+class Group(msgspec.Struct, frozen=True):
     """Rows whose parts have the same shapes, so that they can be run together."""
 
     indices: Sequence[int]  # the rows' positions in the chunk

@@ -156,7 +156,7 @@ def columns_of(result: Any, count: int) -> Columns:
     elif isinstance(result, tuple) and result and all(np.ndim(_unwrap(part)) for part in result if part is not None):
         result = dict(zip(getattr(result, "_fields", (f"output_{i}" for i in range(len(result)))), result, strict=True))
     if isinstance(result, Mapping) and result:
-        return {str(name): _column(part, count, f" for {name}") for name, part in result.items()}
+        return {str(name): _column(part, count, f" for {name}" if name != "" else "") for name, part in result.items()}
     return {"": _column(result, count, "")}
 
 

@@ -39,6 +39,7 @@ from idunno.runner.adapters.restoring import RestoringPredictor
 from idunno.runner.adapters.signature import with_declared
 from idunno.runner.interface import stepwise
 from idunno.runner.interface.model import ROWS_MAX, BatchRejected, CallContext, Model, OutputRejected, Results
+from idunno.runner.interface.outputs import Columns
 
 FILES_MAX: Final = 16
 """The limit of images or files in one batch. Their size is unknown."""
@@ -81,33 +82,31 @@ class PredictorModel(Model):
 
     def run(self, rows: Group, context: CallContext) -> Results:
         try:
-            result = self._predict_restored(rows, context)
-            if not rows.rows:  # no input has a batch axis
-                result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
-            try:
-                return Results(columns_of(result, rows.count))
-            except WrongCount as error:
-                if not context.policy.whole or not error.found:
-                    raise
-                wrong = BatchRejected(rows.count, str(error), columns_of(result, error.found))
+            return Results(self._columns(rows, context))
         except RowsRejected as error:
             raise BatchRejected(rows.count, str(error), rows=error.reasons) from error
         except UnencodableOutput as error:
             raise OutputRejected(rows.count, str(error)) from error
-        raise wrong
 
     def explain(self, error: BaseException, rows: Group, context: CallContext) -> str:
         specs, text = context.signature.inputs, reason(error, self._folder)
         column = column_quoted_in(str(error), specs, rows.arrays(specs))
         return f"column {column}: {text}" if column else text
 
-    def _predict_restored(self, rows: Group, context: CallContext) -> Any:
-        specs, fast = context.signature.inputs, self.predictor.fast
+    def _columns(self, rows: Group, context: CallContext) -> Columns:
+        specs, fast, given = context.signature.inputs, self.predictor.fast, rows
         if self._restore is not None:
-            rows = Group(rows.indices, dict(self._restore(specs, rows.arrays(specs), origin_of(rows.shared))), {})
-        if fast is not None and not context.params and (result := fast(rows.arrays(specs))) is not None:
-            return result
-        return self._predict(rows, context)
+            given = Group(rows.indices, dict(self._restore(specs, rows.arrays(specs), origin_of(rows.shared))), {})
+        if fast is None or context.params or (result := fast(given.arrays(specs))) is None:
+            result = self._predict(given, context)
+        if not rows.rows:  # no input has a batch axis
+            result = {name: [part] for name, part in result.items()} if isinstance(result, dict) else [result]
+        try:
+            return columns_of(result, rows.count)
+        except WrongCount as error:
+            if not context.policy.whole or not error.found:
+                raise
+            raise BatchRejected(rows.count, str(error), columns_of(result, error.found)) from None
 
     def _batch(self, rows: Group, context: CallContext) -> object:
         specs = context.signature.inputs

@@ -69,7 +69,7 @@ class BatchedModel(Model):
         self.inner.free_memory()
 
     def run(self, rows: Group, context: CallContext) -> Results:
-        """Raises BatchRejected if no single row is to blame, Resized, DeadlineExceeded, and
+        """Raises BatchRejected if no single row is to blame, Resized, Expired, and
         InvalidArgument if a chunk shows that its job should not have been split."""
         if context.unit is Unit.ONE_CALL or (context.policy.whole and context.unit is Unit.REQUEST):
             try:
@@ -77,7 +77,10 @@ class BatchedModel(Model):
             except BatchRejected as error:
                 if context.unit is Unit.ONE_CALL:
                     raise
-                return rejections.blame(self._caller(context), rows, error, search=not context.policy.rows_interact)
+                blamed = rejections.blame(self._caller(context), rows, error, search=not context.policy.rows_interact)
+                if blamed is None:
+                    raise
+                return blamed
         else:
             results = self._run_split(rows, context)
         if context.observer is not None:
@@ -184,7 +187,8 @@ class BatchedModel(Model):
         try:
             return Results(one_call.call(self.inner, rows, context), {}, context.policy)
         except BatchRejected as error:
-            results = rejections.isolate(self._caller(context), rows, error)
+            if (results := rejections.isolate(self._caller(context), rows, error)) is None:
+                raise
             may_interact = context.policy.whole and context.unit is Unit.CHUNK and not rejections.is_oom(error.reason)
         if may_interact and not results.errors and self._takes_copies(rows, context):
             raise InvalidArgument(FOUND_LATE)
@@ -231,7 +235,9 @@ def _differ(one: object, other: object) -> bool:
 def _named_outputs(context: CallContext, results: Results, row: int) -> Mapping[str, Any]:
     if row in results.errors:
         return {}
-    output, specs = json_row(results.columns, row - bisect_left(sorted(results.errors), row)), context.signature.outputs
-    if len(specs) > 1 and isinstance(output, dict):
-        return output
-    return {specs[0].name if specs else "output": output}
+    columns, names = results.columns, [spec.name for spec in context.signature.outputs] or ["output"]
+    row -= bisect_left(sorted(results.errors), row)
+    if list(columns) == (names if len(names) > 1 else [""]):  # large arrays need not become lists
+        return {name: column[row] for name, column in zip(names, columns.values(), strict=True)}
+    output = json_row(columns, row)
+    return output if len(names) > 1 and isinstance(output, dict) else {names[0]: output}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from itertools import chain
 from typing import TypeAlias
 
 from idunno.inputs.common.rows import Bad
@@ -22,14 +21,16 @@ def join(parts: Sequence[Part], policy: BatchPolicy | None = None, errors: Mappi
     good: list[int] = []
     found: list[Columns] = []
     for positions, results in parts:
-        errors.update((positions[at], error) for at, error in results.errors.items())
-        if len(results.errors) < len(positions):
-            good += (position for at, position in enumerate(positions) if at not in results.errors)
+        if results.errors:
+            errors.update((positions[at], error) for at, error in results.errors.items())
+            positions = [position for at, position in enumerate(positions) if at not in results.errors]
+        if positions:
+            good += positions
             found.append(results.columns)
     if len(set(map(tuple, found))) > 1:  # code may return other keys in each call
         found = [{"": as_one(columns)} for columns in found]
-    order, joined = sorted(range(len(good)), key=good.__getitem__), {}
-    for name in found[0] if found else ():
-        values = list(chain.from_iterable(columns[name] for columns in found))
-        joined[name] = [values[at] for at in order]
-    return Results(dict(joined), errors, policy)
+    joined: Columns = {name: [part for columns in found for part in columns[name]] for name in (found or [{}])[0]}
+    if good != sorted(good):
+        order = sorted(range(len(good)), key=good.__getitem__)
+        joined = {name: [column[at] for at in order] for name, column in joined.items()}
+    return Results(joined, errors, policy)

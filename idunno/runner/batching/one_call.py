@@ -8,26 +8,24 @@ from typing import Any
 import numpy as np
 from msgspec.structs import replace
 
-from idunno.base.errors import DeadlineExceeded
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.signature import TensorSpec, declares_tensors
 from idunno.runner.interface import outputs
-from idunno.runner.interface.model import BatchRejected, CallContext, Model
+from idunno.runner.interface.model import BatchRejected, CallContext, Expired, Model
 from idunno.runner.interface.outputs import Columns
 
 
 def call(model: Model, rows: Group, context: CallContext) -> Columns:
-    """The outputs, with a part for each row. Raises ModelFailed, DeadlineExceeded."""
+    """The outputs, with a part for each row. Raises ModelFailed, Expired."""
     columns, signature, count = call_raw(model, rows, context), context.signature, rows.count
     size, has_labels = context.policy.size or count, context.top_k and signature.top_k
     if declares_tensors(signature.kind):
-        specs = zip(columns.items(), signature.outputs, context.policy.axes, strict=True)
-        columns = {}
-        for (name, output), spec, axis in specs:
-            column = outputs.by_row(output, spec.name, axis, size)[:count]
-            columns[name] = (
-                outputs.top_labels(column, replace(spec, batch_axis=axis), signature) if has_labels else column
-            )
+        raw, columns = columns, {}
+        for spec, axis in zip(signature.outputs, context.policy.axes, strict=True):
+            name = spec.name if len(signature.outputs) > 1 else ""
+            columns[name] = outputs.by_row(raw[name], spec.name, axis, size)[:count]
+            if has_labels:
+                columns[name] = outputs.top_labels(columns[name], replace(spec, batch_axis=axis), signature)
         return columns
     if count < size:
         columns = {name: column[:count] for name, column in columns.items()}
@@ -41,22 +39,15 @@ def call(model: Model, rows: Group, context: CallContext) -> Columns:
 
 
 def call_raw(model: Model, rows: Group, context: CallContext) -> Columns:
-    """The outputs as the model returns them. Raises BatchRejected, DeadlineExceeded."""
+    """The outputs as the model returns them. Raises BatchRejected, Expired."""
     context.checkpoint()
     given = _laid_out(rows, context.signature.inputs, context.policy.size)
     try:
-        results = model.run(given, context)
-        lengths = () if declares_tensors(context.signature.kind) else list(map(len, results.columns.values()))
-    except (BatchRejected, DeadlineExceeded):
+        return model.run(given, context).columns
+    except (BatchRejected, Expired):
         raise
     except (Exception, SystemExit) as error:
         raise BatchRejected(rows.count, model.explain(error, given, context)) from error
-    if results.errors:
-        reasons = {row: bad.error for row, bad in results.errors.items()}
-        raise BatchRejected(rows.count, reasons[min(reasons)], rows=reasons)
-    if not results.columns or any(length != given.count for length in lengths):
-        raise BatchRejected(rows.count, f"run must return an output for each of its {given.count} rows")
-    return results.columns
 
 
 def in_signature_order(columns: Columns, specs: Sequence[TensorSpec], count: int) -> list[Any]:

@@ -28,28 +28,28 @@ Call: TypeAlias = Callable[[Group], Columns]
 """One call of the model. Raises BatchRejected."""
 
 
-def isolate(call: Call, rows: Group, error: BatchRejected) -> Results:
-    """The outputs and row errors of rows that the model has rejected together. Raises `error` if
-    no row seems good."""
+def isolate(call: Call, rows: Group, error: BatchRejected) -> Results | None:
+    """The outputs and row errors of rows that the model has rejected together. None: no row seems
+    good."""
     count = rows.count
     if count == 1:
         return Results({}, {0: _row_error(error)})
     if error.rows and (found := _without_named(call, rows, error)) is not None:
         return found
     if count > ALONE_MAX and all(_is_rejected(call, rows.take([i * count // ALONE_MAX])) for i in range(ALONE_MAX)):
-        raise error
+        return None
     return join(list(_bisect(call, rows)))
 
 
-def blame(call: Call, rows: Group, error: BatchRejected, *, search: bool) -> Results:
+def blame(call: Call, rows: Group, error: BatchRejected, *, search: bool) -> Results | None:
     """For a request whose only call has failed: the error of the first row that fails alone. The
-    other rows have None as their output. Raises `error` if there is no such row."""
+    other rows have None as their output. None: there is no such row."""
     if rows.count == 1:
         return isolate(call, rows, error)
     for positions, results in _bisect(call, rows) if search else ():
         if results.errors:
             return Results({"": [None] * (rows.count - 1)}, {positions[0]: results.errors[0]})
-    raise error
+    return None
 
 
 def _without_named(call: Call, rows: Group, error: BatchRejected) -> Results | None:

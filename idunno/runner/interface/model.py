@@ -63,10 +63,10 @@ class CallContext(msgspec.Struct, frozen=True):
     observer: Observer | None = None
 
     def checkpoint(self) -> None:
-        """Call this between two parts of a long computation. Raises DeadlineExceeded."""
+        """Call this between two parts of a long computation. Raises Expired."""
         now_s = time.monotonic()
         if now_s >= self.deadline_s:
-            raise DeadlineExceeded("the request timed out before the model finished")
+            raise Expired(self.policy)
         if self.heartbeat is not None:
             self.heartbeat(now_s)
 
@@ -117,10 +117,6 @@ class Model(ABC):
         """An exception of `run`, as a row error."""
         return f"{type(error).__name__}: {error}"
 
-    def describe(self) -> Signature | None:
-        """The signature of a new version. None: it is inferred from `inputs` and synthetic rows."""
-        return None
-
     def adopt(self, stored: Signature) -> Signature:
         """The signature to serve with. An earlier release may have stored it."""
         return stored
@@ -134,6 +130,14 @@ class Model(ABC):
         """Release the memory that earlier calls kept for reuse."""
 
 
+class SelfDescribing(Model):
+    """A built-in model that reads its whole signature from its files. It needs no adapter."""
+
+    @abstractmethod
+    def describe(self) -> Signature:
+        """The signature of a new version."""
+
+
 def handler_of(model: Model, endpoint: str, context: CallContext) -> Handler:
     """What answers this endpoint of the OpenAI API. Raises ApiError."""
     if endpoint not in context.signature.endpoints:
@@ -144,6 +148,15 @@ def handler_of(model: Model, endpoint: str, context: CallContext) -> Handler:
 def _row_bytes(spec: TensorSpec) -> int:
     """A dynamic axis counts as 224, the side of a common image."""
     return type_of(spec).itemsize * math.prod(224 if n is None else max(1, n) for n in spec.row_shape)
+
+
+class Expired(DeadlineExceeded):
+    """From a checkpoint. Unlike a timeout in the model's own code, it rejects no row."""
+
+    def __init__(self, policy: BatchPolicy) -> None:
+        """`policy`: with what the rows had shown by then."""
+        super().__init__("the request timed out before the model finished")
+        self.policy = policy
 
 
 class BatchRejected(ModelFailed):

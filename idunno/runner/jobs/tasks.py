@@ -58,7 +58,9 @@ class Tasks:
         except BatchRejected as error:
             raise with_advice(error, model.signature) from error.__cause__
         more: list[Ran] = []
-        for first, last in task.more if ran.content and ran.signature is None else ():
+        for first, last in task.more if ran.content else ():
+            if (ran, *more)[-1].signature is not None:  # the others must run by that verdict
+                break
             try:  # without a path, an output that is not inline is an OSError
                 more.append(self._run(model, replace(task, first=first, last=last, out_path="", more=[]), observer))
             except (IdunnoError, OSError, MemoryError):  # it is run again alone, and reports its error then

@@ -19,7 +19,7 @@ from idunno.base.errors import ModelFailed
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import Reason
-from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.kinds.interface import Setup
 from idunno.models.signature import IMAGE, JSON, Signature, takes_frame, takes_raw
 from idunno.runner.adapters import code_errors
 from idunno.runner.adapters.predictor import PredictorModel
@@ -27,21 +27,16 @@ from idunno.runner.adapters.signature import ANY_OUTPUT, signature_for
 from idunno.runner.batching import synthetic
 from idunno.runner.batching.invariance import Check
 from idunno.runner.batching.one_call import call_raw
-from idunno.runner.interface.model import BatchRejected, CallContext, Model
+from idunno.runner.interface.model import BatchRejected, CallContext
 from idunno.runner.interface.outputs import Columns, as_one, spec_of
 from idunno.runner.interface.signature import metadata_files, validate_labels
 from idunno.runner.signatures.endpoints import with_endpoints
 from idunno.runner.signatures.example import example_of
 
 
-def infer_signature(kind: str, model: Model, setup: Setup) -> Signature:
+def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature:
     """Raises ModelFailed, and InvalidArgument for an error in model.toml."""
-    if isinstance(model, PredictorModel):
-        predictor = model.predictor
-    else:
-        predictor = Predictor(
-            model.run, "arrays", model.inputs, independent=model.independent, parameters=model.parameters
-        )
+    predictor = model.predictor
     signature = replace(
         signature_for(kind, predictor, metadata_files(setup.folder)),
         streams=predictor.stream is not None,
@@ -51,7 +46,7 @@ def infer_signature(kind: str, model: Model, setup: Setup) -> Signature:
         source=predictor.source or setup.source,
     )
     signature = with_endpoints(signature, predictor.handlers, setup.watchdog)
-    trial = _Trial(model, predictor, setup)
+    trial = _Trial(model, setup)
     may_try = setup.prove and not predictor.stream_only and not any(one.required for one in predictor.parameters)
     if may_try and not (predictor.outputs and predictor.independent) and not takes_raw(signature):
         signature = trial.check(signature)
@@ -66,8 +61,7 @@ def infer_signature(kind: str, model: Model, setup: Setup) -> Signature:
 
 @dataclass(frozen=True, slots=True)
 class _Trial:
-    model: Model
-    predictor: Predictor
+    model: PredictorModel
     setup: Setup
 
     def check(self, declared: Signature) -> Signature:
@@ -137,7 +131,7 @@ class _Trial:
             ) from stopped
         bug = next((cause for cause in causes if code_errors.is_bug(cause, signature)), None)
         with self.setup.watchdog():
-            if bug is None and code_errors.ignores_input(causes[0], self.predictor.predict):
+            if bug is None and code_errors.ignores_input(causes[0], self.model.predictor.predict):
                 bug = causes[0]
         if bug is not None:
             raise ModelFailed(f"its code has a bug: {code_errors.reason(bug, folder)}") from bug

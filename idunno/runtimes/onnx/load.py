@@ -23,8 +23,8 @@ from idunno.models.kinds.interface import Setup
 from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Signature
 from idunno.runner.batching import synthetic
 from idunno.runner.batching.invariance import Check
-from idunno.runner.batching.one_call import call_raw
-from idunno.runner.interface.model import CallContext, Model, Results
+from idunno.runner.batching.one_call import call_raw, in_signature_order
+from idunno.runner.interface.model import CallContext, Results, SelfDescribing
 from idunno.runner.interface.signature import TYPES, Argument, metadata_files, signature_of, validate_labels
 from idunno.runtimes.onnx import memory
 from idunno.runtimes.onnx.categories import categories_known
@@ -49,7 +49,7 @@ def load(setup: Setup) -> OnnxModel:
     return OnnxModel(session, path, setup)
 
 
-class OnnxModel(Model):
+class OnnxModel(SelfDescribing):
     """A session on one model file."""
 
     def __init__(self, session: ort.InferenceSession, path: str, setup: Setup) -> None:
@@ -125,7 +125,7 @@ class OnnxModel(Model):
         def run(rows: Group) -> list[Any]:
             try:
                 with self._setup.watchdog():
-                    return list(call_raw(self, rows, context).values())
+                    return in_signature_order(call_raw(self, rows, context), declared.outputs, rows.count)
             except ModelFailed:
                 if options.terminate:
                     raise synthetic.OutOfTime from None

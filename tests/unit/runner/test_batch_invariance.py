@@ -4,16 +4,21 @@ from __future__ import annotations
 
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
-from idunno.models.signature import Signature, TensorSpec
+from idunno.ipc.control import Load, Run
+from idunno.models.batching import Mode
+from idunno.models.signature import Signature, TensorSpec, rules_of
 from idunno.runner.batching import synthetic
 from idunno.runner.batching.invariance import Check
 from idunno.runner.interface.model import CHUNK_BYTES
 from idunno.runner.load import load_model
+from idunno.runner.main import ModelRunner
 from tests.support.samples.onnx_graphs import answers, made, results_of
 from tests.support.worker import endless
 
@@ -190,3 +195,22 @@ def test_synthetic_rows_are_never_large() -> None:
     assert "takes other films" in policy.explanation
     assert sizes == [4 * 4**4, 4 * 32**4, 4]
     assert max(sizes) <= CHUNK_BYTES
+
+
+def test_tasks_that_run_along_do_not_overturn_a_verdict(tmp_path: Path) -> None:
+    less_the_least = "<int64[2] s = {-1, 6}> { w = Reshape(x, s) m = ReduceMin<axes=[0]>(w) y = Sub(w, m) }"
+    signature = made(tmp_path, f"g (float[N,M] x) => (float[A,B] y) {less_the_least}").signature
+    runner, path = ModelRunner(), tmp_path / "rows.json"
+    runner.handle(Load(str(tmp_path), "onnx", 1, signature))
+    path.write_text(str([[1] * 6] * 2 + [[n] * 6 for n in range(4)]))
+    with patch.object(Check, "verdict") as verdict:
+        undecided = signature.batching
+        verdict.side_effect = [undecided] * 2 + [undecided.interacting("y"), replace(undecided, mode=Mode.TOGETHER)]
+        task = Run(str(path), "json", 0, 1, "", rules_of(signature), inline=9999, more=[(1, 2), (2, 4), (4, 6)])
+        ran = runner.handle(task)
+    assert (len(ran.more), runner.model().policy.mode) == (2, Mode.ALONE)
+
+
+def test_an_output_may_be_listed_twice(tmp_path: Path) -> None:
+    model = made(tmp_path, "g (float[N,2] x) => (float[N,2] y, float[N,2] y) { y = Neg(x) }")
+    assert answers(model, [[1, 2]]) == [{"y": [-1, -2]}]

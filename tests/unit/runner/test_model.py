@@ -1,12 +1,15 @@
 # The Model interface: callers share no state, and a model loads in any process.
 import json
+import math
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import xgboost
 
+from idunno.base.errors import DeadlineExceeded, ModelFailed
 from idunno.inputs.common.rows import Bad
 from idunno.ipc.calls import Poll, decode_progress
 from idunno.ipc.calls import encode as encode_poll
@@ -16,6 +19,7 @@ from idunno.models.options import Options, encode
 from idunno.models.signature import Parameter, TensorSpec
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.interface.model import Model, Results
+from idunno.runner.load import adapt
 from idunno.runner.signatures.inferred import infer_signature
 from tests.support.python_models import Process, serve  # noqa: F401 - a fixture
 from tests.support.samples.onnx_graphs import answers
@@ -75,9 +79,53 @@ class Scaled(Model):
         return Results({"y": x[(x <= 1000) & (x != 77)] * context.params.get("factor", 2.0)}, errors)
 
 
+def loaded(model, folder):
+    adapted = adapt(model, folder)
+    return BatchedModel(adapted, infer_signature("plug-in", adapted, Setup(folder, folder)))
+
+
 @pytest.fixture
 def scaled(tmp_path):
-    return BatchedModel(Scaled(), infer_signature("scaled", Scaled(), Setup(tmp_path, tmp_path)))
+    return loaded(Scaled(), tmp_path)
+
+
+def returning(function, folder):
+    return loaded(type("Returning", (Scaled,), {"run": lambda self, rows, context: function(rows.rows["x"])})(), folder)
+
+
+def test_a_model_may_reuse_its_output_array(tmp_path):
+    buffer = np.zeros(1)
+    model = returning(lambda x: Results({"": np.multiply(x, 2, out=buffer)}), tmp_path)
+    assert answers(model, [1, 2, 3]) == [2, 4, 6]
+
+
+@pytest.mark.parametrize(
+    "function",
+    [
+        lambda x: x,
+        lambda x: None,
+        lambda x: Results(x),
+        lambda x: Results({}),
+        lambda x: Results({"": [object()] * len(x)}),
+    ],
+)
+def test_an_invalid_result_fails_its_request_and_not_the_process(tmp_path, function):
+    try:
+        process = Process(returning(function, tmp_path))
+    except ModelFailed as error:
+        assert "bug" in str(error)  # noqa: PT017 - synthetic rows have shown it
+    else:
+        assert [process.outputs([[1], [2]], tensors=wanted)[0].code for wanted in (True, False)] == ["model-failed"] * 2
+
+
+def test_a_timeout_in_the_models_own_code_fails_only_its_row(tmp_path):
+    def run(x):
+        if (x == 13).any():
+            raise DeadlineExceeded("its database is slow")
+        return Results({"": x})
+
+    first, failed = answers(returning(run, tmp_path), [1, 13])
+    assert (first, "database" in failed) == (1, True)
 
 
 def test_a_model_with_one_method_gets_a_signature_the_check_and_parameters(scaled):
@@ -126,3 +174,28 @@ def test_a_model_loads_in_a_plain_process_and_leaves_it_as_it_was(tmp_path):
     command = [sys.executable, "-c", ELSEWHERE, add_one(tmp_path / "add"), tmp_path / "sum"]
     printed = subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=120).stdout
     assert list(map(json.loads, printed.splitlines())) == [[[2, 3], [4, 5]], [3, 7]]
+
+
+def test_a_resized_request_may_share_a_message_with_one_that_seems_sorted(serve):  # noqa: F811
+    served = serve("import pandas\ndef predict(batch: pandas.DataFrame): return batch.groupby('c').a.sum().to_numpy()")
+    tables = [[{"a": a, "c": c} for a, c in enumerate(colours, 1)] for colours in ("rrrbb", "rb")]
+    assert Process(served.child.model())(*tables) == [[9, 6], [1, 2]]
+
+
+def test_a_verdict_outlasts_the_timeout_of_its_request(tmp_path, monkeypatch):
+    clock, sizes = SimpleNamespace(monotonic=lambda: 0.0), []
+    monkeypatch.setattr("idunno.runner.interface.model.time", clock)
+
+    def running_sum(x):
+        if (x != x.round()).any():
+            raise ValueError("no synthetic rows")
+        sizes.append(len(x))
+        if list(x) == [42]:  # the check does not sample this row
+            clock.monotonic = lambda: math.inf
+        return Results({"": x.cumsum()})
+
+    process = Process(returning(running_sum, tmp_path))
+    assert (process([[n] for n in range(1, 50)])[0], max(sizes) > 1) == ("deadline-exceeded", True)
+    clock.monotonic = lambda: 0.0
+    sizes.clear()
+    assert (process([[1], [2], [3]]), sizes) == ([[1, 2, 3]], [1, 1, 1])

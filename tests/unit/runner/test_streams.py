@@ -7,11 +7,11 @@ import time
 
 import pytest
 
-from idunno.base.errors import DeadlineExceeded
 from idunno.ipc.calls import Poll, encode
 from idunno.ipc.inference import CallLoad, StreamRequest
 from idunno.runner.adapters import batches
 from idunno.runner.interface import calls
+from idunno.runner.interface.model import Expired
 from tests.support.python_models import Process, serve  # noqa: F401 - a fixture
 
 ENDLESS = """
@@ -122,7 +122,7 @@ def test_an_ordinary_request_to_an_endless_stream_ends_at_its_deadline(serve):  
 
     def heartbeat(now_s):
         if next(steps, None) is None:
-            raise DeadlineExceeded("over")
+            raise Expired(model.policy)
 
     process = Process(model)
     process.handler._activity.begin = heartbeat

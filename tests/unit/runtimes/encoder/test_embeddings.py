@@ -13,6 +13,7 @@ from onnx import TensorProto, helper, numpy_helper
 from idunno.base.errors import DeadlineExceeded
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.openai import ApiError, Call
+from idunno.runner.interface.model import Expired
 from idunno.runner.jobs import planning
 from idunno.runtimes.encoder.engine import RUN_TOKENS, runs
 from tests.support import encoders
@@ -187,7 +188,7 @@ def test_a_request_that_has_expired_ends_after_the_current_run(serve, folder):
     def heartbeat(now_s):
         calls.append(None)
         if len(calls) == 3:
-            raise DeadlineExceeded("late")
+            raise Expired(model.policy)
 
     with pytest.raises(DeadlineExceeded):
         model.run(Group(range(80), {"text": np.array([LONG] * 80, object)}, {}), model.context(heartbeat=heartbeat))
