@@ -1,11 +1,29 @@
-# Makes response structs look like dataclasses, so that other libraries can handle them.
+"""Decodes messages with msgspec, and makes its structs look like dataclasses to other libraries."""
+
 from __future__ import annotations
 
 import dataclasses
 import functools
-from typing import Any, ClassVar
+from collections.abc import Callable
+from typing import Any, ClassVar, TypeVar
 
 import msgspec
+
+from idunno.base.errors import DecodeError
+
+T = TypeVar("T")
+
+
+def message_decoder(decode: Callable[[bytes], T], what: str) -> Callable[[bytes], T]:
+    """`decode`, which then raises only DecodeError. `what` completes "these bytes are not ..."."""
+
+    def checked(content: bytes) -> T:
+        try:
+            return decode(content)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise DecodeError(f"{len(content)} bytes are not {what}: {error}") from error
+
+    return checked
 
 
 @functools.cache

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from idunno.base.errors import DecodeError
+from idunno.base.structs import message_decoder
 
 Count = Annotated[int, msgspec.Meta(ge=0)]
 NO_JSON: Final = msgspec.Raw()
@@ -55,11 +55,4 @@ class Progress(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 encode: Final = msgspec.msgpack.Encoder().encode
 decode_poll: Final = msgspec.msgpack.Decoder(Poll).decode
-_PROGRESS: Final = msgspec.json.Decoder(list[Progress])
-
-
-def decode_progress(line: bytes) -> list[Progress]:
-    try:
-        return _PROGRESS.decode(line)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(line)} bytes are not a response from a model: {error}") from error
+decode_progress: Final = message_decoder(msgspec.json.Decoder(list[Progress]).decode, "a response from a model")

@@ -16,6 +16,7 @@ import msgspec
 
 from idunno.base.errors import DecodeError
 from idunno.base.latency import Timing
+from idunno.base.structs import message_decoder
 from idunno.models.signature import Signature
 
 FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -151,15 +152,5 @@ def frame_length(head: bytes) -> int:
     return length
 
 
-def decode_request(payload: bytes) -> Request:
-    try:
-        return _REQUESTS.decode(payload)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(payload)} bytes are not a request to a child: {error}") from error
-
-
-def decode_response(payload: bytes) -> Response:
-    try:
-        return _RESPONSES.decode(payload)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(payload)} bytes are not a response from a child: {error}") from error
+decode_request: Final = message_decoder(_REQUESTS.decode, "a request to a child")
+decode_response: Final = message_decoder(_RESPONSES.decode, "a response from a child")

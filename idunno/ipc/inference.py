@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import DecodeError
+from idunno.base.structs import message_decoder
 
 ROWS_MAX: Final = 4_096
 """The limit on rows per request."""
@@ -152,15 +152,5 @@ def with_options(batch: BatchRequest) -> BatchRequest:
     return BodiesWithOptions(*msgspec.structs.astuple(batch)) if type(batch) is BodyRequest else batch
 
 
-def decode_request(head: bytes) -> BatchRequest:
-    try:
-        return _REQUESTS.decode(head)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(head)} bytes are not a request to a model: {error}") from error
-
-
-def decode_response(head: bytes) -> BatchResponse:
-    try:
-        return _RESPONSES.decode(head)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(head)} bytes are not a response from a model: {error}") from error
+decode_request: Final = message_decoder(_REQUESTS.decode, "a request to a model")
+decode_response: Final = message_decoder(_RESPONSES.decode, "a response from a model")

@@ -14,6 +14,7 @@ from typing import Final, Protocol, TypeAlias, cast
 import msgspec
 
 from idunno.base.errors import DecodeError
+from idunno.base.structs import message_decoder
 from idunno.gateway.control.messages import Predict, Predicted, encode
 from idunno.gateway.inference.core.request import RESPONSE_BYTES_MAX
 from idunno.ipc.packets import INLINE_BYTES, Bytes
@@ -48,6 +49,7 @@ class Ping(msgspec.Struct, frozen=True, tag="ping"):
 
 Message: TypeAlias = Ticket | ProcessList | Ping | Predict | Predicted
 _DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
+_decode: Final = message_decoder(_DECODER.decode, "a message from another gateway")
 
 
 class Listener(Protocol):
@@ -113,10 +115,3 @@ class Link:
     def close(self) -> None:
         self._small.close()
         self._large.close()
-
-
-def _decode(head: bytes) -> Message:
-    try:
-        return _DECODER.decode(head)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(head)} bytes are not a message from another gateway: {error}") from error

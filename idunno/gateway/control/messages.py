@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import DecodeError
+from idunno.base.structs import message_decoder
 from idunno.features.canary.core.pairs import Sample
 from idunno.gateway.access.core.keys import Key
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
@@ -310,17 +310,5 @@ FromGateway: TypeAlias = (
 encode = msgspec.msgpack.Encoder().encode
 _FROM_NODE: Final[msgspec.msgpack.Decoder[FromNode]] = msgspec.msgpack.Decoder(FromNode)
 _FROM_GATEWAY: Final[msgspec.msgpack.Decoder[FromGateway]] = msgspec.msgpack.Decoder(FromGateway)
-
-
-def from_node(head: bytes) -> FromNode:
-    try:
-        return _FROM_NODE.decode(head)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(head)} bytes are not a message from a node: {error}") from error
-
-
-def from_gateway(head: bytes) -> FromGateway:
-    try:
-        return _FROM_GATEWAY.decode(head)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise DecodeError(f"{len(head)} bytes are not a message from a gateway: {error}") from error
+from_node: Final = message_decoder(_FROM_NODE.decode, "a message from a node")
+from_gateway: Final = message_decoder(_FROM_GATEWAY.decode, "a message from a gateway")
