@@ -8,18 +8,10 @@ from __future__ import annotations
 
 import msgspec
 
-from idunno.base.errors import DecodeError, IdunnoError, NotReady
 from idunno.gateway.inference.core.request import InferenceRequest, StreamStep
 from idunno.ipc.calls import Ending, Progress, decode_poll
 from idunno.ipc.inference import BatchResponse, StreamRequest
 from idunno.models.signature import Signature
-
-
-def error_of_node(error: IdunnoError) -> IdunnoError:
-    """A node that cannot decode a batch runs an earlier release, so another node may serve it."""
-    if isinstance(error, DecodeError):
-        return NotReady("the node with the model runs an earlier release, which has no streams and no parameters")
-    return error
 
 
 def for_any_release(request: StreamRequest, data: bytes) -> StreamRequest:

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.virtual_time
 
 
 class Cluster:
-    """The gateway of n1. Each node is loaded, asleep, frozen, dead, full or old."""
+    """The gateway of n1. Each node is loaded, asleep, frozen, dead or full."""
 
     def __init__(self, gateway, states) -> None:
         self.gateway, self.states, self.loop = gateway, states, asyncio.get_running_loop()
@@ -56,7 +56,7 @@ class Cluster:
         elif state == "full" and predict.wake:
             self._respond(batch.left_s - 0.2, Predicted(predict.id, code="not-ready", text="no memory"))
         elif state != "frozen":
-            code = {"dead": "connection-lost", "old": "malformed"}.get(state, "not-ready")
+            code = "connection-lost" if state == "dead" else "not-ready"
             self._respond(0.001, Predicted(predict.id, code=code, text=f"it is {state}"))
 
     def _respond(self, delay_s, predicted, data=b"") -> None:
@@ -71,7 +71,7 @@ async def cluster(**states):
         yield Cluster(gateway, states)
 
 
-@pytest.mark.parametrize("other", ["asleep", "dead", "old", "frozen"])
+@pytest.mark.parametrize("other", ["asleep", "dead", "frozen"])
 async def test_the_holder_with_a_process_serves_and_nothing_is_loaded(other) -> None:
     async with cluster(n1="asleep", n2=other, n3="loaded") as c:
         results = [await c.predict() for _ in range(10)]
@@ -128,9 +128,7 @@ async def test_a_stream_is_opened_on_one_node_only() -> None:
         assert len(c.calls) == 1
 
 
-@pytest.mark.parametrize(
-    ("state", "reason"), [("full", "(no memory)"), ("dead", "it is dead"), ("old", "earlier release")]
-)
+@pytest.mark.parametrize(("state", "reason"), [("full", "(no memory)"), ("dead", "it is dead")])
 async def test_the_reason_for_a_timeout_arrives_before_the_deadline(state, reason) -> None:
     async with cluster(n2=state) as c:
         request, took_s = await c.predict(in_s=2.0)
