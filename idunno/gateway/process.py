@@ -21,20 +21,24 @@ from idunno.base.malloc import give_back_free_memory, give_back_large_blocks
 from idunno.base.open_files import raise_limit
 from idunno.base.safe_logs import text_of, trace_of
 from idunno.base.tasks import Tasks
-from idunno.gateway.access.core.keys import Key, Keys
+from idunno.gateway.access.core.keys import Keys
 from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.control.messages import (
     GRPC,
+    ChannelCloses,
     ControlResponse,
+    Drain,
+    FromNode,
     GetStats,
-    Invitation,
     Invite,
+    Invited,
     Kept,
     Listen,
     Readiness,
     Routes,
     RpcControl,
     RpcRequest,
+    ValidKeys,
 )
 from idunno.gateway.http.tls import following_context
 from idunno.gateway.inference.core.request import InferenceRequest, Stopping
@@ -111,51 +115,34 @@ class Process:
             self._servers.append(http)
             self._tasks.begin(http.listen(listener, tls), "listening")
 
-    def change_keys(self, keys: Sequence[Key]) -> None:
-        self._keys.change(keys)
-
-    def change_routes(self, routes: Routes) -> None:
-        self.dispatcher.set_absent(routes.absent)
-        self.dispatcher.change_routes(routes.changed, routes.gone, is_caught_up=routes.is_caught_up)
-        self.service.applications.change(routes.applications, routes.applications_gone)
-        self.service.clashes = frozenset(routes.clashes)
-        self.dispatcher.inbound.retain_nodes(routes.nodes)
-        self.dispatcher.outbound.retain_nodes(routes.nodes)
-
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None:
         self.dispatcher.open(number, key, packets)
-
-    def drain_channel(self, number: int) -> None:
-        self.dispatcher.drain_channel(number)
 
     def submit(self, request: InferenceRequest) -> None:
         self.dispatcher.submit(request)
 
-    def get_stats(self, message: GetStats) -> ControlResponse:
-        self.service.kept.flush()  # the node has these once it has the response
-        if message.counts:
-            return ControlResponse(message.id, counts=self.service.all_counts())
-        history, node = self.service.history, self.dispatcher.node
-        return ControlResponse(
-            message.id, history.last(node, after=message.after, limit=message.limit, only_traced=message.only_traced)
-        )
-
-    def invite(self, invite: Invite) -> None:
-        self._tasks.begin(self._invite(invite), "invitation")
-
-    def invited(self, node: str, invitation: Invitation) -> None:
-        self.dispatcher.outbound.invited(node, invitation)
-
-    def serve_rpc(self, message: RpcRequest | RpcControl, data: bytes) -> None:
-        self._rpcs.receive(message, data)
-
-    def set_readiness(self, readiness: Readiness) -> None:
-        for server in self._servers:
-            server.set_readiness(readiness)
-
-    def drain(self, grace_s: float) -> None:
-        self.dispatcher.inbound.drain()
-        self._tasks.begin(self._drain(grace_s), "end")
+    def handle(self, message: FromNode, data: memoryview) -> None:
+        match message:
+            case RpcRequest() | RpcControl():
+                self._rpcs.receive(message, bytes(data))
+            case ValidKeys():
+                self._keys.change(message.keys)
+            case Routes():
+                self._change_routes(message)
+            case ChannelCloses():
+                self.dispatcher.drain_channel(message.number)
+            case Readiness():
+                for server in self._servers:
+                    server.set_readiness(message)
+            case Drain():
+                self.dispatcher.inbound.drain()
+                self._tasks.begin(self._drain(message.grace_s), "end")
+            case GetStats():
+                self._link.respond(self._stats(message))
+            case Invite():
+                self._tasks.begin(self._invite(message), "invitation")
+            case Invited():
+                self.dispatcher.outbound.invited(message.node, message.invitation)
 
     def on_node_lost(self) -> None:
         os._exit(0)
@@ -164,6 +151,23 @@ class Process:
         """Without its sockets or routes this process is of no use: the node starts another one."""
         log.critical("gateway failed", extra={"task": name}, exc_info=error)
         os._exit(1)  # at once: it may hold keys that the lost message would have revoked
+
+    def _change_routes(self, routes: Routes) -> None:
+        self.dispatcher.set_absent(routes.absent)
+        self.dispatcher.change_routes(routes.changed, routes.gone, is_caught_up=routes.is_caught_up)
+        self.service.applications.change(routes.applications, routes.applications_gone)
+        self.service.clashes = frozenset(routes.clashes)
+        self.dispatcher.inbound.retain_nodes(routes.nodes)
+        self.dispatcher.outbound.retain_nodes(routes.nodes)
+
+    def _stats(self, message: GetStats) -> ControlResponse:
+        self.service.kept.flush()  # the node has these once it has the response
+        if message.counts:
+            return ControlResponse(message.id, counts=self.service.all_counts())
+        history, node = self.service.history, self.dispatcher.node
+        return ControlResponse(
+            message.id, history.last(node, after=message.after, limit=message.limit, only_traced=message.only_traced)
+        )
 
     async def _invite(self, invite: Invite) -> None:
         self._link.respond(ControlResponse(invite.id, invitation=await self.dispatcher.inbound.invite(invite.node)))

@@ -15,35 +15,26 @@ from collections.abc import Callable, Hashable, Sequence
 from typing import Final, Protocol
 
 from idunno.base.errors import DecodeError, Exhausted
-from idunno.gateway.access.core.keys import Key
 from idunno.gateway.channels.channel import RelayedRequest, Reply
 from idunno.gateway.channels.remote import RemoteChannel
 from idunno.gateway.control.messages import (
-    ChannelCloses,
     ChannelFree,
     ChannelOpened,
     Connect,
     ControlResponse,
     Demands,
-    Drain,
     FromGateway,
     FromNode,
     GetInvitation,
     GetStats,
-    Invitation,
-    Invite,
-    Invited,
     Kept,
     Listen,
     LogLine,
     Predict,
     Predicted,
-    Readiness,
-    Routes,
     RpcControl,
     RpcRequest,
     RpcResponse,
-    ValidKeys,
     encode,
     from_node,
 )
@@ -64,20 +55,12 @@ READS_MAX: Final = 16
 
 
 class Gateway(Protocol):
-    """Handles the node's messages."""
+    """`handle` gets the node's messages that have neither a descriptor nor a batch."""
 
     def listen(self, listen: Listen, sockets: Sequence[socket.socket]) -> None: ...
-    def change_keys(self, keys: Sequence[Key]) -> None: ...
-    def change_routes(self, routes: Routes) -> None: ...
     def open(self, number: int, key: tuple[str, int], packets: Packets) -> None: ...
-    def drain_channel(self, number: int) -> None: ...
     def submit(self, request: InferenceRequest) -> None: ...
-    def set_readiness(self, readiness: Readiness) -> None: ...
-    def drain(self, grace_s: float) -> None: ...
-    def get_stats(self, get_stats: GetStats) -> ControlResponse: ...
-    def invite(self, invite: Invite) -> None: ...
-    def invited(self, node: str, invitation: Invitation) -> None: ...
-    def serve_rpc(self, message: RpcRequest | RpcControl, data: bytes) -> None: ...
+    def handle(self, message: FromNode, data: memoryview) -> None: ...
     def on_node_lost(self) -> None: ...
     def fail(self, name: str, error: BaseException) -> None: ...
 
@@ -164,33 +147,17 @@ class NodeLink:
                 case Listen() as listen:
                     sockets = [socket.socket(fileno=descriptors.pop(0)) for _ in packet.descriptors]
                     gateway.listen(listen, sockets)
-                case ValidKeys() as valid:
-                    gateway.change_keys(valid.keys)
-                case Routes() as routes:
-                    gateway.change_routes(routes)
                 case ChannelOpened() as channel:
                     packets = self._packets.adopt(descriptors.pop(0))
                     gateway.open(channel.number, (channel.model, channel.version), packets)
-                case ChannelCloses() as channel:
-                    gateway.drain_channel(channel.number)
-                case Readiness() as readiness:
-                    gateway.set_readiness(readiness)
-                case Drain() as drain:
-                    gateway.drain(drain.grace_s)
-                case GetStats() as get_stats:
-                    self.respond(gateway.get_stats(get_stats))
-                case Invite() as invite:
-                    gateway.invite(invite)
-                case Invited():
-                    gateway.invited(message.node, message.invitation)
-                case RpcRequest() | RpcControl():
-                    gateway.serve_rpc(message, bytes(packet.data))
                 case Predict() as predict:
                     accept_batch(predict, bytes(packet.data), self._now(), self, self._outbox.put, gateway.submit)
                 case Predicted() as predicted:
                     relay = self._relayed.pop(predicted.id, None)
                     if relay is not None:
                         relay.receive(predicted, packet.data)
+                case _:
+                    gateway.handle(message, packet.data)
         except Exception:
             if not isinstance(message, REQUEST_MESSAGES):
                 raise

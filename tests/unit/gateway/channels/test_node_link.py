@@ -46,7 +46,7 @@ def test_a_packet_that_is_cut_off_ends_the_gateway(ends) -> None:
 )
 def test_lost_state_ends_the_gateway_and_a_lost_batch_does_not(ends, head, fails) -> None:
     link, node = ends
-    for method in (link.gateway.listen, link.gateway.change_keys, link.gateway.get_stats):
+    for method in (link.gateway.listen, link.gateway.handle):
         method.side_effect = OSError()
     node.send(head)
     link.on_readable()
