@@ -9,26 +9,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
-from typing import Final, NamedTuple
+from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.dashboard.api import METRICS_MODELS_MAX, Metric
 from idunno.gateway.http.request import Request
-from idunno.gateway.inference.core.request import Load
-from idunno.gateway.inference.core.stats import BOUNDS_S, RequestStats
+from idunno.gateway.inference.core.stats import BOUNDS_S, Counts
 from idunno.gateway.inference.parameters import of_query
 
 KIND: Final = b"text/plain; version=0.0.4; charset=utf-8"
 SHOWN_BOUNDS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 30.0)
 """Each is a series for each model."""
 FIRST_TOKEN_BOUNDS_S: Final = (0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0)
-
-
-class ModelMetrics(NamedTuple):
-    model: str
-    version: int
-    stats: RequestStats
-    load: Load
 
 
 class _Family:
@@ -54,7 +46,7 @@ class _Family:
         self.add(sum(counts), labels, "_count")
 
 
-def respond(request: Request, models: Iterable[ModelMetrics], of_node: Iterable[Metric] = ()) -> None:
+def respond(request: Request, models: Iterable[Counts], of_node: Iterable[Metric] = ()) -> None:
     """Raises InvalidArgument."""
     triton = of_query(request.target).get("triton", "true")
     if triton not in ("true", "false"):
@@ -62,7 +54,7 @@ def respond(request: Request, models: Iterable[ModelMetrics], of_node: Iterable[
     request.respond(render(models, of_node, with_triton=triton == "true"), kind=KIND)
 
 
-def render(models: Iterable[ModelMetrics], of_node: Iterable[Metric] = (), *, with_triton: bool = True) -> bytes:
+def render(models: Iterable[Counts], of_node: Iterable[Metric] = (), *, with_triton: bool = True) -> bytes:
     requests = _Family("idunno_requests_total", "counter", "Requests by outcome: ok, or the error code.")
     seconds = _Family(
         "idunno_request_seconds", "histogram", "Latency of successful requests, from the last byte received."
@@ -85,8 +77,9 @@ def render(models: Iterable[ModelMetrics], of_node: Iterable[Metric] = (), *, wi
         "idunno_models_left_out", "gauge", "Models that have no series here, because there are too many."
     )
     left_out.add(max(0, len(busiest) - METRICS_MODELS_MAX), {})
-    for model, version, stats, load in busiest[:METRICS_MODELS_MAX]:
-        ours, tritons = {"model": model}, {"model": model, "version": str(version)}
+    for counts in busiest[:METRICS_MODELS_MAX]:
+        stats = counts.stats
+        ours, tritons = {"model": counts.model}, {"model": counts.model, "version": str(counts.version)}
         requests.add(stats.answered, {**ours, "code": "ok"})
         for code, failed in sorted(stats.failures.items()):
             requests.add(failed, {**ours, "code": code})
@@ -98,13 +91,13 @@ def render(models: Iterable[ModelMetrics], of_node: Iterable[Metric] = (), *, wi
             first_token.add_histogram(stats.first_token_classes, stats.first_token_s, ours, FIRST_TOKEN_BOUNDS_S)
         for family, labels, value in (
             (rows, ours, stats.rows),
-            (batches, ours, load.batches),
-            (waiting, ours, load.waiting),
+            (batches, ours, counts.batches),
+            (waiting, ours, counts.waiting),
             (success, tritons, stats.answered),
             (failure, tritons, stats.failed),
             (count, tritons, stats.rows),
-            (executions, tritons, load.batches),
-            (pending, tritons, load.waiting),
+            (executions, tritons, counts.batches),
+            (pending, tritons, counts.waiting),
             (duration, tritons, round(stats.answered_s * 1e6)),
             (queued, tritons, round(stats.waited_s * 1e6)),
         ):

@@ -24,7 +24,7 @@ from idunno.gateway.http.errors import NoRoute
 from idunno.gateway.http.forms import Field, fields
 from idunno.gateway.http.request import JSON, REASONS, TEXT, Request
 from idunno.gateway.http.router import HttpRoute, liveness
-from idunno.gateway.inference.core.request import Body, Load, Outputs
+from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
 from idunno.gateway.protocols.common.owners import noting_new_owner
@@ -129,11 +129,7 @@ class Inferrer:
         own = [Metric(name, "counter", text, [({}, self._counts[name])]) for name, text in COUNTERS.items()]
         percent = min(100.0, 100 * os.getloadavg()[0] / (os.cpu_count() or 1))
         own.append(Metric("cpu_usage", "gauge", "The last minute's load, in percent of all cores.", [({}, percent)]))
-        counts = self._service.counts()
-        models = [
-            metrics.ModelMetrics(one.model, one.version, one.stats, Load(one.batches, one.waiting)) for one in counts
-        ]
-        request.respond(metrics.render(models, own), kind=metrics.KIND)
+        request.respond(metrics.render(self._service.counts(), own), kind=metrics.KIND)
 
     def predict(self, request: Request, name: str) -> None:
         endpoint = self._service.resolve(self._found(name, applications=True))

@@ -121,12 +121,7 @@ class NativeRoutes:
         return values.submit()
 
     def metrics(self, request: Request) -> None:
-        backend = self._service.backend
-        found = [
-            metrics.ModelMetrics(model, route.version, self._service.endpoint(model).stats, backend.load(model))
-            for model, route in sorted(backend.routes.items())
-        ]
-        metrics.respond(request, found)
+        metrics.respond(request, sorted(self._service.counts(), key=lambda one: one.model))
 
     def healthz(self, request: Request) -> None:
         """The process is alive."""

@@ -13,7 +13,6 @@ from idunno.features.accuracy.api import ACCURACY_METRICS
 from idunno.features.dashboard.api import METRICS, Metric
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.request import Request
-from idunno.gateway.inference.core.request import Load
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common import metrics
 from idunno.wire.calls import Empty
@@ -34,8 +33,4 @@ async def scrape(request: Request, service: InferenceService, clients: UserClien
         with suppress(IdunnoError):  # the scraper has no key, or the cluster no quorum
             async with clients.cluster(request) as cluster:
                 of_node += (await cluster.session.call(ACCURACY_METRICS, Empty(), timeout_s=NODE_TIMEOUT_S)).metrics
-    models = [
-        metrics.ModelMetrics(one.model, one.version, one.stats, Load(one.batches, one.waiting))
-        for one in service.all_counts()
-    ]
-    metrics.respond(request, models, [responded, *of_node])
+    metrics.respond(request, service.all_counts(), [responded, *of_node])

@@ -12,7 +12,6 @@ from idunno.features.dashboard.core.traffic import STEP_S, Traffic
 from idunno.features.dashboard.service.history import POLL_S, History
 from idunno.features.dashboard.service.metrics import of_cluster, of_models
 from idunno.features.dashboard.service.snapshots import Snapshots
-from idunno.gateway.inference.core.request import Load
 from idunno.gateway.inference.core.stats import BOUNDS_S, Counts, RequestStats
 from idunno.gateway.protocols.common import metrics
 from idunno.node.services.status_report import members, status
@@ -134,7 +133,7 @@ def test_the_series_of_a_node_are_bounded(models, most):
     world.planned(8, 4)
     per_model = len([sample for metric in of_models(world.machine, {}) for sample in metric.samples])
     figures = RequestStats(failures=dict.fromkeys("abcdefgh", 1))  # eight kinds of error, of each model
-    served = [metrics.ModelMetrics(f"m{at}", 1, figures, Load(0, 0)) for at in range(models)]
+    served = [Counts(f"m{at}", 1, figures, 0, 0) for at in range(models)]
     text = metrics.render(served, of_cluster(status(seen(record(1), record(2))))).decode()
     series = [line.rpartition(" ")[0] for line in text.splitlines() if not line.startswith("#")]
     assert len(series) == len(set(series))
