@@ -26,6 +26,14 @@ def message_decoder(decode: Callable[[bytes], T], what: str) -> Callable[[bytes]
     return checked
 
 
+def json_or_text(text: str) -> Any:
+    """Parse `text` as JSON; return it unchanged if that fails."""
+    try:
+        return msgspec.json.decode(text)
+    except (msgspec.MsgspecError, RecursionError):
+        return text
+
+
 @functools.cache
 def _twin(struct: type[msgspec.Struct]) -> Any:
     """A dataclass with the fields of `struct`."""

@@ -35,6 +35,7 @@ from idunno.base.safe_logs import kind_of
 from idunno.gateway import compat
 from idunno.gateway.channels.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
 from idunno.gateway.control.messages import Predict, Predicted
+from idunno.gateway.inference.core.packing import ITEM_BYTES
 from idunno.gateway.inference.core.queue import Subqueue
 from idunno.gateway.inference.core.request import (
     Body,
@@ -69,12 +70,6 @@ PROCESS_ERROR_CODES: Final = frozenset(
 )
 """The errors with which a process may refuse a request."""
 LIST_TYPES: Final = ("text", "json")
-ITEM_BYTES: Final = {
-    **dict.fromkeys(("bool", "int8", "uint8"), 1),
-    **dict.fromkeys(("int16", "uint16", "float16"), 2),
-    **dict.fromkeys(("int32", "uint32", "float32"), 4),
-    **dict.fromkeys(("int64", "uint64", "float64"), 8),
-}
 _DEADLINE, _FILE = attrgetter("deadline"), attrgetter("content.content")
 _INPUTS, _ROWS = attrgetter("content.inputs"), attrgetter("content.rows")
 

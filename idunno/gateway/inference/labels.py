@@ -13,8 +13,7 @@ def labels_of(service: InferenceService, model: str, outputs: Outputs) -> tuple[
         served = [(name, int(version)) for name, _, version in (one.rpartition("@") for one in outputs.variants)]
     found = set[tuple[str, ...]]()
     for name, version in served:
-        route = service.backend.routes.get(name)
-        route = route and route.of(version)
+        route = service.applications.route(name, version)
         found.add(route.signature.labels if route and route.signature else ())
     found.discard(())
     return found.pop() if len(found) == 1 else ()

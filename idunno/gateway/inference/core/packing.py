@@ -18,6 +18,7 @@ from idunno.models.signature import Signature, TensorSpec, row_size
 
 STRUCT_CODES: Final = {name: code for name, code in CODES.items() if name != "bool"}
 """The types of numbers as `struct` names them."""
+ITEM_BYTES: Final = {name: struct.calcsize(f"<{code}") for name, code in CODES.items()}
 _EXACT_MAX: Final = 2**53
 """Floats hold integers exactly up to this. Above it, rounding depends on the other values."""
 _Float: Final = Annotated[float, msgspec.Meta(gt=-float(_EXACT_MAX), lt=float(_EXACT_MAX))]

@@ -54,16 +54,11 @@ class Queue:
     def __init__(self) -> None:
         self._subqueues: OrderedDict[Key, Subqueue] = OrderedDict()  # the one whose turn it is comes first
         self._retries: deque[InferenceRequest] = deque()
-        self._rows = 0
+        self.rows = 0  # that wait; a file counts as one
         self.signature: Signature | None = None  # None: not known here, and left to the process
 
     def __bool__(self) -> bool:
-        return self._rows > 0
-
-    @property
-    def rows(self) -> int:
-        """The waiting rows. A file counts as one."""
-        return self._rows
+        return self.rows > 0
 
     def put(self, request: InferenceRequest) -> None:
         """Raises Exhausted."""
@@ -76,9 +71,9 @@ class Queue:
             key, rows = (request.values, f"file {content.kind}", content.options), 1
         else:
             key, rows = (request.values, RELAYED, b""), _rows(request)
-        if self._rows + rows > WAITING_MAX:
-            raise Exhausted(f"{self._rows} rows wait for model {request.model} already: try again later")
-        self._rows += rows
+        if self.rows + rows > WAITING_MAX:
+            raise Exhausted(f"{self.rows} rows wait for model {request.model} already: try again later")
+        self.rows += rows
         if request.failed_attempts:
             self._retries.append(request)
             return
@@ -101,7 +96,7 @@ class Queue:
         its duration to the subqueue's sizer."""
         while self._retries:
             request = self._retries.popleft()
-            self._rows -= _rows(request)
+            self.rows -= _rows(request)
             if not request.finished:
                 return [request], None
         for key, subqueue in self._subqueues.items():
@@ -120,7 +115,7 @@ class Queue:
         for subqueue in self._subqueues.values():
             subqueue.clients.clear()
         self._retries.clear()
-        self._rows = 0
+        self.rows = 0
         return unfinished
 
     def expired(self, now: float) -> list[InferenceRequest]:
@@ -140,7 +135,7 @@ class Queue:
         is_unmerged = self.signature is not None and self.signature.batching.merged is False
         limit = 1 if is_unmerged and not subqueue.sizer.is_quicker_than(SPLIT_S) else subqueue.batch_rows()
         if idle > 1:
-            limit = min(limit, max(subqueue.sizer.rows(SPLIT_S), -(-self._rows // idle)))
+            limit = min(limit, max(subqueue.sizer.rows(SPLIT_S), -(-self.rows // idle)))
         rows = size = 0
         while clients and rows < limit and size < BATCH_BYTES:
             client, waiting = clients.popitem(False)
@@ -154,7 +149,7 @@ class Queue:
                 break
             if waiting:
                 clients[client] = waiting
-            self._rows -= count
+            self.rows -= count
             if not request.finished and (not isinstance(request, RequestPart) or request.is_wanted):
                 batch.append(request)
                 if isinstance(content, PackedRows):

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, DecodeError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import check_label
+from idunno.base.structs import json_or_text
 from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.forms import fields
 from idunno.gateway.http.request import Request
@@ -85,14 +86,6 @@ def is_version(application: Application) -> bool:
         return not application.stages
     number = labels[NUMBER]
     return bool(re.fullmatch("[1-9][0-9]{0,17}", number)) and _has_only(application, labels[MODEL], int(number))
-
-
-def parsed(text: str) -> Any:
-    """Parse `text` as JSON; return it unchanged if that fails."""
-    try:
-        return msgspec.json.decode(text)
-    except (msgspec.MsgspecError, RecursionError):
-        return text
 
 
 class Admin:
@@ -158,7 +151,7 @@ class _Call:
 
     async def add_app(self) -> str:
         name, text = self._get("name", str), self._get("default_output", str)
-        default = text if (value := parsed(text)) is None else value
+        default = text if (value := json_or_text(text)) is None else value
         latency_ms = self._get("latency_slo_micros", int) / 1000
         labels = {DEFAULT: text if len(text) <= LABEL_MAX else ""}
         application = Application(name, [], labels, self._input_type(), latency_ms, default, CACHE_S)

@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
+from idunno.base.structs import json_or_text
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.runs import ApplicationResponse
@@ -19,7 +20,7 @@ from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import HttpRoute
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
-from idunno.gateway.protocols.clipper.admin import LINK, MODEL, Admin, Refused, is_version, parsed, version_name
+from idunno.gateway.protocols.clipper.admin import LINK, MODEL, Admin, Refused, is_version, version_name
 from idunno.gateway.protocols.clipper.meters import Meter
 from idunno.gateway.protocols.common.predictions import HttpPrediction
 from idunno.wire.calls import Role
@@ -186,7 +187,7 @@ class _Prediction(HttpPrediction):
 
 def _output(value: bytes) -> Any:
     """Clipper's models return strings, which are parsed as JSON where possible."""
-    return parsed(msgspec.json.decode(value, type=str)) if value[:1] == b'"' else msgspec.Raw(value)
+    return json_or_text(msgspec.json.decode(value, type=str)) if value[:1] == b'"' else msgspec.Raw(value)
 
 
 def _read(body: bytes | msgspec.Raw, kind: Any) -> Any:

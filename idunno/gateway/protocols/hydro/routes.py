@@ -12,6 +12,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
@@ -401,10 +402,6 @@ class _Manager:
         }
 
 
-def _removal(kind: str) -> Callable[..., Awaitable[Any]]:
-    return lambda manager, key: manager.remove(kind, key)
-
-
 MANAGER: Final[tuple[tuple[str, str, Callable[..., Awaitable[Any]], Role], ...]] = (
     ("GET", "runtimeType", _Manager.runtime_types, Role.READER),
     ("POST", "runtimeType", _Manager.by_deploy, Role.READER),
@@ -424,17 +421,17 @@ MANAGER: Final[tuple[tuple[str, str, Callable[..., Awaitable[Any]], Role], ...]]
     ("GET", "modelService/fetchByModelId/{key}", _Manager.services_of_model, Role.READER),
     ("GET", "modelService/instances/{key}", _Manager.instances, Role.READER),
     ("GET", "modelService/{key}", _Manager.service, Role.READER),
-    ("DELETE", "modelService/{key}", _removal("service"), Role.USER),
+    ("DELETE", "modelService/{key}", partial(_Manager.remove, kind="service"), Role.USER),
     ("GET", "weightedServices", _Manager.weighted_services, Role.READER),
     ("POST PUT", "weightedServices", _Manager.put_weighted_service, Role.USER),
-    ("DELETE", "weightedServices/{key}", _removal("weighted"), Role.USER),
+    ("DELETE", "weightedServices/{key}", partial(_Manager.remove, kind="weighted"), Role.USER),
     ("GET", "pipelines", _Manager.pipelines, Role.READER),
     ("POST PUT", "pipelines", _Manager.put_pipeline, Role.USER),
     ("GET", "pipelines/{key}", _Manager.pipeline, Role.READER),
-    ("DELETE", "pipelines/{key}", _removal("pipeline"), Role.USER),
+    ("DELETE", "pipelines/{key}", partial(_Manager.remove, kind="pipeline"), Role.USER),
     ("GET", "endpoints", _Manager.endpoints, Role.READER),
     ("POST", "endpoints", _Manager.put_endpoint, Role.USER),
-    ("DELETE", "endpoints/{key}", _removal("endpoint"), Role.USER),
+    ("DELETE", "endpoints/{key}", partial(_Manager.remove, kind="endpoint"), Role.USER),
 )
 """Methods, path below /api/v1, handler, and minimum role."""
 

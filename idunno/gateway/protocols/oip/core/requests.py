@@ -21,7 +21,8 @@ from typing import Any, Final, Generic, Literal, TypeAlias, TypeVar
 import msgspec
 
 from idunno.base.errors import DecodeError, InvalidArgument, NotReady, TooLarge
-from idunno.gateway.inference.core.packing import STRUCT_CODES
+from idunno.base.structs import json_or_text
+from idunno.gateway.inference.core.packing import ITEM_BYTES, STRUCT_CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, ModelRoute, PackedRows
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.models import results
@@ -48,7 +49,6 @@ DATATYPES: Final = {
 """Every other type is BYTES: strings, and non-tensor values as JSON strings."""
 TYPES: Final = {name: type_ for type_, name in DATATYPES.items()} | {"BYTES": TEXT}
 ITEM_CODES: Final = results.CODES
-ITEM_BYTES: Final = {type_: struct.calcsize(f"<{code}") for type_, code in ITEM_CODES.items()}
 OUTPUTS_MAX: Final = 1000
 """The limit on outputs per response. A request may name the same output repeatedly."""
 AXES_MAX: Final = 32
@@ -331,18 +331,10 @@ def _undeclared_rows(found: Sequence[Values], signature: Signature) -> list[Any]
         if one.shape[1:] == [1] and (named or (one.type == TEXT and takes_raw(signature))):
             one.shape = one.shape[:1]
         if one.type == TEXT and spec.type == JSON and not named:
-            one.items = list(map(_try_parse_json, one.items))
+            one.items = list(map(json_or_text, one.items))
     specs = [TensorSpec(one.name, one.type, (None, *one.shape[1:]), 0) for one in found]
     rows = list(_row_objects(found, specs, _count_rows(found, specs)))
     return rows if named else [row[found[0].name] for row in rows]
-
-
-def _try_parse_json(text: str) -> Any:
-    """Parse `text` as JSON; return it unchanged if that fails."""
-    try:
-        return msgspec.json.decode(text)
-    except (msgspec.MsgspecError, RecursionError):
-        return text
 
 
 def _with_data(inputs: Iterable[InputTensor], tensors: memoryview) -> Iterable[tuple[InputTensor, memoryview | None]]:

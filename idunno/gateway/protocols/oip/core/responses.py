@@ -14,9 +14,9 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.gateway.inference.core.packing import ITEM_BYTES
 from idunno.gateway.inference.core.request import ModelRoute, Outputs, Tensor
 from idunno.gateway.protocols.oip.core.requests import (
-    ITEM_BYTES,
     ITEM_CODES,
     LENGTH,
     MLSERVER_OUTPUT,
