@@ -47,7 +47,7 @@ def load(setup: Setup) -> Predictor:
     sys.meta_path.insert(0, _StandIn())
     module = imported(folder / PureWindowsPath(yaml_value(config, "module_file")).as_posix(), folder)
     service_class = getattr(module, name)
-    service_class.artifacts = _Artifacts({one.arguments[0]: _artifact(one, folder) for one in service_class.declared})
+    service_class.artifacts = _Artifacts(**{one.arguments[0]: _artifact(one, folder) for one in service_class.declared})
     service_class.name, service_class.version = name, yaml_value(config, "service_version")
     service = service_class()
     apis = {one.api_name: one for _, one in inspect.getmembers(service, lambda one: hasattr(one, "api_name"))}
@@ -122,9 +122,6 @@ class _Declared:
 
 
 class _Artifacts(SimpleNamespace):
-    def __init__(self, loaded: dict[str, Any]) -> None:
-        super().__init__(**loaded)
-
     def __getitem__(self, name: str) -> Any:
         return SimpleNamespace(get=lambda: getattr(self, name))
 

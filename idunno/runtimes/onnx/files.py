@@ -7,7 +7,10 @@
 #         loads the model reports the error.
 from __future__ import annotations
 
+import mmap
 from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
 from idunno.base.disk import Buffer
@@ -41,6 +44,16 @@ _INPUT, _OUTPUT, _OPERATOR, _ATTRIBUTE = 1, 2, 4, 5  # of a node
 _EXTERNAL_DATA: Final = 13  # of a tensor: pairs of a key and a value
 _DATA_LOCATION: Final = 14
 _EXTERNAL: Final = 1  # the value of _DATA_LOCATION for values in another file
+
+
+@contextmanager
+def map_file(path: str | Path) -> Iterator[memoryview]:
+    with (
+        open(path, "rb") as file,
+        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
+        memoryview(content) as view,  # released first, also after an error, or the mmap cannot be closed
+    ):
+        yield view
 
 
 def data_files(content: Buffer) -> list[str]:
@@ -107,23 +120,18 @@ def _location(view: memoryview, start: int, end: int) -> str | None:
 
 def nodes(view: memoryview) -> Iterator[tuple[bytes, list[bytes], list[bytes], list[tuple[int, int]]]]:
     """Each node's operator, inputs, outputs and attribute offsets, in topological order."""
-    for part, _, begin, stop in fields(view, 0, len(view)):
-        if part != _GRAPH:
-            continue
-        for number, _, start, end in fields(view, begin, stop):
-            if number != _NODE:
-                continue
-            operator, takes, gives, attributes = b"", list[bytes](), list[bytes](), list[tuple[int, int]]()
-            for field, _, first, last in fields(view, start, end):
-                if field == _INPUT:
-                    takes.append(bytes(view[first:last]))
-                elif field == _OUTPUT:
-                    gives.append(bytes(view[first:last]))
-                elif field == _OPERATOR:
-                    operator = bytes(view[first:last])
-                elif field == _ATTRIBUTE:
-                    attributes.append((first, last))
-            yield operator, takes, gives, attributes
+    for start, end in _ranges(view, 0, len(view), _GRAPH, _NODE):
+        operator, takes, gives, attributes = b"", list[bytes](), list[bytes](), list[tuple[int, int]]()
+        for field, _, first, last in fields(view, start, end):
+            if field == _INPUT:
+                takes.append(bytes(view[first:last]))
+            elif field == _OUTPUT:
+                gives.append(bytes(view[first:last]))
+            elif field == _OPERATOR:
+                operator = bytes(view[first:last])
+            elif field == _ATTRIBUTE:
+                attributes.append((first, last))
+        yield operator, takes, gives, attributes
 
 
 def description(view: memoryview) -> str:

@@ -7,7 +7,6 @@
 #         own folder.
 from __future__ import annotations
 
-import mmap
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +15,7 @@ from idunno.models import configs, model_toml
 from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.interface import Found, Kind, ModelFile
 from idunno.runtimes.export.plans import image_classifier
-from idunno.runtimes.onnx.files import data_files
+from idunno.runtimes.onnx.files import data_files, map_file
 
 
 def find(path: Path, api: str) -> Found | None:
@@ -72,12 +71,8 @@ def external_data(model: Path) -> list[str]:
     """The names of the files that hold its weights. Raises InvalidArgument."""
     if model.stat().st_size == 0:
         raise InvalidArgument(f"{model} is empty (0 bytes): give a .onnx model")
-    with (
-        open(model, "rb") as file,
-        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
-        memoryview(content) as view,  # released first, also after an error, or the mmap cannot be closed
-    ):
-        return list(data_files(view))
+    with map_file(model) as view:
+        return data_files(view)
 
 
 def _with_what_it_names(model: Path, toml: Path) -> list[ModelFile]:

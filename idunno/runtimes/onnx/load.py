@@ -9,8 +9,7 @@ import mmap
 import os
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import onnxruntime as ort
@@ -29,7 +28,7 @@ from idunno.runner.interface.signature import TYPES, Argument, metadata_files, s
 from idunno.runtimes.onnx import memory
 from idunno.runtimes.onnx.categories import categories_known
 from idunno.runtimes.onnx.errors import reason
-from idunno.runtimes.onnx.files import description
+from idunno.runtimes.onnx.files import description, map_file
 from idunno.runtimes.onnx.session import open_session
 from idunno.runtimes.onnx.warnings import InputWarnings
 
@@ -73,7 +72,7 @@ class OnnxModel(SelfDescribing):
 
     def note(self, groups: Iterable[Group], context: CallContext) -> str:
         if self._warnings is None:
-            with _map_file(self._path) as view:
+            with map_file(self._path) as view:
                 self._warnings = InputWarnings(view, context.signature)
         return self._warnings.about(context.signature, groups)
 
@@ -93,7 +92,7 @@ class OnnxModel(SelfDescribing):
         signature = self._checked(declared, unknown_axes) if self._setup.prove else synthetic.after_crash(declared)
         if not declared.batching.is_decided:
             signature = self._with_other_axes(signature, declared)
-        with _map_file(self._path) as view:
+        with map_file(self._path) as view:
             return replace(validate_labels(signature), description=description(view)[:DESCRIPTION_CHARACTERS_MAX])
 
     def _with_other_axes(self, signature: Signature, declared: Signature) -> Signature:
@@ -152,18 +151,8 @@ def _categories(path: str, inputs: Sequence[Argument]) -> Mapping[str, frozenset
     texts = [one.name for one in inputs if TYPES.get(one.type) == TEXT]
     if not texts:
         return {}
-    with _map_file(path) as view:
+    with map_file(path) as view:
         return categories_known(view, texts)
-
-
-@contextmanager
-def _map_file(path: str) -> Iterator[memoryview]:
-    with (
-        open(path, "rb") as file,
-        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
-        memoryview(content) as view,
-    ):
-        yield view
 
 
 def _model_file(folder: str) -> str:
