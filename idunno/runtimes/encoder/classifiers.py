@@ -13,8 +13,9 @@ from idunno.inputs.common.rows import Array
 from idunno.models.kinds.interface import Predictor
 from idunno.models.openai import finish
 from idunno.models.signature import JSON, TEXT, Parameter, TensorSpec
+from idunno.runtimes.compiled.parts import softmax
 from idunno.runtimes.encoder.engine import Engine
-from idunno.runtimes.encoder.functions import ACTIVATIONS, softmax
+from idunno.runtimes.encoder.functions import ACTIVATIONS
 from idunno.runtimes.encoder.settings import Settings
 from idunno.runtimes.encoder.tokens import Row
 

@@ -8,16 +8,11 @@ from typing import Final
 import numpy as np
 
 from idunno.inputs.common.rows import Array
+from idunno.runtimes.compiled.parts import softmax
 
 
 def sigmoid(values: Array) -> Array:
     result: Array = np.exp(-np.logaddexp(0, -values))  # it never overflows
-    return result
-
-
-def softmax(values: Array) -> Array:
-    powers = np.exp(values - values.max(axis=-1, keepdims=True))
-    result: Array = powers / powers.sum(axis=-1, keepdims=True)
     return result
 
 
