@@ -12,19 +12,16 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import msgspec
 from blake3 import blake3
 
 from idunno.base.times import iso_time
-from idunno.consensus.storage.log import Log
 from idunno.coordinator.api import EnrollResponse
 from idunno.node.admin import identity_switch
-from idunno.node.admin.init_and_join import Newcomer, enroll
+from idunno.node.admin.init_and_join import Newcomer, create_log, enroll
 from idunno.node.admin.new_cluster import now_ms
 from idunno.node.admin.recover import locked
 from idunno.node.admin.survivors import blocks_of
@@ -34,12 +31,14 @@ from idunno.node.directory.identity import (
     PEERS_FILE,
     Identity,
     KnownPeers,
-    encode_peers,
+    Secrets,
     load_identity,
+    write_identity,
+    write_keys_and_peers,
 )
 from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
-from idunno.node.system.disk import RealDisk, ThreadOffload, replace_file, sync_directory
+from idunno.node.system.disk import sync_directory
 
 NAMES = (IDENTITY_FILE, "log", "ca.pem", "node.pem", "node.key", "cluster.key", PEERS_FILE, CONFIG_FILE)
 READ_BYTES = 1024 * 1024
@@ -53,14 +52,12 @@ def adopt(
     listen: str | None = None,
     name: str | None = None,
     advertise: str | None = None,
-    on_progress: Callable[[int, int], None] = lambda done, total: None,
     step: identity_switch.Step = identity_switch.quiet,
 ) -> dict[str, Any]:
     """Make the node of `directory` a member of the cluster at `address`. Do not call this in an
     event loop.
 
-    `on_progress` is called with (blocks read, total). Returns {cluster, node, name, directory,
-    blocks, quarantined, aside}.
+    Returns {cluster, node, name, directory, blocks, quarantined, aside}.
     Raises Conflict, InvalidArgument, and what joining raises.
     """
     with locked([directory]):
@@ -74,7 +71,7 @@ def adopt(
         before = "" if has_left(directory) else old.cluster  # a node that has left may come back as a new one
         newcomer, ca_pem, response = run_async(enroll(address, token, directory, config, before=before))
         step("read the blocks")
-        good, bad = count_blocks(directory, on_progress)
+        good, bad = count_blocks(directory)
         parties = [identity_switch.Party(newcomer.node, response.name)]
         at = iso_time(now_ms())
         aside = f"recovered-from-{old.cluster[:8]}-{at[:19].replace(':', '').replace('-', '')}-{secrets.token_hex(2)}"
@@ -120,26 +117,11 @@ def _config(directory: Path, listen: str | None, name: str | None, advertise: st
 
 
 def _fill(place: Path, config: NodeConfig, newcomer: Newcomer, ca_pem: bytes, response: EnrollResponse) -> None:
-    files = {
-        "ca.pem": ca_pem,
-        "node.pem": response.certificate_pem,
-        "node.key": newcomer.key_pem,
-        "cluster.key": response.cluster_key.hex().encode(),
-        PEERS_FILE: encode_peers(KnownPeers(response.members)),
-        IDENTITY_FILE: msgspec.json.format(msgspec.json.encode(Identity(1, response.cluster, newcomer.node))),
-    }
-    for name, content in files.items():
-        replace_file(str(place / name), content)
+    held = Secrets(ca_pem, response.certificate_pem, newcomer.key_pem, response.cluster_key)
+    write_keys_and_peers(place, held, KnownPeers(response.members))
+    write_identity(place, Identity(1, response.cluster, newcomer.node))
     save_config(place, config)
-    asyncio.run(_empty_log(place))
-
-
-async def _empty_log(place: Path) -> None:
-    offload = ThreadOffload(1, "log")
-    try:
-        await Log.create(RealDisk(str(place), offload), None)
-    finally:
-        offload.close()
+    asyncio.run(create_log(place, None))
 
 
 def _is_right(path: Path) -> bool:
@@ -154,11 +136,11 @@ def _is_right(path: Path) -> bool:
     return digest.hexdigest() == path.name
 
 
-def count_blocks(directory: Path, on_progress: Callable[[int, int], None]) -> tuple[int, int]:
+def count_blocks(directory: Path) -> tuple[int, int]:
     """Check all blocks, and move bad ones to quarantine/. Returns (good, bad). Raises OSError."""
     blocks = [directory / "blocks" / block[:2] / block for block, _ in blocks_of(directory)]
     bad = 0
-    for count, path in enumerate(blocks, 1):
+    for path in blocks:
         if not _is_right(path):
             quarantine = directory / "quarantine"
             quarantine.mkdir(mode=0o700, exist_ok=True)
@@ -166,5 +148,4 @@ def count_blocks(directory: Path, on_progress: Callable[[int, int], None]) -> tu
             sync_directory(str(quarantine))
             sync_directory(str(path.parent))
             bad += 1
-        on_progress(count, len(blocks))
     return len(blocks) - bad, bad

@@ -12,7 +12,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -23,10 +23,11 @@ from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, Unauthen
 from idunno.base.ids import NodeId, check_label
 from idunno.base.version import VERSION
 from idunno.consensus.storage.log import Log
-from idunno.coordinator.api import ENROLL, HELLO, Enroll, EnrollResponse, Hello, MemberAddress
+from idunno.coordinator.api import ENROLL, HELLO, Enroll, EnrollResponse, Hello
 from idunno.coordinator.state_machine.schema.commands import FORMAT, Entry, Genesis, encode_entry
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, NodeRecord, TokenRecord
 from idunno.coordinator.state_machine.voter_policy import voters_of
+from idunno.coordinator.views import member_address
 from idunno.node.directory.config import NodeConfig, parse_address
 from idunno.node.directory.identity import (
     Identity,
@@ -97,10 +98,10 @@ def make_cluster(directories: list[Path], configs: list[NodeConfig]) -> dict[str
     )
     entry = Entry(format=FORMAT, stamp_ms=now_ms, actor="init", role="node", request="", command=genesis)
     payload = encode_entry(entry)
-    peers = KnownPeers([_address(record) for record in records])
+    peers = KnownPeers([member_address(record) for record in records])
     for directory, config, (record, held) in zip(directories, configs, made, strict=True):
         make_directory(directory, config, held, peers)
-        run_async(_create_log(directory, payload if record.voter else None))
+        run_async(create_log(directory, payload if record.voter else None))
     # The directories count only from here on: a crash before this line leaves nothing that could
     # run.
     for directory, (record, _) in zip(directories, made, strict=True):
@@ -108,20 +109,13 @@ def make_cluster(directories: list[Path], configs: list[NodeConfig]) -> dict[str
     return {"cluster": cluster, "token": text}
 
 
-def _address(record: NodeRecord) -> MemberAddress:
-    return MemberAddress(record.node, record.name, record.address, record.fingerprint, record.voter)
-
-
-async def _create_log(directory: Path, payload: bytes | None) -> None:
+async def create_log(directory: Path, payload: bytes | None) -> None:
     """Make a log that begins with the genesis, or an empty one that the leader will fill."""
-    offload = ThreadOffload(1, "log")
-    try:
+    with closing(ThreadOffload(1, "log")) as offload:
         disk = RealDisk(str(directory), offload)
         for entry in await disk.list("log"):  # left by an attempt that did not write its identity
             await disk.remove(f"log/{entry.name}")
         await Log.create(disk, payload)
-    finally:
-        offload.close()
 
 
 def init(directory: Path, listen: str, name: str | None = None, advertise: str = "") -> dict[str, str]:
@@ -195,7 +189,7 @@ async def _join(address: str, token: str, directory: Path, config: NodeConfig) -
     config = replace(config, name=response.name)  # the name that it got at the first attempt to join
     held = Secrets(ca_pem, response.certificate_pem, newcomer.key_pem, response.cluster_key)
     make_directory(directory, config, held, KnownPeers(response.members))
-    await _create_log(directory, None)
+    await create_log(directory, None)
     write_identity(directory, Identity(1, response.cluster, newcomer.node))
     (directory / JOINING_FILE).unlink()
     return {"cluster": response.cluster, "node": newcomer.node, "name": config.name, "directory": str(directory)}

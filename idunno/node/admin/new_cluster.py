@@ -14,6 +14,7 @@ import asyncio
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -26,12 +27,13 @@ from idunno.base.times import iso_time
 from idunno.base.version import VERSION
 from idunno.consensus.storage import snapshot_file
 from idunno.consensus.storage.log import Log
-from idunno.coordinator.api import MemberAddress, Succession
+from idunno.coordinator.api import Succession
 from idunno.coordinator.owners import reserved_owners, revoked_users
 from idunno.coordinator.refounding import Founding, refound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
 from idunno.coordinator.state_machine.voter_policy import voters_of
+from idunno.coordinator.views import member_address
 from idunno.node.admin import identity_switch
 from idunno.node.directory.config import CONFIG_FILE, NodeConfig, save_config
 from idunno.node.directory.identity import (
@@ -40,8 +42,10 @@ from idunno.node.directory.identity import (
     PEERS_FILE,
     Identity,
     KnownPeers,
-    encode_peers,
+    Secrets,
     load_identity,
+    write_identity,
+    write_keys_and_peers,
 )
 from idunno.node.members.recovered_cluster import RECOVERED_FILE, encode_succession
 from idunno.node.system.disk import RealDisk, ThreadOffload, replace_file
@@ -173,20 +177,12 @@ def _filler(
 ) -> Callable[[Path], None]:
     def fill(place: Path) -> None:
         certificate, key_pem = new.keys[record.node]
-        files = {
-            "ca.pem": new.authority.ca_pem,
-            "node.pem": certificate,
-            "node.key": key_pem,
-            "cluster.key": new.cluster_key.hex().encode(),
-            PEERS_FILE: encode_peers(KnownPeers([_address(node) for node in new.nodes])),
-            IDENTITY_FILE: msgspec.json.format(msgspec.json.encode(Identity(1, new.cluster, record.node))),
-        }
-        if record.voter:
-            files["ca.key"] = new.authority.ca_key_pem
+        ca_key_pem = new.authority.ca_key_pem if record.voter else None
+        held = Secrets(new.authority.ca_pem, certificate, key_pem, new.cluster_key, ca_key_pem)
+        write_keys_and_peers(place, held, KnownPeers([member_address(node) for node in new.nodes]))
+        write_identity(place, Identity(1, new.cluster, record.node))
         if new.past:
-            files[RECOVERED_FILE] = encode_succession(new.past)
-        for name, content in files.items():
-            replace_file(str(place / name), content)
+            replace_file(str(place / RECOVERED_FILE), encode_succession(new.past))
         if config is not None:
             save_config(place, config)
         voters = tuple(sorted(node.node for node in new.nodes if node.voter))
@@ -196,23 +192,16 @@ def _filler(
     return fill
 
 
-def _address(record: NodeRecord) -> MemberAddress:
-    return MemberAddress(record.node, record.name, record.address, record.fingerprint, record.voter)
-
-
 async def write_log(place: Path, head: snapshot_file.Head, content: Iterator[bytes]) -> None:
     async def pieces() -> AsyncIterator[bytes]:
         for piece in content:
             yield piece
 
-    offload = ThreadOffload(1, "log")
-    try:
+    with closing(ThreadOffload(1, "log")) as offload:
         disk = RealDisk(str(place), offload)
         await Log.create(disk, None)
         await snapshot_file.write(disk, snapshot_file.NEW_PATH, head, pieces())
         await snapshot_file.replace(disk, snapshot_file.NEW_PATH)
-    finally:
-        offload.close()
 
 
 def carry_out(directories: Sequence[Path], step: identity_switch.Step) -> None:

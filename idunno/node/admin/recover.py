@@ -92,6 +92,14 @@ class Survey:
     smalls: dict[BlockId, bytes]
     term: int  # the highest that any survivor knows
 
+    def founders(self) -> list[Founder]:
+        founders = []
+        for survivor in self.survivors:
+            old = self.machine.roster.node(survivor.identity.node)
+            record = msgspec.structs.replace(old, address=survivor.address, boot=survivor.boot)
+            founders.append(Founder(survivor.directory, record, survivor.identity.cluster))
+        return founders
+
 
 @contextmanager
 def locked(directories: Sequence[Path]) -> Iterator[None]:
@@ -315,17 +323,13 @@ async def check_gone(survey: Survey) -> None:
 
 def _carry_out(survey: Survey, step: identity_switch.Step, *, reserve_names: bool) -> dict[str, Any]:
     machine, report = survey.machine, survey.report
-    founders = []
-    for survivor in survey.survivors:
-        old = machine.roster.node(survivor.identity.node)
-        record = msgspec.structs.replace(old, address=survivor.address, boot=survivor.boot)
-        founders.append(Founder(survivor.directory, record, report.cluster))
+    founders = survey.founders()
     directories, left_out = [survivor.directory for survivor in survey.survivors], left_out_access(machine)
     wanted = small_wanted(machine)
     new = new_cluster.create_identity("recover", founders, machine, None, keep_jobs=True, reserve_names=reserve_names)
     new.past = _past(survey, new)
     step("share small contents")
-    asyncio.run(share_smalls(directories, wanted, survey.smalls, directories))
+    asyncio.run(share_smalls(directories, wanted, survey.smalls))
     plans = new_cluster.prepare(founders, new, machine, survey.term + 1, step)
     new_cluster.carry_out(directories, step)
     return {

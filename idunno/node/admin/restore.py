@@ -194,8 +194,7 @@ def _founders(directories: Sequence[Path], new: NodeConfig | None) -> tuple[list
         return [Founder(directory, _record(new), config=new)], 0
     survey = asyncio.run(examine(directories))
     machine = survey.machine
-    missing = [node.name for node in machine.roster.nodes() if node.name in survey.report.gone]
-    if missing:
+    if missing := survey.report.gone:
         raise Conflict(
             f"{', '.join(missing)} of this cluster {'is' if len(missing) == 1 else 'are'} "
             "missing: restore needs all directories of the cluster, or a new one "
@@ -207,12 +206,7 @@ def _founders(directories: Sequence[Path], new: NodeConfig | None) -> tuple[list
             f"cluster {machine.roster.cluster[:8]} is not empty: it has {there}; restore into a "
             "new one (`--dir DIR --listen HOST:PORT`)"
         )
-    founders = []
-    for survivor in survey.survivors:
-        old = machine.roster.node(survivor.identity.node)
-        record = msgspec.structs.replace(old, address=survivor.address, boot=survivor.boot)
-        founders.append(Founder(survivor.directory, record, survivor.identity.cluster))
-    return founders, survey.term
+    return survey.founders(), survey.term
 
 
 def _check_fresh(directory: Path) -> None:

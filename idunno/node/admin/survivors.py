@@ -8,14 +8,14 @@
 #         committed entries.
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import Corrupt, DecodeError, DiskFailed, IdunnoError, Incompatible, NotFound
-from idunno.base.ids import BlockId, Index, Term
+from idunno.base.errors import Corrupt, DecodeError, DiskFailed, Incompatible, NotFound
+from idunno.base.ids import BlockId, Index
 from idunno.consensus.core.terms import Terms
 from idunno.consensus.log_readmission import PATH as READMISSION_PATH
 from idunno.consensus.storage import snapshot_file as files
@@ -48,7 +48,6 @@ class Survivor:
     position: tuple[int, int] = (0, 0)
     """Term and index of its newest entry; (0, 0) if it has none that can be read."""
     term: int = 0  # the highest term that it took part in
-    base: int = 0  # the log holds the entries after this index
     problem: str = ""
     use_log: bool = True  # False: only its snapshot may be used
     is_old: bool = False  # it may lack entries that it acknowledged, so it is used but proves nothing
@@ -58,11 +57,8 @@ class Survivor:
 
 @asynccontextmanager
 async def _read_only(directory: Path) -> AsyncIterator[ReadOnlyDisk]:
-    offload = ThreadOffload(1, "read")
-    try:
+    with closing(ThreadOffload(1, "read")) as offload:
         yield ReadOnlyDisk(RealDisk(str(directory), offload))
-    finally:
-        offload.close()
 
 
 async def read_survivor(directory: Path) -> Survivor:
@@ -80,7 +76,10 @@ async def read_survivor(directory: Path) -> Survivor:
         found.is_old = True
         found.problem = "the other nodes found its log outdated: it may lack entries that it acknowledged"
     async with _read_only(directory) as disk:
-        head = await _head(disk, found)
+        try:
+            head = await _head(disk)
+        except (Corrupt, Incompatible, DiskFailed) as error:
+            found.problem, head = str(error), None
         try:
             log = await Log.open(disk, snapshot=(head.index, head.term) if head is not None else None)
         except (Corrupt, NotFound, DiskFailed, Incompatible, DecodeError) as error:
@@ -90,17 +89,14 @@ async def read_survivor(directory: Path) -> Survivor:
         else:
             found.terms, found.term = log.terms, int(log.hard.term)
     found.position = (int(found.terms.last_term), int(found.terms.last))
-    found.base, found.term = int(found.terms.base), max(found.term, found.position[0])
+    found.term = max(found.term, found.position[0])
     return found
 
 
-async def _head(disk: ReadOnlyDisk, found: Survivor) -> files.Head | None:
+async def _head(disk: ReadOnlyDisk) -> files.Head | None:
     try:
         reader = await files.Reader.open(disk, files.PATH)
     except NotFound:
-        return None
-    except (Corrupt, Incompatible, DiskFailed) as error:
-        found.problem = str(error)
         return None
     await reader.close()
     return reader.head
@@ -136,7 +132,8 @@ async def replay(survivor: Survivor) -> tuple[ClusterStateMachine, dict[BlockId,
         machine = await _from_snapshot(disk)
         if not survivor.use_log:
             return machine, smalls
-        log = await Log.open(disk, snapshot=await _place(disk))
+        head = await _head(disk)
+        log = await Log.open(disk, snapshot=(head.index, head.term) if head is not None else None)
         terms, first = log.terms, machine.index + 1
         if terms.base > machine.index:
             raise Corrupt(
@@ -156,15 +153,6 @@ def _apply(machine: ClusterStateMachine, index: Index, payload: bytes, smalls: d
     except DecodeError as error:
         raise Incompatible(f"entry {index} was written by a newer idunno: use that one ({error})") from None
     smalls.update((effect.block, effect.content) for effect in applied.effects if isinstance(effect, KeepSmall))
-
-
-async def _place(disk: ReadOnlyDisk) -> tuple[Index, Term] | None:
-    try:
-        reader = await files.Reader.open(disk, files.PATH)
-    except NotFound:
-        return None
-    await reader.close()
-    return reader.head.index, reader.head.term
 
 
 async def _from_snapshot(disk: ReadOnlyDisk) -> ClusterStateMachine:
@@ -229,19 +217,16 @@ async def small_missing(directories: Iterable[Path], wanted: Iterable[BlockId]) 
     return missing
 
 
-async def share_smalls(
-    directories: Iterable[Path], wanted: Iterable[BlockId], given: dict[BlockId, bytes], sources: Iterable[Path]
-) -> None:
-    """Give each directory's store all `wanted` contents that `given` or one of the sources has.
+async def share_smalls(directories: Sequence[Path], wanted: Collection[BlockId], given: dict[BlockId, bytes]) -> None:
+    """Give each directory's store all `wanted` contents that `given` or one of the others has.
 
     They are on the disk when this returns.
     """
-    wanted, sources = list(wanted), list(sources)
     for directory in directories:
         async with _store(directory) as store:
             lacking = [block for block in wanted if block not in store]
             await _keep(store, ((block, given[block]) for block in lacking if block in given))
-            for source in sources:
+            for source in directories:
                 lacking = [block for block in lacking if block not in store]
                 if lacking and source != directory:
                     await _copy(store, source, lacking)
@@ -273,29 +258,14 @@ async def _keep(store: SmallStore, contents: Iterable[tuple[BlockId, bytes]]) ->
 
 @asynccontextmanager
 async def _store(directory: Path) -> AsyncIterator[SmallStore]:
-    offload = ThreadOffload(1, "small")
-    try:
+    with closing(ThreadOffload(1, "small")) as offload:
         store = SmallStore(RealDisk(str(directory), offload), _at_once)
         await store.open()
         try:
             yield store
         finally:
             await store.close()
-    finally:
-        offload.close()
 
 
 async def _at_once(work, /):  # type: ignore[no-untyped-def]  # an Offload without a thread: nothing else waits for this loop
     return work()
-
-
-__all__ = [
-    "IdunnoError",
-    "Survivor",
-    "newest",
-    "read_survivor",
-    "replay",
-    "share_smalls",
-    "small_missing",
-    "small_wanted",
-]

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import socket
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -104,8 +105,7 @@ def up(
 
 
 def _up(directory: Path, nodes: int | None, port: int | None, http: int | None, serve: Sequence[str]) -> dict[str, Any]:
-    clock = asyncio.new_event_loop()
-    began_s = clock.time()
+    began_s = time.monotonic()
     found = existing_nodes(directory)
     if begun := half_made(directory):
         for node in found:
@@ -147,14 +147,11 @@ def _up(directory: Path, nodes: int | None, port: int | None, http: int | None, 
         for process in processes.values():  # do not leave a half-started cluster running
             process.terminate()
         raise
-    finally:
-        seconds = clock.time() - began_s
-        clock.close()
     return {
         "cluster": cluster,
         "scheduler": scheduler,
         "members": msgspec.to_builtins(members),
-        "seconds": round(seconds, 3),
+        "seconds": round(time.monotonic() - began_s, 3),
         "started": sum(node.name not in gone for node in stopped),
         "gone": [*(node.name for node in left), *gone],
         "outlived": [node.name for node in outlived],

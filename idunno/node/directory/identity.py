@@ -100,21 +100,21 @@ def make_directory(directory: Path, config: NodeConfig, held: Secrets, peers: Kn
     for name in ("", "log", *FOLDERS):
         (directory / name).mkdir(mode=0o700, parents=True, exist_ok=True)
     save_config(directory, config)
+    write_keys_and_peers(directory, held, peers)
+
+
+def write_keys_and_peers(directory: Path, held: Secrets, peers: KnownPeers) -> None:
     files = {"ca.pem": held.ca_pem, "node.pem": held.certificate_pem, "node.key": held.key_pem}
     files["cluster.key"] = held.cluster_key.hex().encode()
     if held.ca_key_pem is not None:
         files["ca.key"] = held.ca_key_pem
     for name, content in files.items():
         replace_file(str(directory / name), content)
-    write_peers(directory, peers)
+    replace_file(str(directory / PEERS_FILE), encode_peers(peers))
 
 
 def write_identity(directory: Path, identity: Identity) -> None:
     replace_file(str(directory / IDENTITY_FILE), msgspec.json.format(msgspec.json.encode(identity)))
-
-
-def write_peers(directory: Path, peers: KnownPeers) -> None:
-    replace_file(str(directory / PEERS_FILE), encode_peers(peers))
 
 
 def encode_peers(peers: KnownPeers) -> bytes:

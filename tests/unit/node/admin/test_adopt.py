@@ -78,10 +78,9 @@ def check(directory: Path, old: Remains, done: dict[str, Any]) -> None:
 
 def test_blocks_are_kept_by_content_and_the_rest_is_put_aside(tmp_path: Path, token: str) -> None:
     old = old_node(tmp_path)
-    seen: list[tuple[int, int]] = []
-    done = adopt("127.0.0.1:901", token, old.directories[0], on_progress=lambda *of: seen.append(of))
+    done = adopt("127.0.0.1:901", token, old.directories[0])
     check(old.directories[0], old, done)
-    assert (done["blocks"], done["quarantined"], seen) == (1, 1, [(1, 2), (2, 2)])
+    assert (done["blocks"], done["quarantined"]) == (1, 1)
     assert load_config(old.directories[0]).listen == "127.0.0.1:901"
 
 
@@ -91,7 +90,7 @@ def test_a_block_that_cannot_be_read_is_put_aside_as_a_rotten_one(tmp_path: Path
     path = old.directories[0] / "blocks" / bad.block[:2] / bad.block
     path.unlink()
     path.mkdir()  # opened and refused, as by a disk
-    assert adopting.count_blocks(old.directories[0], lambda done, of: None)[1] == 2
+    assert adopting.count_blocks(old.directories[0])[1] == 2
 
 
 def test_what_is_given_takes_the_place_of_the_settings(tmp_path: Path, token: str) -> None:
