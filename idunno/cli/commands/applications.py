@@ -29,7 +29,7 @@ def app() -> None:
     """Manage applications: named pipelines, traffic splits and latency SLOs over models."""
 
 
-@command("ls", example="idunno app ls")
+@app.command("ls", example="idunno app ls")
 def app_ls() -> None:
     """List the applications, and the models that have a canary or shadow version."""
     rows = work(lambda cluster: cluster.applications())
@@ -38,7 +38,7 @@ def app_ls() -> None:
     result(rows, lambda: render.table(columns, cells, spare=("reason", "owner", "settings"), reason="reason"))
 
 
-@command("show", example="idunno app show reader")
+@app.command("show", example="idunno app show reader")
 @click.argument("name", type=MODEL)
 def app_show(name: str) -> None:
     """Show the application NAME, or the rollout of the model NAME: the requests that each variant
@@ -59,7 +59,7 @@ def app_show(name: str) -> None:
     result(documents[0] | ({"model_trial": documents[1]} if len(found) > 1 else {}), show)
 
 
-@command("set", example="idunno app set reader scale digits@1=90,digits@2=10 --latency-ms 20 --default 0")
+@app.command("set", example="idunno app set reader scale digits@1=90,digits@2=10 --latency-ms 20 --default 0")
 @click.argument("name", type=MODEL)
 @click.argument("stages", nargs=-1, required=True, type=TEXT, metavar="STAGE...")
 @click.option(
@@ -132,7 +132,7 @@ def app_set(
     result(made, lambda: click.echo(render.printable(f"{name}{'' if changed else ' is unchanged'}: {_stages(made)}")))
 
 
-@command("rm", example="idunno app rm reader")
+@app.command("rm", example="idunno app rm reader")
 @click.argument("name", type=MODEL)
 def app_rm(name: str) -> None:
     """Remove the application NAME. Its models stay deployed."""
@@ -293,8 +293,5 @@ def _row(variant: Variant, one: VariantStats, mode: str) -> tuple[object, ...]:
     counts = one.answered, one.failed, one.skipped, mean_ms, one.compared, one.different, one.deviating
     return one.stage, str(variant), "shadow" if variant.shadow else gets, *counts
 
-
-for _command in (app_ls, app_show, app_set, app_rm):
-    app.add_command(_command)
 
 COMMANDS = [promote, app, apply, export]

@@ -290,13 +290,7 @@ def get_versions(name: str, count: int, local: str) -> None:
 def versions(name: str) -> None:
     """List the versions of NAME, newest first, and the nodes that hold each."""
     rows = work(lambda cluster: cluster.versions(name))
-    result(
-        rows,
-        lambda: render.table(
-            ["version", "size", "created", "replicas"],
-            [(row.version, row.size, row.created, row.replicas) for row in rows],
-        ),
-    )
+    result(rows, lambda: render.table_of(rows, ["version", "size", "created", "replicas"]))
 
 
 @command("ls", section=Section.FILES, brief="list files", example="idunno ls photos/")
@@ -308,22 +302,8 @@ def versions(name: str) -> None:
 def ls(prefix: str, system: bool, long: bool) -> None:
     """List the files whose names begin with PREFIX."""
     rows = work(lambda cluster: cluster.ls(prefix, system=system, long=long))
-    if long:
-        result(
-            rows,
-            lambda: render.table(
-                ["name", "version", "size", "created", "versions", "logical", "stored"],
-                [(r.name, r.version, r.size, r.created, r.versions, r.logical, r.stored) for r in rows],
-                spare=("created", "version"),
-            ),
-        )
-        return
-    result(
-        rows,
-        lambda: render.table(
-            ["name", "version", "size", "created"], [(row.name, row.version, row.size, row.created) for row in rows]
-        ),
-    )
+    columns = ["name", "version", "size", "created"] + (["versions", "logical", "stored"] if long else [])
+    result(rows, lambda: render.table_of(rows, columns, spare=("created", "version") if long else ()))
 
 
 @command("where", section=Section.FILES, brief="nodes that have a file", example="idunno where photos/1.jpg")
@@ -356,12 +336,7 @@ def where(name: str) -> None:
 def store(node: str | None) -> None:
     """List the files that have a block on NODE (default: the connected node)."""
     response = work(lambda cluster: cluster.store(node or ""))
-    result(
-        response.files,
-        lambda: render.table(
-            ["name", "version", "size"], [(file.name, file.version, file.size) for file in response.files]
-        ),
-    )
+    result(response.files, lambda: render.table_of(response.files, ["name", "version", "size"]))
 
 
 @command("delete", section=Section.FILES, brief="move to the trash", example="idunno delete photos/1.jpg")

@@ -7,7 +7,7 @@ import shlex
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 import click
@@ -16,6 +16,16 @@ from idunno.cli.common import render, running
 from idunno.cli.common.options import LOCAL, TEXT, Count, Section, command, group, settings
 from idunno.cli.common.running import agree, can_ask, note, result, usage
 from idunno.features.dashboard import cli as dashboard
+
+new_directory_option: Final = click.option(
+    "--dir", "directory", type=LOCAL, required=True, metavar="DIR", help="The node's directory, which is created."
+)
+name_option: Final = click.option(
+    "--name", type=TEXT, metavar="NAME", help="The node's name. [default: host name and port]"
+)
+advertise_option: Final = click.option(
+    "--advertise", type=TEXT, metavar="HOST:PORT", help="The address that other nodes use, if it differs from --listen."
+)
 
 
 def _home() -> Path:
@@ -197,16 +207,12 @@ def _stopped(response: dict[str, Any], where: Path, what: str) -> str:
     brief="create a cluster",
     example="idunno init --dir /var/lib/idunno --listen 192.168.1.10:7400",
 )
-@click.option(
-    "--dir", "directory", type=LOCAL, required=True, metavar="DIR", help="The node's directory, which is created."
-)
+@new_directory_option
 @click.option(
     "--listen", required=True, type=TEXT, metavar="HOST:PORT", help="The address to listen on, for TCP and UDP."
 )
-@click.option("--name", type=TEXT, metavar="NAME", help="The node's name. [default: host name and port]")
-@click.option(
-    "--advertise", type=TEXT, metavar="HOST:PORT", help="The address that other nodes use, if it differs from --listen."
-)
+@name_option
+@advertise_option
 def init(directory: str, listen: str, name: str | None, advertise: str | None) -> None:
     """Create a cluster and its first node's directory, and print a token for joining it."""
     from idunno.node.admin import init_and_join
@@ -231,16 +237,12 @@ def init(directory: str, listen: str, name: str | None, advertise: str | None) -
 @click.option(
     "--token", type=TEXT, metavar="TOKEN", help="A token from `idunno init` or `idunno token new --role node`."
 )
-@click.option(
-    "--dir", "directory", type=LOCAL, required=True, metavar="DIR", help="The node's directory, which is created."
-)
+@new_directory_option
 @click.option(
     "--listen", type=TEXT, metavar="HOST:PORT", help="The address to listen on, for TCP and UDP. [default: a free port]"
 )
-@click.option("--name", type=TEXT, metavar="NAME", help="The node's name. [default: host name and port]")
-@click.option(
-    "--advertise", type=TEXT, metavar="HOST:PORT", help="The address that other nodes use, if it differs from --listen."
-)
+@name_option
+@advertise_option
 @click.option(
     "--adopt", is_flag=True, help="Reuse DIR, a stopped node of another cluster, and keep its blocks and settings."
 )
@@ -314,7 +316,7 @@ def node() -> None:
     """Run one node of a cluster."""
 
 
-@command("run", example="idunno node run --dir /var/lib/idunno")
+@node.command("run", example="idunno node run --dir /var/lib/idunno")
 @click.option(
     "--dir",
     "directory",
@@ -350,7 +352,5 @@ def node_run(ctx: click.Context, directory: str, seed: str | None, shell: bool) 
     arguments = [sys.executable, "-P", "-m", "idunno.node", "--dir", str(path)]
     os.execv(sys.executable, arguments + (["--seed", seed] if seed is not None else []))
 
-
-node.add_command(node_run)
 
 COMMANDS = [up, down, init, join, node]

@@ -34,8 +34,7 @@ def members(only_self: bool, events: bool) -> None:
         if only_self:
             raise usage("give either --events or --self, not both")
         changes = work(lambda cluster: cluster.member_events())
-        titles = ["time", "event", "name", "reason", "accuser"]
-        result(changes, lambda: render.table(titles, [[getattr(row, title) for title in titles] for row in changes]))
+        result(changes, lambda: render.table_of(changes, ["time", "event", "name", "reason", "accuser"]))
         return
 
     async def body(cluster: Cluster) -> list[Member]:
@@ -49,8 +48,7 @@ def members(only_self: bool, events: bool) -> None:
     columns = ["name", "id", "address", "state", "role", "version", "slots"]  # --json shows all columns
     columns += [extra for extra in ("zone", "problem", "paused") if any(getattr(row, extra) for row in rows)]
     spare = ("paused", "slots", "version", "id", "zone", "role")
-    cells = [[getattr(row, column) for column in columns] for row in rows]
-    result(rows, lambda: render.table(columns, cells, spare=spare, reason="paused"))
+    result(rows, lambda: render.table_of(rows, columns, spare=spare, reason="paused"))
 
 
 @command("status", section=Section.CLUSTER, brief="show cluster health", example="idunno status")
@@ -228,8 +226,7 @@ def upgrade(*, check: bool) -> None:
     response = work(lambda cluster: cluster.upgrade(check=check))
 
     def show() -> None:
-        columns = ["name", "software", "supports", "why"]
-        render.table(columns, [[getattr(row, column) for column in columns] for row in response.nodes])
+        render.table_of(response.nodes, ["name", "software", "supports", "why"])
         click.echo(f"state machine version {response.version}, newest known {response.next}")
         note(response.why)
 

@@ -9,7 +9,7 @@ import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -25,6 +25,12 @@ if TYPE_CHECKING:
 
 SHOWN_MAX = 20
 """How many lost versions are shown to the user. --json has all of them."""
+passphrase_option: Final = click.option(
+    "--passphrase-file",
+    type=LOCAL,
+    metavar="FILE",
+    help="Read the passphrase from the first line of FILE. [default: $IDUNNO_PASSPHRASE, or a prompt]",
+)
 
 
 @command(
@@ -184,12 +190,7 @@ def _missing_access(response: dict[str, Any]) -> None:
 @click.argument("file", type=LOCAL, metavar="TARGET")
 @click.option("--with-files", is_flag=True, help="TARGET is a folder, and gets the contents of all files too.")
 @click.option("--with-keys", is_flag=True, help="Include the cluster's keys, encrypted with a passphrase.")
-@click.option(
-    "--passphrase-file",
-    type=LOCAL,
-    metavar="FILE",
-    help="Read the passphrase from the first line of FILE. [default: $IDUNNO_PASSPHRASE, or a prompt]",
-)
+@passphrase_option
 def snapshot(file: str, with_files: bool, with_keys: bool, passphrase_file: str | None) -> None:
     """Back up the cluster to TARGET.
 
@@ -248,12 +249,7 @@ def _check_output(file: str, passphrase_file: str | None = None) -> None:
 @click.option("--name", type=TEXT, metavar="NAME", help="The new node's name. [default: host name and port]")
 @click.option("--allow-missing", is_flag=True, help="Restore the rest if blocks of the backup are missing or corrupt.")
 @click.option("--with-keys", is_flag=True, help="Restore the cluster's keys as well.")
-@click.option(
-    "--passphrase-file",
-    type=LOCAL,
-    metavar="FILE",
-    help="Read the passphrase from the first line of FILE. [default: $IDUNNO_PASSPHRASE, or a prompt]",
-)
+@passphrase_option
 def restore(
     file: str,
     directories: tuple[str, ...],

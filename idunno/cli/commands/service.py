@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from idunno.cli.commands.local_nodes import local_directory
-from idunno.cli.common.options import LOCAL, Section, command, group
+from idunno.cli.common.options import LOCAL, Section, group
 from idunno.cli.common.running import note, result
 
 
@@ -52,7 +52,7 @@ def service() -> None:
     """Manage systemd units that start a node at boot and restart it after a crash."""
 
 
-@command("install", example="idunno service install --dir /var/lib/idunno")
+@service.command("install", example="idunno service install --dir /var/lib/idunno")
 @_options
 def install(directory: str | None, system: bool | None, units: str | None) -> None:
     """Write and enable a systemd unit for the node of DIR."""
@@ -76,7 +76,7 @@ def install(directory: str | None, system: bool | None, units: str | None) -> No
     result({"units": written, "system": system, "start": start}, show)
 
 
-@command("uninstall", example="idunno service uninstall --dir /var/lib/idunno")
+@service.command("uninstall", example="idunno service uninstall --dir /var/lib/idunno")
 @_options
 def uninstall(directory: str | None, system: bool | None, units: str | None) -> None:
     """Remove the unit of the node of DIR. The node and its data stay."""
@@ -92,10 +92,6 @@ def uninstall(directory: str | None, system: bool | None, units: str | None) -> 
         note(f"to stop now: `{systemctl} stop {names}`" if removed else f"there is no such unit in {folder}")
 
     result({"units": removed, "system": system}, show)
-
-
-service.add_command(install)
-service.add_command(uninstall)
 
 
 COMMANDS = [service]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, Duration, Section, command, group
+from idunno.cli.common.options import TEXT, Duration, Section, group
 from idunno.cli.common.running import agree, can_ask, note, result, work
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ def token() -> None:
     """Manage the tokens with which nodes join and users log in, and HTTP API keys."""
 
 
-@command("new", example="idunno token new --role user --ttl 1d")
+@token.command("new", example="idunno token new --role user --ttl 1d")
 @click.option(
     "--role",
     type=click.Choice(["node", "admin", "user", "reader"]),
@@ -79,17 +79,16 @@ def _new_key(user: str, role: str, rate: int | None) -> None:
     result(response, show)
 
 
-@command("ls", example="idunno token ls")
+@token.command("ls", example="idunno token ls")
 def token_ls() -> None:
     """List the tokens and keys, without their secrets."""
     rows = work(lambda cluster: cluster.tokens())
     columns = ["id", "role", "expires", "created_by", "state", "user"]
     columns += ["name"] if any(row.name for row in rows) else []
-    cells = [[getattr(row, column) for column in columns] for row in rows]
-    result(rows, lambda: render.table(columns, cells, spare=("created_by",)))
+    result(rows, lambda: render.table_of(rows, columns, spare=("created_by",)))
 
 
-@command("revoke", example="idunno token revoke 5f3a9c")
+@token.command("revoke", example="idunno token revoke 5f3a9c")
 @click.argument("token_id", type=TEXT, metavar="ID")
 def token_revoke(token_id: str) -> None:
     """Revoke the token or key ID; a unique prefix is enough. Nodes and users that have already used
@@ -111,11 +110,10 @@ def users(ctx: click.Context) -> None:
     if ctx.invoked_subcommand is not None:
         return
     rows = work(lambda cluster: cluster.users())
-    columns = ["name", "role", "since", "state"]
-    result(rows, lambda: render.table(columns, [[getattr(row, column) for column in columns] for row in rows]))
+    result(rows, lambda: render.table_of(rows, ["name", "role", "since", "state"]))
 
 
-@command("revoke", example="idunno users revoke alice")
+@users.command("revoke", example="idunno users revoke alice")
 @click.argument("name", type=TEXT)
 @click.option("--keep-name", is_flag=True, help="Never release the name, so that the command is safe to repeat.")
 @click.option("--yes", is_flag=True, help="Do not ask before releasing the name.")
@@ -147,9 +145,5 @@ def users_revoke(name: str, keep_name: bool, yes: bool) -> None:
         note(f"anybody who still has a valid token can log in again, under {under}; these are valid: {', '.join(hold)}")
         note("`idunno token revoke ID` revokes one")
 
-
-for _command in (token_new, token_ls, token_revoke):
-    token.add_command(_command)
-users.add_command(users_revoke)
 
 COMMANDS = [token, users]

@@ -59,7 +59,7 @@ def trash() -> None:
     """List and restore deleted or expired files. They are kept for a day."""
 
 
-@command("ls", example="idunno trash ls logs/")
+@trash.command("ls", example="idunno trash ls logs/")
 @click.argument("prefix", type=PREFIX, default="")
 def trash_ls(prefix: str) -> None:
     """List the files in the trash whose names begin with PREFIX, oldest first."""
@@ -77,7 +77,7 @@ def trash_ls(prefix: str) -> None:
     )
 
 
-@command("restore", example="idunno trash restore notes.txt")
+@trash.command("restore", example="idunno trash restore notes.txt")
 @click.argument("name", type=ANY)
 def trash_restore(name: str) -> None:
     """Restore all versions of NAME; NAME/ restores every file below it."""
@@ -120,7 +120,7 @@ def _restore_folder(name: str) -> None:
         raise Conflict(f"{kept} below {name} could not be restored, the first because: {why}")
 
 
-@command("empty", example="idunno trash empty logs/")
+@trash.command("empty", example="idunno trash empty logs/")
 @click.argument("prefix", type=PREFIX, required=False)
 def trash_empty(prefix: str | None) -> None:
     """Permanently delete your files in the trash: those whose names begin with PREFIX, or all."""
@@ -142,10 +142,6 @@ def trash_empty(prefix: str | None) -> None:
         document,
         lambda: click.echo(f"{gone}, {render.size(response.size)}, permanently deleted"),
     )
-
-
-for _command in (trash_ls, trash_restore, trash_empty):
-    trash.add_command(_command)
 
 
 @command("repair", section=Section.FILES, brief="show missing copies", example="idunno repair")

@@ -291,6 +291,8 @@ class Command(click.Command):
 
 
 class Group(Command, click.Group):
+    command_class = Command
+
     def __init__(self, name: str | None = None, **attributes: Any) -> None:
         # A missing subcommand is reported in one line, like every other error.
         super().__init__(name, no_args_is_help=False, **attributes)
@@ -309,14 +311,8 @@ def brief_help(command: click.Command) -> str:
 def command(name: str, *, example: str, **attributes: Any) -> Callable[[F], Command]:
     """Define a command. `example` is a complete command line; see `Command` for the rest."""
 
-    def decorate(function: F) -> Command:
-        return click.command(name, cls=Command, example=example, **attributes)(function)
-
-    return decorate
+    return click.command(name, cls=Command, example=example, **attributes)
 
 
 def group(name: str, *, example: str, **attributes: Any) -> Callable[[F], Group]:
-    def decorate(function: F) -> Group:
-        return click.group(name, cls=Group, example=example, **attributes)(function)
-
-    return decorate
+    return click.group(name, cls=Group, example=example, **attributes)

@@ -62,6 +62,11 @@ def table(
         click.echo("  ".join(cells).rstrip())
 
 
+def table_of(rows: Sequence[object], columns: Sequence[str], *, spare: Sequence[str] = (), reason: str = "") -> None:
+    """A `table` whose columns are attributes of the rows."""
+    table(columns, [[getattr(row, column) for column in columns] for row in rows], spare=spare, reason=reason)
+
+
 class _Table(NamedTuple):
     columns: Sequence[str]
     values: Sequence[Sequence[Any]]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.cli.common import render
-from idunno.cli.common.options import MODEL, TEXT, Count, Section, command, group
+from idunno.cli.common.options import MODEL, TEXT, Count, Section, group
 from idunno.cli.common.running import result, work
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ def stream() -> None:
     """Manage streams: models that run between two topics of Kafka or Redis."""
 
 
-@command("add", example="idunno stream add scores digits --from kafka://k1/images --to kafka://k1/labels")
+@stream.command("add", example="idunno stream add scores digits --from kafka://k1/images --to kafka://k1/labels")
 @click.argument("name", type=TEXT)
 @click.argument("model", type=MODEL, metavar="MODEL_OR_APP")
 @click.option(
@@ -57,7 +57,7 @@ def add(name: str, model: str, **options: Any) -> None:
     _say(work(lambda cluster: cluster.add_stream(name, model, **given)))
 
 
-@command("ls", example="idunno stream ls")
+@stream.command("ls", example="idunno stream ls")
 def ls() -> None:
     """List the streams, with their lag and what they wait for. The counts are those since a
     stream's node took it."""
@@ -65,7 +65,7 @@ def ls() -> None:
     result(found, lambda: _show(found))
 
 
-@command("pause", example="idunno stream pause scores")
+@stream.command("pause", example="idunno stream pause scores")
 @click.argument("name", type=TEXT)
 def pause(name: str) -> None:
     """Stop the stream NAME after its current batch, until it is resumed."""
@@ -73,7 +73,7 @@ def pause(name: str) -> None:
     result({"name": name}, lambda: click.echo(f"{name} paused"))
 
 
-@command("resume", example="idunno stream resume scores")
+@stream.command("resume", example="idunno stream resume scores")
 @click.argument("name", type=TEXT)
 def resume(name: str) -> None:
     """Continue the stream NAME from its committed offsets. This also lets the present owners of
@@ -81,7 +81,7 @@ def resume(name: str) -> None:
     _say(work(lambda cluster: cluster.resume_stream(name)))
 
 
-@command("rm", example="idunno stream rm scores")
+@stream.command("rm", example="idunno stream rm scores")
 @click.argument("name", type=TEXT)
 def rm(name: str) -> None:
     """Remove the stream NAME. Its topics and offsets stay in the broker."""
@@ -111,8 +111,5 @@ def _show(streams: Sequence[StreamInfo]) -> None:
     ]
     render.table(columns, rows, spare=["reason", "takeovers", "model"], reason="reason")
 
-
-for _command in (add, ls, pause, resume, rm):
-    stream.add_command(_command)
 
 COMMANDS = (stream,)
