@@ -67,6 +67,16 @@ async def end(task: asyncio.Task[None] | None) -> None:
         await asyncio.wait([task])
 
 
+async def is_set_within(event: asyncio.Event, timeout_s: float | None) -> bool:
+    """Wait for the event. False: the time ran out first. None waits without a limit."""
+    try:
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+    except TimeoutError:
+        return False
+    return True
+
+
 def until_beat_s(period_s: float) -> float:
     """The time until the loop's clock next shows a multiple of `period_s`.
 

@@ -70,9 +70,7 @@ class CopySender:
                 continue
             # With too few holders, those that rest are tried again even if no new line comes.
             is_short = self._resting and len(self._holders()) < HOLDERS
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(REST_S if is_short else None):
-                    await self._news.wait()
+            await tasks.is_set_within(self._news, REST_S if is_short else None)
 
     def _holders(self) -> list[MemberView]:
         ring = successors(self._members(), self._me)

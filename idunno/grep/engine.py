@@ -19,6 +19,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.times import iso_time
 from idunno.grep.messages import Line, Query
 
 PATTERN_CHARS_MAX: Final = 1_024
@@ -141,25 +142,11 @@ def time_of(line: bytes) -> str:
 
 
 def _iso(time_ms: int | None) -> str:
-    """A time as log lines have it, without the Z; "" for None.
-
-    The date is computed as in Howard Hinnant's civil_from_days.
-    """
-    if time_ms is None:
-        return ""
-    days, rest = divmod(time_ms, 86_400_000)
-    era, day_of_era = divmod(days + 719_468, 146_097)
-    year_of_era = (day_of_era - day_of_era // 1_460 + day_of_era // 36_524 - day_of_era // 146_096) // 365
-    day_of_year = day_of_era - (365 * year_of_era + year_of_era // 4 - year_of_era // 100)
-    shifted = (5 * day_of_year + 2) // 153
-    day, month = day_of_year - (153 * shifted + 2) // 5 + 1, shifted + 3 if shifted < 10 else shifted - 9
-    year = year_of_era + era * 400 + (month <= 2)
-    seconds, ms = divmod(rest, 1_000)
-    clock = f"{seconds // 3600:02d}:{seconds // 60 % 60:02d}:{seconds % 60:02d}.{ms:03d}"
-    return f"{year:04d}-{month:02d}-{day:02d}T{clock}"
+    """A time as log lines have it, without the Z; "" for None."""
+    return "" if time_ms is None else iso_time(time_ms).removesuffix("Z")
 
 
-def whole_lines(chunks: Iterable[bytes], found: Found) -> Iterator[bytes]:
+def whole_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """The same bytes, cut after line ends.
 
     Only the beginning of a line above LINE_BYTES_MAX is kept, and the search counts that line.
@@ -202,7 +189,7 @@ class Search:
         `found.problems`."""
         query = self._query
         fast = is_literal(query.pattern) and not (query.invert or query.before or query.after)
-        blocks = whole_lines(chunks, self.found)
+        blocks = whole_lines(chunks)
         try:
             yield from self._blocks(name, blocks) if fast else self._lines(name, blocks)
         except (OSError, EOFError, zlib.error) as error:  # gzip's own errors are of these three

@@ -48,21 +48,9 @@ LIST_S: Final = 2.0
 """Timeout for a node to list its copies. Each copy is on another node too."""
 
 
-async def search_all(
-    query: Query,
-    members: Sequence[MemberView],
-    me: NodeId,
-    search_here: SearchHere,
-    peers: Peers,
-    emit: Emit,
-    timeout_s: float,
-) -> QueryResponse:
-    """Search on all `members`, passing lines on by `emit`. Raises NotFound for an unknown name in
-    `query.nodes`."""
-    return await _Round(query, members, me, search_here, peers, emit, timeout_s * SEARCH_SHARE).run()
+class ClusterSearch:
+    """One search on all `members`, which passes lines on by `emit`."""
 
-
-class _Round:
     def __init__(
         self,
         query: Query,
@@ -74,15 +62,16 @@ class _Round:
         timeout_s: float,
     ) -> None:
         self._query, self._members, self._me, self._peers = query, members, me, peers
-        self._search_here, self._emit, self._timeout_s = search_here, emit, timeout_s
+        self._search_here, self._emit, self._timeout_s = search_here, emit, timeout_s * SEARCH_SHARE
         self._loop = asyncio.get_running_loop()
-        self._end_s = self._loop.time() + timeout_s
+        self._end_s = self._loop.time() + self._timeout_s
         self._slots = asyncio.Semaphore(AT_ONCE_MAX)
         self._results: dict[str, NodeResult] = {}
         self._unreachable: dict[str, str] = {}
         self._responded: set[NodeId] = set()  # the nodes that gave lines or a response
 
     async def run(self) -> QueryResponse:
+        """Raises NotFound for an unknown name in `query.nodes`."""
         began_s, wanted = self._loop.time(), set(self._query.nodes)
         chosen = [m for m in self._members if (wanted & {m.name, m.node} if wanted else m.state != "left")]
         unknown = wanted - {m.name for m in chosen} - {m.node for m in chosen}

@@ -36,7 +36,7 @@ from idunno.grep.messages import (
     SearchCopy,
 )
 from idunno.grep.process import Child, Spawn, spawn_child
-from idunno.grep.query import Emit, search_all
+from idunno.grep.query import ClusterSearch, Emit
 from idunno.grep.ripgrep import CountLines
 from idunno.membership.core.messages import MemberView
 from idunno.wire.calls import HEADER_BYTES_MAX, Call, Peers, Registrar, Role
@@ -100,19 +100,16 @@ class GrepService:
                 async with one_at_a_time:
                     await call.send(note=batch)
 
-            return await search_all(
+            return await ClusterSearch(
                 call.request, self._members(), self._me, self._search_here, self._peers, emit, _time_s(call)
-            )
+            ).run()
         finally:
             self._queries -= 1
 
     async def _search(self, call: Call[Query]) -> NodeResult:
         check(call.request)
 
-        async def emit(batch: bytes) -> None:
-            await call.send(note=batch)
-
-        return await self._search_here(call.request, _time_s(call), emit)
+        return await self._search_here(call.request, _time_s(call), lambda batch: call.send(note=batch))
 
     async def _search_copy(self, call: Call[SearchCopy]) -> NodeResult:
         request, timeout_s = call.request, _time_s(call)

@@ -249,3 +249,10 @@ caller."""
 def left_s(call: Call[Any]) -> float:
     """The time that a handler may spend, in seconds."""
     return max(0.05, call.remaining_s() - MARGIN_S)
+
+
+async def send_all(send: Callable[[Buffer], Awaitable[None]], data: Buffer) -> None:
+    """Send `data` in as many items as it needs."""
+    view = memoryview(data)
+    for at in range(0, len(view), BODY_BYTES_MAX):
+        await send(view[at : at + BODY_BYTES_MAX])

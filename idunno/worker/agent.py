@@ -33,6 +33,7 @@ import msgspec
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import Exhausted, IdunnoError, InternalError, NotReady, StaleTerm
 from idunno.base.ids import NodeId, Term
+from idunno.base.tasks import is_set_within
 from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.scheduler.core.common.messages import (
@@ -569,11 +570,7 @@ class Agent:
         """Wait `seconds`, or until there is a new leader."""
         if asyncio.get_running_loop().time() < self._leader_since_s + NEW_LEADER_S:
             seconds = min(seconds, 2 * PAUSE_MIN_S)
-        try:
-            async with asyncio.timeout(seconds):
-                await self._leader_changed.wait()
-        except TimeoutError:
-            return
+        await is_set_within(self._leader_changed, seconds)
 
 
 async def _cancel(tasks: list[asyncio.Task[None]], timeout_s: float | None = None) -> None:

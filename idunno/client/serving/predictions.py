@@ -53,7 +53,7 @@ from idunno.scheduler.api.calls import (
 )
 from idunno.scheduler.api.calls import Prediction as Predicted
 from idunno.wire.attempts import Attempts, may_pass
-from idunno.wire.calls import BODY_BYTES_MAX, Item, Stream
+from idunno.wire.calls import Item, Stream, send_all
 
 if TYPE_CHECKING:
     from idunno.client.tables.result_table import ResultTable
@@ -274,7 +274,7 @@ class Predictions(Base):
         """Send the request until a stream has begun, or an ordinary response is complete. Returns
         the open call, which `call` closes, and the first item of the one or the lines of the
         other."""
-        attempts, view = Attempts(PREDICT.name, deadline.left_s, changes=False), memoryview(content)
+        attempts = Attempts(PREDICT.name, deadline.left_s, changes=False)
         method = PREDICT_WITH_OPTIONS if request.options else PREDICT
         async for left_s in attempts:
             timeout_s = left_s if request.streaming == "no" else STREAM_S
@@ -282,8 +282,7 @@ class Predictions(Base):
                 async with AsyncExitStack() as attempt:
                     opened = self.session.open(method, replace(request, step_s=left_s), timeout_s=timeout_s)
                     stream = await attempt.enter_async_context(opened)
-                    for at in range(0, len(view), BODY_BYTES_MAX):
-                        await stream.send(view[at : at + BODY_BYTES_MAX])
+                    await send_all(stream.send, content)
                     await stream.end()
                     lines = bytearray()
                     while (item := await _receive(stream, left_s)) is not None and item.note != CHUNK_NOTE:

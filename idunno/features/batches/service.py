@@ -16,7 +16,6 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks
@@ -31,7 +30,7 @@ from idunno.features.batches.api import Batch, ById, FileObject, FileSource, Lis
 from idunno.features.batches.core import names, views
 from idunno.features.batches.core.names import BATCH, FILE, Record
 from idunno.models import options
-from idunno.sdfs.client.file_client import FileClient, source_of
+from idunno.sdfs.client.file_client import FileClient, appending_to, source_of
 from idunno.wire.calls import Actor, Call, Empty, Registrar, Role, left_s
 
 log = logging.getLogger("idunno.scheduler")
@@ -95,11 +94,9 @@ class BatchService:
         if not job.input_small:
             return msgspec.structs.replace(source, input_blocks=job.input_blocks)
         content = bytearray()  # users cannot fetch a small content by its block
-
-        async def keep(offset: int, piece: Buffer) -> None:
-            content.extend(piece)
-
-        await self._files.fetch(job.input_blocks, keep, what=f"the input of job {job.job}", timeout_s=left_s(call))
+        await self._files.fetch(
+            job.input_blocks, appending_to(content), what=f"the input of job {job.job}", timeout_s=left_s(call)
+        )
         return msgspec.structs.replace(source, input_content=bytes(content))
 
     async def files(self, call: Call[Listing]) -> api.Files:
@@ -301,11 +298,7 @@ class BatchService:
 
     async def _content(self, record: Record, kind: type[T]) -> T:
         content = bytearray()
-
-        async def keep(offset: int, piece: Buffer) -> None:
-            content.extend(piece)
-
-        await self._files.get(record.name, keep, timeout_s=STEP_S)
+        await self._files.get(record.name, appending_to(content), timeout_s=STEP_S)
         return msgspec.json.decode(content, type=kind)
 
     async def _write(self, name: str, record: Upload | Batch | None) -> None:

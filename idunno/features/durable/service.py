@@ -28,7 +28,7 @@ from idunno.features.durable.api import StoredResponse
 from idunno.gateway.inference.core.request import DEADLINE_S
 from idunno.scheduler.api.calls import PREDICT, PredictFile
 from idunno.sdfs.client.file_client import FileClient, source_of
-from idunno.wire.calls import BODY_BYTES_MAX, Actor, Caller, Role
+from idunno.wire.calls import Actor, Caller, Role, send_all
 
 log = logging.getLogger("idunno.gateway")
 
@@ -113,9 +113,7 @@ class DurableRequests:
         async with self._local.open(PREDICT, request, timeout_s=needs_s or DEADLINE_S) as stream:
 
             async def send(offset: int, piece: Buffer) -> None:
-                view = memoryview(piece)
-                for at in range(0, len(view), BODY_BYTES_MAX):
-                    await stream.send(view[at : at + BODY_BYTES_MAX])
+                await send_all(stream.send, piece)
 
             await self._files.get(job.input_name, send, version=job.input_version, timeout_s=DEADLINE_S)
             await stream.end()

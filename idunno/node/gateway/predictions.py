@@ -17,9 +17,9 @@ from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, ModelRoute, deadline_s
 from idunno.models import options
-from idunno.node.gateway.relay import receive_all, send_all
+from idunno.node.gateway.relay import receive_all
 from idunno.scheduler.api.calls import CHUNK_NOTE, PREDICT, PREDICT_WITH_OPTIONS, PredictFile, Prediction
-from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
+from idunno.wire.calls import Call, Empty, Registrar, Role, left_s, send_all
 
 CHECK_S: Final = 0.5
 """How often a waiting request checks that the gateway still runs."""

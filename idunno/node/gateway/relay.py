@@ -21,7 +21,7 @@ from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.gateway.control.messages import Predict, Predicted
 from idunno.gateway.inference.core.request import BYTES_MAX
 from idunno.ipc.inference import decode_request
-from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Lane, Method, Peers, Registrar, Role, left_s
+from idunno.wire.calls import BODY_BYTES_MAX, Call, Item, Lane, Method, Peers, Registrar, Role, left_s, send_all
 
 log = logging.getLogger("idunno.gateway")
 
@@ -118,12 +118,6 @@ class Relay:
         predicted, data = await self._gateway.send_batch(batch, data, left_s(call))
         await send_all(call.send, data)
         return predicted
-
-
-async def send_all(send: Callable[[bytes | memoryview], Awaitable[None]], data: bytes) -> None:
-    view = memoryview(data)
-    for at in range(0, len(view), BODY_BYTES_MAX):
-        await send(view[at : at + BODY_BYTES_MAX])
 
 
 async def receive_all(receive: Callable[[], Awaitable[Item | None]]) -> bytes:

@@ -98,6 +98,15 @@ def source_of(content: Buffer) -> Source:
     return read
 
 
+def appending_to(content: bytearray) -> Sink:
+    """A Sink that collects the bytes in memory."""
+
+    async def append(offset: int, piece: Buffer) -> None:
+        content.extend(piece)
+
+    return append
+
+
 class FileClient(FileCalls):
     """Files in SDFS.
 

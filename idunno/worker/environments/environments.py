@@ -10,13 +10,13 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
 
-from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
+from idunno.base.tasks import is_set_within
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.ipc.last_lines import LastLines
@@ -27,6 +27,7 @@ from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.unconfined import is_trusted, refusal
+from idunno.sdfs.client.file_client import appending_to
 from idunno.sdfs.core.environment_names import ENVIRONMENTS, environment_folder, is_wheel, requirements_file
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.resolver import BROUGHT, Resolver
@@ -160,19 +161,14 @@ class Environments(ModelCode):
 
     async def _content(self, file: ModelFile) -> bytes:
         content = bytearray()
-
-        async def keep(offset: int, piece: Buffer) -> None:
-            content.extend(piece)
-
-        await self._files.fetch(file.blocks, keep, what=file.path, timeout_s=STORE_S)
+        await self._files.fetch(file.blocks, appending_to(content), what=file.path, timeout_s=STORE_S)
         return bytes(content)
 
     async def _await_wheel_list(self, stored: StoredLists, is_first: asyncio.Event | None) -> list[Wheel] | None:
         """The stored wheel list. Waits for it while another worker is resolving the
         requirements."""
         while is_first is not None and not is_first.is_set() and self._machine.namespace.find(stored.name) is None:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(is_first.wait(), CHECK_S)
+            await is_set_within(is_first, CHECK_S)
         return await stored.read()
 
     async def _resolve(

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Final
 
-from idunno.base.tasks import Tasks
+from idunno.base.tasks import Tasks, is_set_within
 from idunno.scheduler.core.common.messages import Kept
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.host import ModelHost
@@ -47,9 +46,7 @@ class Keeper:
         while True:
             self._changed.clear()
             await self._check()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_S if self.kept else IDLE_CHECK_S):
-                    await self._changed.wait()
+            await is_set_within(self._changed, CHECK_S if self.kept else IDLE_CHECK_S)
 
     async def _check(self) -> None:
         wanted = {(one.model, one.version): one.processes for one in self.kept}

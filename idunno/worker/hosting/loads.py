@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import Final, NamedTuple, Protocol
 
 from idunno.base.errors import NotReady
+from idunno.base.tasks import end, is_set_within
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory, Step
 from idunno.worker.storage.quick_loads import QuickLoads
@@ -200,9 +201,7 @@ class ModelLoader:
             log.critical("unloading models to free memory failed", exc_info=error)
 
     async def close(self) -> None:
-        if self._shrink_task is not None:
-            self._shrink_task.cancel()
-            await asyncio.wait([self._shrink_task])
+        await end(self._shrink_task)
 
     async def _take_steps(self, next_step: Callable[[], Step | None]) -> None:
         while True:
@@ -216,11 +215,7 @@ class ModelLoader:
             if any(ended):
                 continue
             left_s = None if step.again_ms is None else max(0.0, (step.again_ms - self.now_ms()) / 1000)
-            try:
-                async with asyncio.timeout(left_s):
-                    await changed.wait()
-            except TimeoutError:
-                continue
+            await is_set_within(changed, left_s)
 
     def try_reserve(self, key: Key) -> bool:
         """Reserve memory for one more process of the model, if there is some."""

@@ -22,7 +22,7 @@ from typing import Final, NoReturn, Protocol, TypeVar
 
 from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, from_code
 from idunno.base.os_errors import reason
-from idunno.base.tasks import until_beat_s
+from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.base.text import one_line
 from idunno.ipc import control
 from idunno.ipc.control import (
@@ -381,7 +381,7 @@ class ChildRunner:
             await self._channels.withdraw(self._channel)
         if self._state == "idle":
             self._stdin.close()
-            if not await self._wait_exit(EXIT_S):
+            if not await is_set_within(self._exited, EXIT_S):
                 log.info("model process killed: it did not exit in time", extra={"model": self._model, "pid": self.pid})
         await self._reap()
 
@@ -493,14 +493,6 @@ class ChildRunner:
         except ProcessLookupError:
             return  # the whole group is gone
 
-    async def _wait_exit(self, within_s: float) -> bool:
-        try:
-            async with asyncio.timeout(within_s):
-                await self._exited.wait()
-        except TimeoutError:
-            return False
-        return True
-
     async def _end_group(self) -> None:
         """After the process has exited, kill what it forked, so that the pipes are released."""
         await self._exited.wait()
@@ -546,7 +538,7 @@ class ChildRunner:
         are read."""
         if self._stdout.at_eof():
             # It is exiting by itself, and its exit status is more informative than our signal.
-            await self._wait_exit(EXIT_S)
+            await is_set_within(self._exited, EXIT_S)
         if not self._exited.is_set():
             self._kill()
         await self._exited.wait()

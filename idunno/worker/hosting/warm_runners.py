@@ -7,10 +7,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Set
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.base.tasks import is_set_within
 from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.hosting.process import Network, Runner, RunnerFactory
 
@@ -90,9 +90,7 @@ class WarmRunners:
 
     async def _start_soon(self, spare: Spare, is_taken: asyncio.Event, after_s: float) -> Runner | None:
         """Start a process when it is taken, or after `after_s`."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(after_s):
-                await is_taken.wait()
+        await is_set_within(is_taken, after_s)
         try:
             runner = await self._start(spare.environment)
             try:

@@ -252,9 +252,7 @@ class Cache:
                 for part in entry.parts:
                     await self._fetch_part(entry, part)
         except BaseException as error:
-            self._unlist(entry)
-            self._unreserve(entry)
-            self._start_cleanup(self._discard(entry))
+            self._evict(entry)
             if isinstance(error, TimeoutError):
                 what = ", ".join(part.name for part in entry.parts[:3])
                 raise Exhausted(f"{what}: not fetched within {FETCH_S:g} s ({entry.size} bytes)") from None

@@ -13,13 +13,12 @@ from typing import Final, Protocol
 
 import msgspec
 
-from idunno.base.disk import Buffer
 from idunno.base.errors import Conflict, DecodeError, NotFound
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.models import signature as signatures
 from idunno.models.signature import Signature
 from idunno.sdfs.client.download import Sink
-from idunno.sdfs.client.file_client import source_of
+from idunno.sdfs.client.file_client import appending_to, source_of
 from idunno.sdfs.client.upload import Source
 from idunno.sdfs.core.api import FileInfo, PutResponse
 
@@ -52,13 +51,9 @@ class StoredSignature:
     async def read(self, timeout_s: float = STORE_S) -> Signature | None:
         """What is stored now. Raises IdunnoError."""
         content = bytearray()
-
-        async def keep(offset: int, piece: Buffer) -> None:
-            content.extend(piece)
-
         self.signature = None
         try:
-            self._version = (await self._store.get(self._name, keep, timeout_s=timeout_s)).version
+            self._version = (await self._store.get(self._name, appending_to(content), timeout_s=timeout_s)).version
             found = signatures.decode(content)
         except NotFound:
             self._version = 0

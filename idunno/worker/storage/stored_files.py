@@ -16,7 +16,7 @@ from idunno.base.os_errors import reason
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.sandbox.host.limits import DISK_QUOTA_MIN, DISK_RESERVE, megabytes
 from idunno.sdfs.client.download import Sink
-from idunno.sdfs.client.file_client import source_of
+from idunno.sdfs.client.file_client import appending_to, source_of
 from idunno.sdfs.core.api import DeleteResponse
 from idunno.worker.storage.cache import Fetcher
 from idunno.worker.storage.signatures import STORE_S, Store
@@ -43,11 +43,7 @@ async def on_disk(work: Callable[[], T]) -> T:
 async def read(files: Files, name: str) -> tuple[bytes, int]:
     """The content and the version of a small file. Raises NotFound."""
     content = bytearray()
-
-    async def keep(offset: int, piece: Buffer) -> None:
-        content.extend(piece)
-
-    version = (await files.get(name, keep, timeout_s=STORE_S)).version
+    version = (await files.get(name, appending_to(content), timeout_s=STORE_S)).version
     return bytes(content), version
 
 

@@ -119,8 +119,7 @@ def test_a_line_above_the_bound_is_searched_up_to_it_and_counted() -> None:
 
 
 def test_an_endless_line_needs_no_more_memory_than_the_bound() -> None:
-    found = engine.Found()
-    longest = max(len(block) for block in whole_lines((b"x" * 10_000 for _ in range(1_000)), found))
+    longest = max(len(block) for block in whole_lines(b"x" * 10_000 for _ in range(1_000)))
     assert longest <= LINE_BYTES_MAX + 2
 
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
 
 from idunno.base.errors import IdunnoError
+from idunno.base.tasks import is_set_within
 from idunno.features.accuracy.core.segments import Chunk, Segment
 from idunno.features.accuracy.core.sheets import DAY_MS, REQUESTS, State
 from idunno.features.accuracy.service.store import PREDICTIONS, Store, folder
@@ -71,8 +71,7 @@ class SegmentWriter:
     async def run(self) -> None:
         while True:
             await self._has_some.wait()
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._has_many.wait(), SAVE_S)
+            await is_set_within(self._has_many, SAVE_S)
             self._has_some.clear()
             self._has_many.clear()
             try:

@@ -8,7 +8,6 @@ import asyncio
 import logging
 import random
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from itertools import chain
 from typing import Any, Final
 
@@ -16,7 +15,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, Incompatible, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import Index, NodeId
-from idunno.base.tasks import Tasks
+from idunno.base.tasks import Tasks, is_set_within
 from idunno.base.times import iso_time
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.ports import Coordination
@@ -32,7 +31,7 @@ from idunno.features.dashboard.api import METRICS_MODELS_MAX, Metric, Metrics
 from idunno.node.gateway.serving import Serving
 from idunno.scheduler.api.calls import ByModel
 from idunno.sdfs.core.block_id import Offload
-from idunno.wire.calls import BODY_BYTES_MAX, Actor, Call, Empty, Method, Peers, Registrar, Role, left_s
+from idunno.wire.calls import Actor, Call, Empty, Method, Peers, Registrar, Role, left_s, send_all
 from idunno.wire.fan_out import ask_all
 from idunno.worker.storage.stored_files import Files
 
@@ -174,8 +173,7 @@ class AccuracyService:
         model, state = await self._tracked(call)
         name = folder(model, state, PREDICTIONS) + call.request.name
         content = (await self._store.read(name))[0] if self._coordinator.machine.namespace.find(name) else b""
-        for at in range(0, len(content), BODY_BYTES_MAX):
-            await call.send(content[at : at + BODY_BYTES_MAX])
+        await send_all(call.send, content)
         return Empty()
 
     async def _score(self, call: Call[api.Score]) -> Scored:
@@ -216,8 +214,7 @@ class AccuracyService:
 
     async def _keep_expiring(self) -> None:
         while True:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._changed.wait(), EXPIRE_S if self._store.models() else None)
+            await is_set_within(self._changed, EXPIRE_S if self._store.models() else None)
             self._changed.clear()
             models = self._store.models()
             for model in models if self._coordinator.driver.leader == self._me else ():

@@ -31,7 +31,7 @@ from idunno.features.streams.core.addresses import parse
 from idunno.features.streams.core.brokers import Broker
 from idunno.features.streams.main.pump import Pump
 from idunno.models.timeouts import TIMEOUT_MAX_S
-from idunno.wire.calls import BODY_BYTES_MAX
+from idunno.wire.calls import send_all
 
 REPORT_S: Final = 0.5
 STOP_S: Final = 4.0
@@ -73,11 +73,10 @@ class Process:
         return asyncio.run_coroutine_threadsafe(self._predict(msgspec.msgpack.encode(inputs)), self._loop)
 
     async def _predict(self, data: bytes) -> list[Outcome]:
-        spec, view, outcomes = self.assignment.spec, memoryview(data), bytearray()
+        spec, outcomes = self.assignment.spec, bytearray()
         request = PredictEach(spec.model, spec.name, self.assignment.owners)
         async with self._cluster.session.open(PREDICT_EACH, request, timeout_s=CALL_S) as call:
-            for at in range(0, len(view), BODY_BYTES_MAX):
-                await call.send(view[at : at + BODY_BYTES_MAX])
+            await send_all(call.send, data)
             await call.end()
             while (item := await call.receive()) is not None:
                 outcomes += item.body

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
-from idunno.base.tasks import Tasks
+from idunno.base.tasks import Tasks, is_set_within
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.schema.records import NodeRecord, may_work
 from idunno.features.streams.api import LEASE_S, Assignment, Progress
@@ -101,9 +101,7 @@ class Keeper:
             except (IdunnoError, TimeoutError) as error:
                 log.info("streams could not be checked", extra={"error": str(error) or "timeout"})
                 wait_s = TURN_S if isinstance(error, TimeoutError) else CONFIRM_S
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await self._changed.wait()
+            await is_set_within(self._changed, wait_s)
 
     async def _check(self) -> float | None:
         """Returns the time until the next check; None: only after a change."""

@@ -3,12 +3,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
 from idunno.base.os_errors import reason
+from idunno.base.tasks import is_set_within
 from idunno.base.text import one_line
 from idunno.features.streams.api import STOP_S, Assignment, Progress
 from idunno.features.streams.service.processes import Process, Processes
@@ -80,8 +80,7 @@ class Run:
                 log.warning("stream's process ended", extra={"stream": self.assignment.spec.name, "why": why})
                 self._note(replace(self.progress, lag=None, problem=self.progress.problem or why, is_local=True))
                 exits = 0 if self._processes.now_s() - began_s > CALM_S else min(exits + 1, len(AGAIN_S) - 1)
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._closed.wait(), AGAIN_S[exits])
+                await is_set_within(self._closed, AGAIN_S[exits])
         finally:
             self._closed.set()
             self.has_ended.set()

@@ -2,11 +2,11 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Final
 
 import msgspec
 
+from idunno.base.tasks import is_set_within
 from idunno.base.text import one_line
 from idunno.features.training.api import Printed
 from idunno.ipc.last_lines import SHOWN_CHARS_MAX
@@ -47,8 +47,7 @@ class OutputBuffer:
 
     async def after(self, attempt: int, offset: int, wait_s: float) -> Printed:
         if attempt == self._attempt and offset >= self._offset + len(self._text):
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._more.wait(), wait_s)
+            await is_set_within(self._more, wait_s)
         return msgspec.structs.replace(rest_of(self.whole(), attempt, offset), reason=self.reason)
 
 

@@ -95,9 +95,7 @@ class Trainer:
             except IdunnoError as error:
                 log.info("trainings could not be checked", extra={"error": str(error)})
                 is_quiet = False
-            with suppress(TimeoutError):
-                async with asyncio.timeout(None if is_quiet else CHECK_S):
-                    await self._changed.wait()
+            await tasks.is_set_within(self._changed, None if is_quiet else CHECK_S)
 
     async def _check(self) -> bool:
         """Returns whether all trainings have ended."""
@@ -123,10 +121,8 @@ class Trainer:
             free = turns.free_workers(one, trainings, self._eligible(), roster, now_ms)
             if self._me not in free or not self._takes(one.owner):
                 continue
-            with suppress(TimeoutError):
-                async with asyncio.timeout(min(free.index(self._me), TURNS_MAX) * TURN_S):
-                    await self._changed.wait()
-                    return
+            if await tasks.is_set_within(self._changed, min(free.index(self._me), TURNS_MAX) * TURN_S):
+                return
             with suppress(Conflict):  # another worker was faster, or it was cancelled
                 await self._take(one, now_ms)
             return
