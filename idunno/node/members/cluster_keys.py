@@ -90,12 +90,9 @@ class ClusterKeys:
         finally:
             self._writing = None
 
-    def close_timers(self) -> None:
+    async def close(self) -> None:
         for timer in self._timers:
             timer.cancel()
         self._timers.clear()
-
-    async def close(self) -> None:
-        self.close_timers()
         if self._writing is not None:
             await self._writing

@@ -122,14 +122,9 @@ def status(seen: StatusInputs) -> StatusResponse:
     name: Callable[[NodeId], str] = {record.node: record.name for record in seen.roster}.__getitem__
     known = {record.node for record in seen.roster}
     why = _why(seen, rows)
-    extra = seen.leader_view
-    disks = dict(extra.disk_problems) if extra is not None else {}
-    corrupt = dict(extra.blocks_rotten) if extra is not None else {}
-    excluded = dict(extra.set_aside) if extra is not None else {}
-    unconfined = dict(extra.unconfined) if extra is not None else {}
-    mismatched = dict(extra.mismatched) if extra is not None else {}
+    extra = seen.leader_view or LeaderView(copies_missing=0, lag={}, recovering=False, waiting=0)
     tasks = dict(seen.tasks)
-    if extra is not None:
+    if seen.leader_view is not None:
         tasks["waiting"] = extra.waiting
         tasks["ready"] = max(0, tasks.get("ready", 0) - extra.waiting)
     response = StatusResponse(
@@ -145,13 +140,13 @@ def status(seen: StatusInputs) -> StatusResponse:
         applied=seen.applied,
         commit=seen.commit,
         files=seen.files,
-        copies_missing=extra.copies_missing if extra is not None else 0,
+        copies_missing=extra.copies_missing,
         models=seen.models,
         models_loading=seen.models_loading,
         queue=tasks,
         rates=seen.rates,
-        lag=extra.lag if extra is not None else {},
-        recovering=extra.recovering if extra is not None else False,
+        lag=extra.lag,
+        recovering=extra.recovering,
         degraded=_degraded(seen.roster),
         problem=seen.stopped_applying,
         machine_version=seen.machine_version,
@@ -159,28 +154,31 @@ def status(seen: StatusInputs) -> StatusResponse:
             *([f"{name(seen.me) if seen.me in known else seen.me}: {seen.shortage}"] if seen.shortage else []),
             *((seen.clock_problem,) if seen.clock_problem else ()),
             *(f"{row.name}: {row.problem}" for row in rows if row.problem),
-            *(f"{node} accepts no blocks: {problem}" for node, problem in sorted(disks.items())),
+            *(f"{node} accepts no blocks: {problem}" for node, problem in sorted(extra.disk_problems.items())),
             *(
                 f"{node} found {count} {'block' if count == 1 else 'blocks'} corrupt or "
                 "unreadable since its start, and replaced them from other copies; if this "
                 "continues, replace its disk"
-                for node, count in sorted(corrupt.items())
+                for node, count in sorted(extra.blocks_rotten.items())
             ),
-            *(f"{node} {reason}" for node, reason in sorted(excluded.items())),
-            *(f"{node} has no sandbox, and runs only admins' code: {why}" for node, why in sorted(unconfined.items())),
+            *(f"{node} {reason}" for node, reason in sorted(extra.set_aside.items())),
+            *(
+                f"{node} has no sandbox, and runs only admins' code: {why}"
+                for node, why in sorted(extra.unconfined.items())
+            ),
             *(
                 f"{node} turned off the compiled form of {', '.join(models)}, which differed from the library on real "
                 "rows; see `idunno docs compiled-models`"
-                for node, models in sorted(mismatched.items())
+                for node, models in sorted(extra.mismatched.items())
             ),
         ],
-        blocks_lost=list(extra.blocks_lost) if extra is not None else [],
-        disk_problems=disks,
-        blocks_rotten=corrupt,
-        set_aside=excluded,
-        unconfined=unconfined,
-        mismatched=mismatched,
-        jobs_wait=dict(extra.jobs_wait) if extra is not None else {},
+        blocks_lost=list(extra.blocks_lost),
+        disk_problems=dict(extra.disk_problems),
+        blocks_rotten=dict(extra.blocks_rotten),
+        set_aside=dict(extra.set_aside),
+        unconfined=dict(extra.unconfined),
+        mismatched=dict(extra.mismatched),
+        jobs_wait=dict(extra.jobs_wait),
         paused={row.name: row.paused for row in rows if row.paused},
         loop_late=seen.loop_late,
         streams=list(seen.streams),
