@@ -8,6 +8,7 @@ from __future__ import annotations
 import io
 import os
 from contextlib import nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import IO, Final
 
@@ -78,21 +79,11 @@ class Files(Base, FileCalls):
         >>> await cluster.get("greeting.txt", io.BytesIO(), version=1)
         """
         deadline = self._deadline(TRANSFER_S)
+        get = partial(get_file, self, name, version=version, as_of_ms=as_of_ms, deadline=deadline, progress=progress)
         if not isinstance(target, (str, os.PathLike)):
-            return await get_file(
-                self,
-                name,
-                sink_of(writable_file(target)),
-                version=version,
-                as_of_ms=as_of_ms,
-                deadline=deadline,
-                progress=progress,
-            )
-        path = target_path(name, target)
-        async with replacing_aside(path) as file:
-            return await get_file(
-                self, name, sink_into(file), version=version, as_of_ms=as_of_ms, deadline=deadline, progress=progress
-            )
+            return await get(sink_of(writable_file(target)))
+        async with replacing_aside(target_path(name, target)) as file:
+            return await get(sink_into(file))
 
     async def get_versions(
         self, name: str, count: int, target: str | os.PathLike[str] | IO[bytes], *, progress: Progress | None = None

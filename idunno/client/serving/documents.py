@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.serving.job_input import files_below
-from idunno.client.serving.python_input import packed, takes_text
+from idunno.client.serving.job_input import files_below, packed
+from idunno.client.serving.python_input import takes_text
 from idunno.client.serving.tables import write_line
 from idunno.models.signature import Signature
 

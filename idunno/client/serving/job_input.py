@@ -12,7 +12,7 @@ import os
 import shutil
 import tempfile
 import zipfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 from typing import IO, Any, Final
@@ -150,14 +150,7 @@ def pack_array(array: Any) -> IO[bytes]:
             raise ValueError(f"dtype {rows.dtype} with {rows.ndim} axes")
     except ValueError as error:
         raise InvalidArgument(f"this is not an array of numbers with at least one axis: {error}") from None
-    file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
-    try:
-        numpy.save(file, rows, allow_pickle=False)
-        file.seek(0)
-    except BaseException:
-        file.close()
-        raise
-    return file
+    return packed(lambda file: numpy.save(file, rows, allow_pickle=False))
 
 
 def is_array(value: Any) -> bool:
@@ -165,8 +158,7 @@ def is_array(value: Any) -> bool:
 
 
 def _zip(members: Sequence[tuple[str, Path]], comments: Mapping[str, str] = MappingProxyType({})) -> IO[bytes]:
-    file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
-    try:
+    def write(file: IO[bytes]) -> None:
         with zipfile.ZipFile(file, "w", zipfile.ZIP_STORED) as archive:
             if comments:
                 archive.comment = PATHS_IN_COMMENTS
@@ -183,12 +175,21 @@ def _zip(members: Sequence[tuple[str, Path]], comments: Mapping[str, str] = Mapp
                     check = unchanged_check(source)
                     shutil.copyfileobj(source, target, _COPY_BYTES)
                     check()
+
+    return packed(write)
+
+
+def _raise(error: OSError) -> None:
+    raise error
+
+
+def packed(write: Callable[[IO[bytes]], None]) -> IO[bytes]:
+    """A new temporary file with what `write` writes, at its beginning."""
+    file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
+    try:
+        write(file)
         file.seek(0)
     except BaseException:
         file.close()
         raise
     return file
-
-
-def _raise(error: OSError) -> None:
-    raise error

@@ -11,9 +11,8 @@ from __future__ import annotations
 import io
 import logging
 import os
-import tempfile
 import zipfile
-from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from functools import lru_cache
 from itertools import islice
 from pathlib import Path
@@ -21,7 +20,7 @@ from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.files.open_files import copy_file, is_arrow_stream, is_file, kind_of_copy, write_stream
-from idunno.client.serving.job_input import EPOCH, is_array, kind_of_file, pack_array, pack_folder, pack_paths
+from idunno.client.serving.job_input import EPOCH, is_array, kind_of_file, pack_array, pack_folder, pack_paths, packed
 from idunno.client.serving.tables import (
     MemoryTable,
     cells_of,
@@ -342,18 +341,6 @@ def _numbers(rows: Sequence[Any]) -> Any | None:
 def write_lines(file: IO[bytes], rows: Sequence[Any]) -> None:
     for row in rows:
         write_line(file, row)
-
-
-def packed(write: Callable[[IO[bytes]], None]) -> IO[bytes]:
-    """A new temporary file with what `write` writes, at its beginning."""
-    file = tempfile.TemporaryFile()  # noqa: SIM115 - handed to the caller
-    try:
-        write(file)
-        file.seek(0)
-    except BaseException:
-        file.close()
-        raise
-    return file
 
 
 # -- what the model takes --------------------------------------------------------------------------
