@@ -259,7 +259,7 @@ class Node(Parts):
         self.agent.leader_changed()  # it polls at once
         if self.serving is not None:
             self._judge_readiness()
-            self.serving.caught_up()
+            self.serving.gateway.caught_up()
         self._forget({view.node for view in self.membership.view() if not self.known.is_member(view.node)} - {self.me})
         self.known.remember()
 

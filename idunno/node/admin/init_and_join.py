@@ -69,19 +69,11 @@ def make_cluster(directories: list[Path], configs: list[NodeConfig]) -> dict[str
     voters = voters_of(len(configs))
     made: list[tuple[NodeRecord, Secrets]] = []
     for place, config in enumerate(configs):
-        node = new_node_id()
-        key_pem, csr_pem = make_key_and_csr(node)
-        certificate_pem = sign(ca_pem, ca_key_pem, csr_pem, common_name=node, role=Role.NODE)
-        record = NodeRecord(
-            node=node,
-            name=config.name,
-            address=config.address,
-            fingerprint=fingerprint(certificate_pem),
-            voter=place < voters,
-            slots=config.slots or 1,  # the node reports the number when it starts
-            zone=config.zone,
-            software=VERSION,
-            since_ms=now_ms,
+        record = new_record(config)
+        key_pem, csr_pem = make_key_and_csr(record.node)
+        certificate_pem = sign(ca_pem, ca_key_pem, csr_pem, common_name=record.node, role=Role.NODE)
+        record = msgspec.structs.replace(
+            record, fingerprint=fingerprint(certificate_pem), voter=place < voters, since_ms=now_ms
         )
         held = Secrets(ca_pem, certificate_pem, key_pem, cluster_key, ca_key_pem if record.voter else None)
         made.append((record, held))
@@ -107,6 +99,20 @@ def make_cluster(directories: list[Path], configs: list[NodeConfig]) -> dict[str
     for directory, (record, _) in zip(directories, made, strict=True):
         write_identity(directory, Identity(1, cluster, record.node))
     return {"cluster": cluster, "token": text}
+
+
+def new_record(config: NodeConfig) -> NodeRecord:
+    """The record of a first node of a cluster, before it has a certificate."""
+    return NodeRecord(
+        node=new_node_id(),
+        name=config.name,
+        address=config.address,
+        fingerprint=bytes(32),
+        voter=True,
+        slots=config.slots or 1,  # the node reports the number when it starts
+        zone=config.zone,
+        software=VERSION,
+    )
 
 
 async def create_log(directory: Path, payload: bytes | None) -> None:

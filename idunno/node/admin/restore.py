@@ -23,21 +23,20 @@ from idunno.base.compat import release_of
 from idunno.base.errors import Conflict, Corrupt, DecodeError, IdunnoError, InvalidArgument
 from idunno.base.ids import BlockId, check_file_name, check_label
 from idunno.base.times import iso_time
-from idunno.base.version import VERSION
 from idunno.coordinator import backup_file as b
 from idunno.coordinator.backup_contents import NAMED_MAX, contents_of, users_of
 from idunno.coordinator.owners import left_out_access
 from idunno.coordinator.refounding import what_is_there
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.records import NodeRecord
 from idunno.node.admin import identity_switch, new_cluster
+from idunno.node.admin.init_and_join import new_record
 from idunno.node.admin.new_cluster import Authority, Founder
 from idunno.node.admin.recover import ROWS_SHOWN_MAX, examine, finished, locked, lost_versions
 from idunno.node.admin.restore_blocks import BlockSource, fill
 from idunno.node.admin.survivors import add_smalls, blocks_of, small_missing, small_wanted
 from idunno.node.directory.config import NodeConfig, load_config
-from idunno.node.directory.identity import FOLDERS, IDENTITY_FILE, UP_FILE, new_node_id
+from idunno.node.directory.identity import FOLDERS, IDENTITY_FILE, UP_FILE
 from idunno.sdfs.core.block_id import check_block_id
 
 
@@ -191,7 +190,7 @@ def _founders(directories: Sequence[Path], new: NodeConfig | None) -> tuple[list
         _check_fresh(directory)
         for name in FOLDERS:
             (directory / name).mkdir(mode=0o700, exist_ok=True)
-        return [Founder(directory, _record(new), config=new)], 0
+        return [Founder(directory, new_record(new), config=new)], 0
     survey = asyncio.run(examine(directories))
     machine = survey.machine
     if missing := survey.report.gone:
@@ -218,19 +217,6 @@ def _check_fresh(directory: Path) -> None:
         raise Conflict(
             f"{directory} is a node's directory already: restore into it without --listen, or choose another"
         )
-
-
-def _record(config: NodeConfig) -> NodeRecord:
-    return NodeRecord(
-        node=new_node_id(),
-        name=config.name,
-        address=config.address,
-        fingerprint=bytes(32),
-        voter=True,
-        slots=config.slots or 1,  # the node reports the number when it starts
-        zone=config.zone,
-        software=VERSION,
-    )
 
 
 def _carry_out(

@@ -68,7 +68,7 @@ class Serving:
         """Where browsers reach this node, as http://HOST:PORT or https://HOST:PORT."""
         self._bound: dict[str, tuple[str, int, Address]] = {}  # by HOST:PORT
         self.http = HttpAddresses(me, lambda: self._addresses, peers, server)
-        self._gateway = GatewaySupervisor(
+        self.gateway = GatewaySupervisor(
             config.name,
             machine,
             channels,
@@ -80,13 +80,13 @@ class Serving:
             store=store,
             pair=pair,
         )
-        self.stats = self._gateway.stats
+        self.stats = self.gateway.stats
         invitations = GatewayInvitations(lambda: machine.roster, self.stats.invitation, peers, server)
-        self._relay = Relay(me, machine, self._gateway, peers, server, wake=wake)
-        RpcPredictions(machine, self._gateway, self._gateway.rpcs, server)
-        self.take_pairs = AllStats(machine, self._gateway.rpcs, peers, server).take_pairs
-        RouteUpdates(read, self._gateway.sync, peers, server)
-        applier.subscribe(self._gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
+        self._relay = Relay(me, machine, self.gateway, peers, server, wake=wake)
+        RpcPredictions(machine, self.gateway, self.gateway.rpcs, server)
+        self.take_pairs = AllStats(machine, self.gateway.rpcs, peers, server).take_pairs
+        RouteUpdates(read, self.gateway.sync, peers, server)
+        applier.subscribe(self.gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
 
     async def start(self) -> None:
         """Raises Conflict if a port is taken, and InvalidArgument for a bad certificate."""
@@ -111,7 +111,7 @@ class Serving:
                 certificate, key = await self._certificate.start([*names, *self._hosts()]), self._key
             _check_certificate(certificate, key)
         peer_address = parse_address(config.listen)[0], config.gateway_port
-        self._gateway.start(sockets, Listen(config.name, names, configs, certificate, key, peer_address))
+        self.gateway.start(sockets, Listen(config.name, names, configs, certificate, key, peer_address))
 
     def _hosts(self) -> list[str]:
         """The hosts at which this node is known to be reached."""
@@ -125,22 +125,7 @@ class Serving:
         """Call it when one of these, or the roster, has changed."""
         if not self._readiness.is_stopping:
             self._readiness = readiness_of(self._machine, reachable, is_quarantined=is_quarantined)
-            self._gateway.set_readiness(self._readiness)
-
-    def send_kept_to(self, receive: Callable[[str, bytes], None]) -> None:
-        """`receive` gets each chunk of a tracked model's responses."""
-        self._gateway.on_kept = receive
-
-    def route_changed(self, model: str) -> None:
-        self._gateway.route_changed(model)
-
-    def caught_up(self) -> None:
-        """The state machine has every change that was acknowledged before this node started."""
-        self._gateway.caught_up()
-
-    def check_caught_up(self) -> None:
-        """Raises NotReady."""
-        self._gateway.check_caught_up()
+            self.gateway.set_readiness(self._readiness)
 
     async def probe(self) -> dict[str, str]:
         """For each address, why it gives no response; "" if it gives one."""
@@ -150,18 +135,18 @@ class Serving:
     async def turn_unready(self) -> None:
         """Report that the node stops, and go on serving until load balancers have noticed."""
         self._readiness = Readiness(is_stopping=True)
-        self._gateway.set_readiness(self._readiness)
+        self.gateway.set_readiness(self._readiness)
         if self._bound:
             await asyncio.sleep(self._config.unready_s)
 
     async def drain(self) -> None:
         """Finish the requests in flight, and accept no more."""
-        await self._gateway.drain(self._config.drain_s)
+        await self.gateway.drain(self._config.drain_s)
 
     async def stop(self) -> None:
         await self._certificate.stop()
         await self._relay.stop()
-        await self._gateway.stop()
+        await self.gateway.stop()
 
 
 def _check_certificate(certificate: str, key: str) -> None:

@@ -65,7 +65,7 @@ class AccuracyService:
         self._store = Store(coordinator, files, offload, rng)
         self._writer = SegmentWriter(self._store, coordinator.now_ms)
         self._changed, self._tasks = asyncio.Event(), Tasks()
-        serving.send_kept_to(self._writer.add)
+        serving.gateway.on_kept = self._writer.add
         applier.subscribe(self._follow, VersionMade, FileDeleted, RosterChanged)
         server.register(api.TRACK, self._track)
         server.register(api.ACCURACY, self._accuracy)
@@ -207,7 +207,7 @@ class AccuracyService:
         elif effect.name.startswith(ACCURACY):
             self._changed.set()
             if effect.name == tracking_name(model := effect.name.split("/")[2]):
-                self._serving.route_changed(model)
+                self._serving.gateway.route_changed(model)
                 if isinstance(effect, FileDeleted):
                     self._writer.forget(model)
                     self._store.forget(model)

@@ -81,7 +81,7 @@ class DashboardService:
             server,
             origins=lambda: serving.origins,
             now_s=now_s,
-            check_caught_up=serving.check_caught_up,
+            check_caught_up=serving.gateway.check_caught_up,
         )
         NodeMetrics(
             machine,
