@@ -160,8 +160,9 @@ class ModelMemory:
         self.check_limit(key)
         model = self.models[key]
         step = self._plan_eviction(key, self._free_bytes(available) - model.need, now_ms)
-        # Without a step there is room, or nothing else can be unloaded.
-        return step or self._reserve(key)
+        if step is None:  # there is room, or nothing else can be unloaded
+            self.reserve(key)
+        return step or Step(can_load=True)
 
     def idle_victims(self, key: Key, now_ms: int, available: int) -> tuple[Key, ...]:
         """The unused models to evict so that a kept one can have another process. Empty if it fits
@@ -231,7 +232,9 @@ class ModelMemory:
 
     def reserve(self, key: Key) -> None:
         """Reserve memory for one more process of the model."""
-        self._reserve(key)
+        model = self.resident[key] = self.models[key]
+        model.loading |= not model.processes
+        model.processes += 1
 
     def on_loaded(self, key: Key, now_ms: int, load_ms: int, *, is_stepwise: bool = False) -> None:
         model = self.models[key]
@@ -294,12 +297,6 @@ class ModelMemory:
         return ", ".join(loaded[:8]) + (f" and {len(loaded) - 8} more" if len(loaded) > 8 else "")
 
     # -- inside ------------------------------------------------------------------------------------
-
-    def _reserve(self, key: Key) -> Step:
-        model = self.resident[key] = self.models[key]
-        model.loading |= not model.processes
-        model.processes += 1
-        return Step(can_load=True)
 
     def _free_bytes(self, available: int) -> int:
         used = sum(one.reserved for one in self.resident.values())

@@ -40,28 +40,25 @@ class Store(Protocol):
 
 
 class StoredSignature:
-    """The signature of one version of a model, as it was read or written last."""
+    """The signature of one version of a model, in the store."""
 
     def __init__(self, store: Store, model: str, version: int, files: Sequence[ModelFile]) -> None:
         self._store, self._name = store, signatures.signature_name(model, version)
         self._files = digest(files)
         self._version = 0  # of the file in SDFS; 0: there is none
-        self.signature: Signature | None = None
 
     async def read(self, timeout_s: float = STORE_S) -> Signature | None:
         """What is stored now. Raises IdunnoError."""
         content = bytearray()
-        self.signature = None
         try:
             self._version = (await self._store.get(self._name, appending_to(content), timeout_s=timeout_s)).version
             found = signatures.decode(content)
         except NotFound:
             self._version = 0
+            return None
         except DecodeError:  # a later release wrote it, or its origin is unknown: it is derived again
             return None
-        else:
-            self.signature = found if found.files == self._files else None
-        return self.signature
+        return found if found.files == self._files else None
 
     def with_digest(self, signature: Signature) -> Signature:
         """The signature with the digest of this model's files."""
@@ -83,13 +80,12 @@ class StoredSignature:
                     system=True,
                 )
             except Conflict:
-                if await self.read() is not None:
-                    assert self.signature is not None
-                    return self.signature
+                if (stored := await self.read()) is not None:
+                    return stored
                 if not left:
                     raise
                 continue  # it was removed, or is another model's
-            self._version, self.signature = done.version, signature
+            self._version = done.version
             break
         return signature
 

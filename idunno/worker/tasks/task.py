@@ -14,7 +14,6 @@ import asyncio
 import itertools
 import logging
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager
 from functools import cached_property
 from typing import Final, Protocol, TypeVar
 
@@ -205,7 +204,7 @@ class RunningTask:
             path = context.disk.local_path(pin.path)
             # First the model, then the slot: others may compute while the model is loaded.
             slot = context.slots.acquire(self.model, is_plan=lease.task == PLAN, has_one_process=host.has_one_process)
-            async with self._awake(), slot:
+            async with self._held_host().awake(), slot:
                 self._step("slot")
                 outcome = await self._compute(path)
         finally:
@@ -251,11 +250,11 @@ class RunningTask:
         limit_s = max(self._context.task_limit_s, ONE_CALL_S if self._plan.one_call else 0)
         return limit_s + (0 if host.signature is None else host.signature.timeout_s)
 
-    def _awake(self) -> AbstractAsyncContextManager[None]:
+    def _held_host(self) -> ModelHost:
         host = self._host()
         if host is None:
             raise NotReady(f"model {self.lease.model} version {self.lease.model_version} is not held here any more")
-        return host.awake()
+        return host
 
     async def _fetch(self) -> Pin:
         lease = self.lease
@@ -267,9 +266,7 @@ class RunningTask:
 
     async def _compute(self, path: str) -> Ran | Counted:
         """Return the child's row count for PLAN, otherwise its result for the task."""
-        lease, host = self.lease, self._host()
-        if host is None:
-            raise NotReady(f"model {lease.model} version {lease.model_version} is not held here any more")
+        lease, host = self.lease, self._held_host()
         if self._group_result is not None:
             host.cost.record(self._group_result.timing)
             return self._group_result
