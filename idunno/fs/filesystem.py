@@ -15,6 +15,7 @@ import errno
 import hashlib
 import os
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -220,10 +221,8 @@ class IdunnoFileSystem(LiteralNames):
         self._new_name(path)
         before: FileInfo | None = None
         if mode == "ab":
-            try:
+            with suppress(FileNotFoundError):
                 before = self._stat(path)
-            except FileNotFoundError:
-                before = None
         elif mode == "xb" and self.isfile(path):
             raise FileExistsError(errno.EEXIST, "this file exists already", path)
         if_version = None if mode == "wb" else before.version if before is not None else 0

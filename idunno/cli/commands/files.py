@@ -66,6 +66,8 @@ def put(
 
     If NAME ends in /, the file is stored below it under its own name.
     """
+    import msgspec
+
     if more:
         raise usage("put takes one LOCAL and one NAME; to store many files, put their folder: `idunno put FOLDER NAME`")
     give_back_large_blocks()
@@ -96,7 +98,7 @@ def put(
     response = work(body)
     _warn_degraded(response)
     result(
-        _put_json(response) | {"seconds": seconds_since(began)},
+        msgspec.to_builtins(response) | {"seconds": seconds_since(began)},
         lambda: click.echo(
             f"{response.name} version {response.version}: {render.size(response.size)} on {', '.join(response.replicas)}"
         ),
@@ -108,13 +110,6 @@ def _standard_input() -> IO[bytes]:
     end of the program would wait for that."""
     with naming("standard input"):
         return open(0, "rb", buffering=0, closefd=False)
-
-
-def _put_json(response: PutResponse) -> dict[str, Any]:
-    import msgspec
-
-    fields: dict[str, Any] = msgspec.to_builtins(response)
-    return fields
 
 
 def _warn_degraded(response: PutResponse) -> None:
@@ -151,7 +146,7 @@ def _put_folder(local: str, name: str, write_quorum: int | None, *, listed: bool
     if response.left_out:
         document["left_out"] = response.left_out
     if listed:
-        document["list"] = [_put_json(file) for file in response.files]
+        document["list"] = response.files
 
     def show() -> None:
         if listed:
@@ -310,14 +305,12 @@ def ls(prefix: str, system: bool, long: bool) -> None:
 @click.argument("name", type=FILE)
 def where(name: str) -> None:
     """Show the nodes that hold each block of NAME, and how many copies are wanted and found."""
-    import msgspec
-
     response = work(lambda cluster: cluster.where(name))
     document = {
         "name": response.name,
         "version": response.version,
         "copies": {"wanted": response.copies_wanted, "found": response.copies_found},
-        "blocks": msgspec.to_builtins(response.blocks),
+        "blocks": response.blocks,
     }
 
     def show() -> None:

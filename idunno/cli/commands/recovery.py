@@ -87,7 +87,7 @@ def recover(
     response = make(paths, agree, again=again, reserve_names=reserve_names)
     if not response["recovered"] and not dry_run:
         decline()
-    result(response, lambda: _done(response, paths))
+    result(response, lambda: _done(response))
 
 
 def _asked(prompt: str) -> bool:
@@ -137,7 +137,7 @@ def _lost(count: int, rows: list[dict[str, Any]]) -> None:
         note(f"  and {count - SHOWN_MAX} more; --json has them")
 
 
-def _done(response: dict[str, Any], paths: list[Path]) -> None:
+def _done(response: dict[str, Any]) -> None:
     if not response["recovered"]:
         return
     click.echo(f"cluster {response['cluster']} of {', '.join(response['nodes'])}")

@@ -148,8 +148,6 @@ def trash_empty(prefix: str | None) -> None:
 def repair() -> None:
     """Show which blocks lack copies, how much is still to be copied, about how long that takes, and
     each node's disk."""
-    import msgspec
-
     from idunno.base.errors import WHEN_FULL
 
     response = work(lambda cluster: cluster.repair())
@@ -186,7 +184,7 @@ def repair() -> None:
             [(n.node, n.presence, n.blocks, render.size(n.free_bytes), n.rotten, n.problem) for n in response.nodes],
         )
 
-    result(msgspec.to_builtins(response), show)
+    result(response, show)
 
 
 @command("scrub", section=Section.FILES, brief="verify stored blocks", example="idunno scrub n2")

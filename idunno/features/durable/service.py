@@ -15,13 +15,13 @@ import msgspec
 
 from idunno.base.disk import Buffer
 from idunno.base.errors import DeadlineExceeded, IdunnoError, NotFound, TooLarge
-from idunno.base.ids import Index, NodeId
+from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
 from idunno.base.tasks import Tasks
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.schema.commands import CompleteTask
-from idunno.coordinator.state_machine.schema.effects import Effect, JobChanged
+from idunno.coordinator.state_machine.schema.effects import JobChanged
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, JobRecord
 from idunno.features.durable.api import StoredResponse
@@ -52,7 +52,7 @@ class DurableRequests:
         self._me, self._cluster, self._local, self._files = me, cluster, local, files
         self._tasks, self._is_leader, self._is_stopped = Tasks(), False, False
         self._in_flight: dict[str, int] = {}  # jobs, and the bytes of their inputs
-        applier.subscribe(self._on_job_changed, JobChanged)
+        applier.subscribe(lambda index, effect: self._start_pending(), JobChanged)
 
     def role_changed(self, is_leader: bool) -> None:
         self._is_leader = is_leader and not self._is_stopped
@@ -63,9 +63,6 @@ class DurableRequests:
     async def stop(self) -> None:
         self._is_leader, self._is_stopped = False, True
         await self._tasks.end()
-
-    def _on_job_changed(self, index: Index, effect: Effect) -> None:
-        self._start_pending()
 
     def _start_pending(self) -> None:
         for job in self._cluster.machine.ledger.open_requests(PER_MODEL_MAX) if self._is_leader else ():

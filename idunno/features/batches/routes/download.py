@@ -3,6 +3,7 @@
 # Rule 1: a model's process has written the parts, so each line is parsed and counted.
 from __future__ import annotations
 
+import io
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
@@ -13,7 +14,7 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import Corrupt
 from idunno.client.api import Cluster
 from idunno.client.connection.base import REQUEST_S
-from idunno.client.files.transfer import several
+from idunno.client.files.transfer import several, sink_of
 from idunno.features.batches.api import FileSource
 from idunno.features.batches.core import lines
 from idunno.gateway.http.downloads import PIECE_BYTES, Send, sending
@@ -70,13 +71,9 @@ class _Download:
     async def _read_small(self, part: OutputInfo) -> Buffer | None:
         if part.size > SMALL_PART_BYTES:
             return None
-        content = bytearray()
-
-        async def keep(offset: int, piece: Buffer) -> None:
-            content.extend(piece)
-
-        await self._cluster.file_client.get(part.name, keep)
-        return content
+        content = io.BytesIO()
+        await self._cluster.file_client.get(part.name, sink_of(content))
+        return content.getvalue()
 
     async def _part(self, part: OutputInfo, content: Buffer | None, *, wants_errors: bool) -> None:
         errors = 0
