@@ -13,6 +13,7 @@ from idunno.features.accuracy.service import segments
 from idunno.features.accuracy.service.service import EXPIRE_PAUSE_S
 from idunno.scheduler.api.calls import DEPLOY, DeployModel, FileVersion
 from tests.simulation.fakes.requests import SimChannel
+from tests.simulation.fakes.streams import SimProcesses
 from tests.simulation.scenario import make
 from tests.simulation.scenarios.support import node_of
 from tests.simulation.world import World
@@ -24,6 +25,8 @@ def test_labels_count_once_and_outlive_nodes_and_predictions(monkeypatch: pytest
     monkeypatch.setattr(segments, "SEGMENT_BYTES", 200_000)
     cluster = make("accuracy", 3, clients=1, gateways=True)
     (client,) = cluster.clients
+    for machine in cluster.world.machines:  # an undeploy asks which streams use the model
+        machine.stream_processes = SimProcesses()
 
     async def story(world: World) -> None:
         def call(name, *args, **more):
