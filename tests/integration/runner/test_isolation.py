@@ -64,7 +64,8 @@ def test_code_is_merged_only_on_its_owners_word(serve, toml):
     assert calls == ([3, 3] if toml else [2, 1, 2, 1])
 
 
-def test_only_requests_with_equal_columns_and_types_share_a_call(serve):
+def test_only_requests_with_equal_columns_and_types_share_a_call(serve, monkeypatch):
+    monkeypatch.setattr("idunno.ipc.chunk_size.ChunkSize.rows", lambda self, seconds: 100)  # it depends on the load
     served = serve(CALLS.format("pd.DataFrame", "batch['shop'].astype(str)"), "batch = true")
     process, calls = Process(served.child.model()), calls_of(served)
     mixed = [{"shop": 7}] * 40 + [{"shop": None}]
