@@ -33,6 +33,7 @@ RELEASED = re.compile(
     | image[ ]processors? | \w*ImageProcessor\w* | \w*[Rr]equest_?[Pp]rocessor | _?PROCESSORS?\b  # of libraries
     | \w+_rotten | \.rotten | set_aside | takes_pictures | application_figures | is_mending
     | \w*(Contract|Figures|PictureRule)\b
+    | -ffp-contract  # of C compilers
     """,
     re.VERBOSE,
 )

@@ -1,0 +1,1 @@
+"""The tree kernel: C code that runs boosted trees and forests."""
