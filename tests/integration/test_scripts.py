@@ -17,8 +17,8 @@ def venv(tmp_path: Path) -> Path:
     """As `scripts/environment` leaves it."""
     programs = tmp_path / "venv" / "bin"
     programs.mkdir(parents=True)
-    for name in ("python", "idunno"):
-        (programs / name).write_text('#!/bin/sh\necho "$@" >&2\n')
+    for name, code in (("python", ":"), ("idunno", 'echo "$@" >&2')):
+        (programs / name).write_text(f"#!/bin/sh\n{code}\n")
         (programs / name).chmod(0o755)
     (tmp_path / "venv" / ".installed").touch()
     return programs.parent

@@ -6,7 +6,6 @@ library.
 
 from __future__ import annotations
 
-import ctypes
 import hashlib
 import os
 import re
@@ -26,7 +25,8 @@ FLAGS = ("-std=gnu11", "-O3", "-ffp-contract=off", "-fPIC", "-shared")
 it is built for the compiler's baseline target, and CFLAGS is not read."""
 TUNING_FLAG = re.compile(r"-[fmO].+")
 COMPILERS = ("cc", "gcc", "clang")
-COMPILE_TIMEOUT_S = 600  # it takes seconds, but minutes under emulation
+TIMEOUT_S = 600  # compiling takes seconds, but minutes under emulation
+TRY_LIBRARY = "import ctypes, sys; ctypes.CDLL(sys.argv[1]).variants()"
 
 
 class BuildError(Exception):
@@ -42,32 +42,14 @@ def library_path() -> Path:
     return FOLDER / LIBRARIES.replace("*", digest.hexdigest()[:16])
 
 
-def open_library(path: Path) -> ctypes.CDLL:
-    """Loads a built kernel. Raises OSError if this machine cannot."""
-    library = ctypes.CDLL(str(path))
-    if not hasattr(library, "variants"):
-        raise OSError(f"{path} is not the tree kernel")
-    library.variants.argtypes = ()
-    library.variants.restype = ctypes.c_char_p
-    return library
-
-
 def build(target: Path, *, compiler: str | None = None, flags: Sequence[str] = ()) -> None:
     """Compiles the kernel into the file `target`, or raises BuildError.
 
     `compiler` is a command, by default $CC or the first of COMPILERS that is installed. `flags`
     follow the kernel's own, and so override them.
     """
-    words = _compiler_command(compiler)
-    command = [*words, *FLAGS, *flags, str(FOLDER / "kernel.c"), "-o", str(target), "-lm"]
-    try:
-        done = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", timeout=COMPILE_TIMEOUT_S
-        )
-    except OSError as error:
-        raise BuildError(f"cannot run the C compiler {words[0]}: {error.strerror}") from error
-    except subprocess.TimeoutExpired as error:
-        raise BuildError(f"the C compiler {words[0]} did not finish in {COMPILE_TIMEOUT_S} s") from error
+    command = [*_compiler_command(compiler), *FLAGS, *flags, str(FOLDER / "kernel.c"), "-o", str(target), "-lm"]
+    done = _run(command)
     if done.returncode != 0:
         raise BuildError(f"{shlex.join(command)} exited with code {done.returncode}\n{done.stderr}".rstrip())
 
@@ -80,7 +62,10 @@ def build_into(folder: Path) -> Path:
         with tempfile.TemporaryDirectory(prefix=".build-", dir=folder) as scratch:
             built = Path(scratch, target.name)
             build(built)
-            _check(built)
+            if why := _why_unusable(built):
+                raise BuildError(f"the C compiler made no library that loads on this machine: {why}")
+            with built.open("rb") as file:
+                os.fsync(file.fileno())  # or a power cut could leave a truncated library
             built.chmod(0o755)  # root may build it with a strict umask, for nodes of another user
             built.replace(target)
         for stale in set(folder.glob(LIBRARIES)) - {target}:
@@ -88,6 +73,12 @@ def build_into(folder: Path) -> Path:
     except OSError as error:
         raise BuildError(f"cannot write to {folder}: {error.strerror}") from error
     return target
+
+
+def install() -> Path:
+    """Builds the kernel beside its sources, unless one that loads is there. Raises BuildError."""
+    path = library_path()
+    return build_into(FOLDER) if _why_unusable(path) else path
 
 
 def _compiler_command(compiler: str | None) -> list[str]:
@@ -102,27 +93,26 @@ def _compiler_command(compiler: str | None) -> list[str]:
     return [program, *(word for word in arguments if not TUNING_FLAG.fullmatch(word))]
 
 
-def _check(built: Path) -> None:
+def _why_unusable(library: Path) -> str:
+    """Why this machine cannot run a library; "" if it can. A damaged one may crash the process that
+    loads it, so another process tries."""
+    done = _run([sys.executable, "-I", "-S", "-c", TRY_LIBRARY, str(library)])
+    return "" if done.returncode == 0 else done.stderr.strip().rpartition("\n")[2] or "it crashes"
+
+
+def _run(command: Sequence[str]) -> subprocess.CompletedProcess[str]:
     try:
-        with built.open("rb") as file:
-            os.fsync(file.fileno())  # a library that a power cut has truncated crashes its loader
-        open_library(built)
+        return subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", timeout=TIMEOUT_S
+        )
     except OSError as error:
-        raise BuildError(f"the C compiler made no library that loads on this machine: {error}") from error
-
-
-def main() -> None:
-    """Builds the kernel, unless this installation has one that loads."""
-    path = library_path()
-    try:
-        open_library(path)
-    except OSError:
-        try:
-            build_into(FOLDER)
-        except BuildError as error:
-            sys.exit(f"error: the tree kernel was not built: {error}")
-    sys.stdout.write(f"The tree kernel is installed: {path}\n")
+        raise BuildError(f"cannot run {command[0]}: {error.strerror}") from error
+    except subprocess.TimeoutExpired as error:
+        raise BuildError(f"{command[0]} did not finish in {TIMEOUT_S} s") from error
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        sys.stdout.write(f"The tree kernel is installed: {install()}\n")
+    except BuildError as failure:
+        sys.exit(f"The tree kernel was not built: {failure}")

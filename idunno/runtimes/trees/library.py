@@ -1,8 +1,10 @@
-"""Loads the compiled tree kernel of this installation."""
+"""Loads the compiled tree kernel of this installation. As a program, it reports on the kernel for
+`idunno doctor`."""
 
 from __future__ import annotations
 
 import ctypes
+import json
 import shlex
 import sys
 from functools import cache
@@ -11,7 +13,10 @@ from idunno.runtimes.trees import build
 
 
 class Missing(Exception):
-    """There is no tree kernel to load. The message says why, and how to get it."""
+    """There is no tree kernel to load. The argument says why; the message adds how to get it."""
+
+    def __str__(self) -> str:
+        return f"{self.args[0]}: {_how_to_build()}"
 
 
 @cache
@@ -20,7 +25,7 @@ def load() -> ctypes.CDLL:
     built later is found."""
     path = build.library_path()
     try:
-        return build.open_library(path)
+        library = ctypes.CDLL(str(path))
     except OSError as error:
         if path.exists():
             why = f"does not load on this machine ({str(error).removeprefix(f'{path}: ')})"
@@ -28,5 +33,27 @@ def load() -> ctypes.CDLL:
             why = "was built from other sources"
         else:
             why = "was not built when idunno was installed"
-        command = shlex.join([sys.executable, "-P", "-m", build.__name__])  # -P: not a checkout in the current folder
-        raise Missing(f"the tree kernel {why}: with gcc or clang installed, run `{command}`") from error
+        raise Missing(f"the tree kernel {why}") from error
+    library.variants.argtypes = ()
+    library.variants.restype = ctypes.c_char_p
+    return library
+
+
+def _how_to_build() -> str:
+    command = shlex.join([sys.executable, "-P", "-m", build.__name__])  # -P: not a checkout in the current folder
+    return f"with gcc or clang installed, run `{command}`"
+
+
+def _report() -> dict[str, str]:
+    """The fields of TreeKernel in idunno/features/doctor/core/findings.py."""
+    try:
+        return {"variant": load().variants().decode().split()[0]}
+    except Missing as missing:
+        return {
+            "why_missing": f"{missing.args[0]}, so tree models run more slowly",
+            "next": f"{_how_to_build()}, then restart the node",
+        }
+
+
+if __name__ == "__main__":
+    json.dump(_report(), sys.stdout)

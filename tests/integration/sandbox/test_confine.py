@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from idunno.runtimes.trees import build
 from idunno.sandbox.child import confine, system_calls
 from idunno.sandbox.child.packages import LIBRARIES
 from idunno.sandbox.host import folders
@@ -257,3 +258,9 @@ def test_a_node_whose_keys_models_could_read_says_that_it_has_no_sandbox(tmp_pat
 @pytest.mark.parametrize("machine", system_calls.MACHINES)
 def test_the_filter_fits_the_kernels_limit_on_each_processor(machine):
     assert 100 < len(system_calls.program(machine, 1, network=False)) // 8 < 4096
+
+
+@pytest.mark.skipif(not build.library_path().exists(), reason="the tree kernel is not built")
+async def test_a_process_with_its_own_packages_loads_the_tree_kernel(tmp_path, node):
+    line = "from idunno.runtimes.trees.library import load; assert load().variants()"
+    assert await tried(tmp_path, [line]) == {line: "done"}
