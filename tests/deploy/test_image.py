@@ -132,6 +132,12 @@ def test_the_image_has_the_extras_of_a_node(container):
     run(*container.command("python", "-c", "import confluent_kafka, google.protobuf, h2, obstore, pillow_heif, redis"))
 
 
+def test_the_image_has_the_tree_kernel_but_no_compiler(container):
+    findings = json.loads(container.idunno("doctor", "--json"))["findings"]
+    assert [one["level"] for one in findings if one["check"] == "tree kernel"] == ["ok"]
+    assert run(*container.command("sh", "-c", "command -v cc || command -v gcc || echo none")).strip() == "none"
+
+
 def test_the_health_check_of_the_compose_file_passes_with_the_images_python(container):
     _, python, *check = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["x-node"]["healthcheck"]["test"]
     inside = ["nsenter", f"--target={container.first_process()}", "--mount", "--net", "--root", "--setuid=7400"]

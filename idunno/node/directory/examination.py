@@ -9,12 +9,15 @@ import os
 import resource
 import shlex
 import statistics
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import serialization
@@ -23,7 +26,8 @@ from idunno.base.open_files import shortage
 from idunno.base.os_errors import reason
 from idunno.base.version import VERSION
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
-from idunno.features.doctor.core.findings import Facts
+from idunno.features.doctor.core.findings import Facts, TreeKernel
+from idunno.ipc.spawn import child_environment, ending
 from idunno.node.directory.config import NodeConfig
 
 TEST_BYTES: Final = 8 * 1024 * 1024
@@ -31,6 +35,8 @@ PIECE_BYTES: Final = 2 * 1024 * 1024
 SYNCS: Final = 9
 PART_S: Final = 1.0
 """The time limit of each half of the disk test."""
+KERNEL_S: Final = 5.0
+"""The time limit for loading the tree kernel. A node has 10 s for all its tests."""
 
 
 def examine(directory: Path, config: NodeConfig) -> Facts:
@@ -48,6 +54,7 @@ def examine(directory: Path, config: NodeConfig) -> Facts:
         shortage=shortage(),
         key_faults=list(_key_faults(directory)),
         sandbox_forbids_moves=config.sandbox and forbids_moves(),
+        tree_kernel=_tree_kernel(),
     )
     try:
         facts.sync_ms, facts.write_mb_per_s = _test_disk(directory, is_full=facts.free_bytes < 16 * TEST_BYTES)
@@ -80,6 +87,28 @@ def _test_disk(directory: Path, *, is_full: bool) -> tuple[float, float]:
 
         sync_s = seconds(os.urandom(4096), SYNCS)
         return sync_s * 1000, PIECE_BYTES / 1e6 / seconds(os.urandom(PIECE_BYTES), TEST_BYTES // PIECE_BYTES)
+
+
+def _tree_kernel() -> TreeKernel:
+    """Another process loads it, because a damaged library would crash the node."""
+    python = [sys.executable, "-P", "-m"]
+    try:
+        done = subprocess.run(
+            [*python, "idunno.runtimes.trees.library"],
+            env=child_environment(os.environ),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=KERNEL_S,
+        )
+        if done.returncode == 0:
+            return msgspec.json.decode(done.stdout, type=TreeKernel)
+        why = f"loading it ends with {ending(done.returncode)}"
+    except subprocess.TimeoutExpired:
+        return TreeKernel(why_missing=f"it did not load in {KERNEL_S:g} s", next="run `idunno doctor` again")
+    except OSError as error:
+        return TreeKernel(why_missing=f"it was not checked: {reason(error)}", next="run `idunno doctor` again")
+    command = shlex.join([*python, "idunno.runtimes.trees.build"])
+    return TreeKernel(why_missing=why, next=f"build it again with `{command}`, then restart the node")
 
 
 def _key_faults(directory: Path) -> Iterator[tuple[str, str]]:

@@ -25,6 +25,14 @@ FILES_FEW: Final = 4_096
 RENEW_DAYS: Final = 14
 
 
+class TreeKernel(msgspec.Struct, frozen=True):
+    """What idunno/runtimes/trees/library.py prints."""
+
+    variant: str = ""  # the best that the CPU can run; "" if there is no kernel
+    why_missing: str = ""
+    next: str = ""
+
+
 class Facts(msgspec.Struct, kw_only=True):
     """What was measured on one node's machine. It is sent between nodes."""
 
@@ -43,6 +51,7 @@ class Facts(msgspec.Struct, kw_only=True):
     http_certificate_days: float | None = None  # until it expires
     http: dict[str, str] = {}  # why each address gives no response; "" if it gives one
     sandbox_forbids_moves: bool = False
+    tree_kernel: TreeKernel | None = None  # None: a release without one
 
 
 class Clock(NamedTuple):
@@ -85,6 +94,7 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
             or _ok("certificates", "they match their keys and the cluster's CA, and keys are private")
         ),
         *each(_sandbox),
+        *_tree_kernels(machines),
     ]
 
 
@@ -133,6 +143,19 @@ def _sandbox(one: Facts) -> Iterator[Finding]:
     if one.sandbox_forbids_moves:
         text = "on its kernel, models and trainings cannot move files between folders, as saving a SavedModel does"
         yield Finding("sandbox", "warning", text, "if they need to, install Linux 5.19 or later", one.node)
+
+
+def _tree_kernels(machines: Sequence[Facts]) -> Iterator[Finding]:
+    having = defaultdict[str, list[str]](list)
+    for one in machines:
+        if one.tree_kernel is None:
+            continue  # the check of versions names such nodes
+        if one.tree_kernel.variant:
+            having[one.tree_kernel.variant].append(one.node)
+        else:
+            yield Finding("tree kernel", "warning", one.tree_kernel.why_missing, one.tree_kernel.next, one.node)
+    if having:
+        yield from _ok("tree kernel", "; ".join(f"{name} on {some_of(nodes)}" for name, nodes in having.items()))
 
 
 def _certificates(one: Facts) -> Iterator[Finding]:

@@ -4,7 +4,7 @@ import socket
 import msgspec
 import pytest
 
-from idunno.features.doctor.core.findings import Clock, Link, of_clocks, of_links, of_machines
+from idunno.features.doctor.core.findings import Clock, Link, TreeKernel, of_clocks, of_links, of_machines
 from idunno.node.admin.init_and_join import init
 from idunno.node.admin.stopped_nodes import check_directory
 from tests.cluster.harness import free_ports
@@ -20,6 +20,7 @@ from tests.unit.features.doctor.support import WELL, faults
         ({"write_mb_per_s": 3.0}, "disk speed", "warning", "3.0 MB/s"),
         ({"disk_error": "Read-only file system"}, "disk speed", "problem", "Read-only"),
         ({"sandbox_forbids_moves": True}, "sandbox", "warning", "cannot move files"),
+        ({"tree_kernel": TreeKernel(why_missing="not built", next="build it")}, "tree kernel", "warning", "not built"),
         ({"files_max": 1024}, "file limits", "warning", "1,024"),
         ({"software": "1.1"}, "versions", "warning", "1.0 runs on n1; 1.1 runs on n2"),
         ({"http_certificate_days": 3.0}, "certificates", "warning", "in 3 days"),
@@ -30,6 +31,13 @@ def test_one_fault_is_one_finding(change, check, level, words):
     (found,) = faults(of_machines([WELL, msgspec.structs.replace(WELL, node="n2", **change)], machine_version=5))
     assert (found.check, found.level) == (check, level)
     assert words in found.text
+
+
+def test_the_nodes_with_a_tree_kernel_are_named_but_not_those_of_an_earlier_release():
+    variants = {"n2": "avx2", "n3": "neon", "n4": "avx2"}
+    new = [msgspec.structs.replace(WELL, node=node, tree_kernel=TreeKernel(name)) for node, name in variants.items()]
+    (found,) = (one for one in of_machines([WELL, *new]) if one.check == "tree kernel")
+    assert (found.level, found.text) == ("ok", "avx2 on n2, n4; neon on n3")
 
 
 def test_a_disk_that_is_too_small_even_when_empty_is_not_to_be_cleared():
