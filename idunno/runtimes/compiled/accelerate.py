@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import sys
+import threading
 import traceback
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -25,9 +26,14 @@ from idunno.runtimes.compiled.inputs import Inputs, Layout, Types
 from idunno.runtimes.compiled.model import CompiledModel, steps_to_compile, take
 from idunno.runtimes.compiled.parts import Unsupported
 from idunno.runtimes.tabular.predictor import TablePredictor
+from idunno.runtimes.trees import library
+from idunno.runtimes.trees.ensemble import UnusableTrees
 
 FORMS_MAX: Final = 3
 """Each holds a copy of the trees."""
+WITHOUT_KERNEL: Final = "by its library, on workers like the first that loaded it"
+_COMPILING: Final = threading.RLock()
+"""The warning filters are global: two threads that restore them in turn would leave the wrong ones."""
 
 
 def accelerate(predictor: Predictor, model: Any, methods: Mapping[str, str], setup: Setup) -> Predictor:
@@ -38,15 +44,21 @@ def accelerate(predictor: Predictor, model: Any, methods: Mapping[str, str], set
         return _by_library(predictor, f"{model_toml.NAME} says accelerate = false")
     if setup.signature is None and not setup.prove:
         return _by_library(predictor, "its process died while synthetic rows were run")
-    if setup.signature is not None and signature.execution and not signature.execution.startswith(COMPILED):
+    if (
+        setup.signature is not None
+        and signature.execution
+        and not signature.execution.startswith((COMPILED, WITHOUT_KERNEL))
+    ):
         return predictor  # as the first worker has decided
     try:
         with _compiling():
             forms = _Forms(predictor, steps_to_compile(model), methods, signature.inputs, setup.on_mismatch)
-        rows = forms.add(forms.layout.usual_types)
+        execution = forms.add(forms.layout.usual_types)
+    except library.Missing as error:
+        return replace(predictor, execution=f"{WITHOUT_KERNEL}: {error}")
     except Unsupported as error:
         return _by_library(predictor, str(error))
-    return replace(predictor, fast=forms, execution=f"{COMPILED}: it equals its library on {rows} rows made to test it")
+    return replace(predictor, fast=forms, execution=execution)
 
 
 class _Forms:
@@ -64,30 +76,37 @@ class _Forms:
         self._predictor, self._steps, self._methods, self._specs = predictor, steps, methods, specs
         self._on_mismatch = on_mismatch
         table = predictor if isinstance(predictor, TablePredictor) else None
-        self._booster = None if table is None else table.boosters.get(id(steps[-1]))
+        self._boosters = {} if table is None else table.boosters
         self._rounds = 0 if table is None else table.rounds
         self.layout = Layout(specs, None if table is None else table.restore)
         self._guards: dict[Types | None, Guard | None] = {None: None}
 
     def __call__(self, arrays: Arrays) -> Any:
         types = self.layout.types_of(arrays[self.layout.input])
-        if types is not None and types not in self._guards and len(self._guards) <= FORMS_MAX:
+        if types not in self._guards and len(self._guards) <= FORMS_MAX:
+            self._try_adding(types)
+        guard = self._guards.get(types)
+        outputs = None if guard is None else guard(arrays)
+        return outputs if outputs is None else outputs.get("", outputs)
+
+    def _try_adding(self, types: Types | None) -> None:
+        with _COMPILING:
+            if types is None or types in self._guards:  # another thread was first
+                return
             try:
                 self.add(types)
             except Unsupported as error:
                 print(f"the library gets rows of {', '.join(sorted(set(map(str, types))))}: {error}", file=sys.stderr)  # noqa: T201
                 self._guards[types] = None
-        guard = self._guards.get(types)
-        outputs = None if guard is None else guard(arrays)
-        return outputs if outputs is None else outputs.get("", outputs)
 
-    def add(self, types: Types) -> int:
-        """Compile and check. Returns the number of rows in the check. Raises Unsupported."""
+    def add(self, types: Types) -> str:
+        """Compile and check. Returns the signature's `execution`. Raises Unsupported and
+        library.Missing."""
         with _compiling():
             compiled = CompiledModel(
-                self._steps, self._methods, Inputs(self.layout, types), self._booster, self._rounds
+                self._steps, self._methods, Inputs(self.layout, types), self._boosters, self._rounds
             )
-            probes = compiled.prepare()
+            probes = compiled.probes()
             try:
                 expected = self._library(probes)
             except Exception as error:
@@ -98,7 +117,8 @@ class _Forms:
                 if why := difference(compiled(take(probes, rows)) or {}, take(expected, rows)):
                     raise Unsupported(f"its compiled form failed the check: {why}")
         self._guards[types] = Guard(compiled, self._library, self._on_mismatch)
-        return len(probes[self.layout.input])
+        how = f"{COMPILED}, on the tree kernel" if compiled.has_trees else COMPILED
+        return f"{how}: it equals its library on {len(probes[self.layout.input])} rows made to test it"
 
     def _library(self, arrays: Arrays) -> Arrays:
         result = self._predictor.predict(batch_of(self._predictor.form, self._specs, arrays))
@@ -107,12 +127,14 @@ class _Forms:
 
 @contextmanager
 def _compiling() -> Iterator[None]:
-    """Raises only Unsupported: another release of a library has other attributes."""
+    """Raises only Unsupported and Missing: another release of a library has other attributes."""
     try:
-        with warnings.catch_warnings(action="ignore"):  # about the unknown categories of the check
+        with _COMPILING, warnings.catch_warnings(action="ignore"):  # about the unknown categories of the check
             yield
-    except Unsupported:
+    except (Unsupported, library.Missing):
         raise
+    except UnusableTrees as error:
+        raise Unsupported(str(error)) from error
     except Exception as error:
         traceback.print_exception(error)
         raise Unsupported(f"compiling it failed with {type(error).__name__}") from error

@@ -1,113 +1,108 @@
-# Compiles XGBoost and LightGBM models.
-#
-# Rule 1: XGBoost computes in float32. So do its links here, with the same operations: 1 - p has few
-#         digits left if p is near 1.
+"""Compiles XGBoost, LightGBM and CatBoost models.
+
+Each link has its library's operations and precision. XGBoost computes in float32, and there 1 - p
+has few digits left if p is near 1.
+"""
+
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping, Sequence
+import math
+from collections.abc import Mapping
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 
 from idunno.inputs.common.rows import Array
-from idunno.runtimes.compiled.parts import (
-    Estimator,
-    Feature,
-    Step,
-    Transform,
-    Unsupported,
-    require_numbers,
-    two_classes,
-    unchanged,
-)
-from idunno.runtimes.compiled.trees import PROBED_TREES, Scorer, Tree, constant, probe_splits, probe_trees
+from idunno.runtimes.compiled.parts import Estimator, Step, Transform, Unsupported, two_classes, unchanged
+from idunno.runtimes.compiled.trees import kernel_of
+from idunno.runtimes.trees import catboost, lightgbm, xgboost
+from idunno.runtimes.trees.ensemble import Ensemble
+from idunno.runtimes.trees.kernel import exp
 
 XGBOOST: Final = frozenset(
     f"xgboost.{name}"
     for name in ("Booster", "XGBClassifier", "XGBRanker", "XGBRegressor", "XGBRFClassifier", "XGBRFRegressor")
 )
 LIGHTGBM: Final = frozenset(f"lightgbm.{name}" for name in ("Booster", "LGBMClassifier", "LGBMRanker", "LGBMRegressor"))
-WALKED_BYTES_MAX: Final = 12 << 20
-"""The size limit of an XGBoost model for a walk. Reading its trees takes about half a second."""
+CATBOOST: Final = frozenset(f"catboost.CatBoost{name}" for name in ("", "Classifier", "Ranker", "Regressor"))
+CATBOOST_LEAVES_MAX: Final = 2_000_000
+"""Its JSON takes a second, and 100 MB, for each million."""
+
+
+def _sigmoid(scores: Array) -> Array:
+    probabilities: Array = 1 / (1 + exp(-scores))
+    return probabilities
+
+
+def _softmax(scores: Array) -> Array:
+    powers = exp(scores - scores.max(axis=1, keepdims=True))
+    powers /= powers.cumsum(axis=1, dtype=float)[:, -1:].astype(powers.dtype)  # `sum` would add them in pairs
+    return powers
+
+
+def _of_probabilities(classes: Array, link: Step) -> dict[str, Step]:
+    """The methods of a classifier that predicts its most probable class."""
+
+    def probabilities(scores: Array) -> Array:
+        return two_classes(link(scores)) if scores.shape[1] == 1 else link(scores)
+
+    return {
+        "predict": lambda scores: classes.take(probabilities(scores).argmax(axis=1)),
+        "predict_proba": probabilities,
+    }
+
+
+# -- XGBoost ---------------------------------------------------------------------------------------
 
 
 def of_xgboost(model: Any, given: Transform, rounds: int) -> Estimator:
-    """`rounds`: those that a Booster uses; 0: all. Raises Unsupported."""
+    """`rounds`: those that a Booster uses; 0: all."""
     booster = model.get_booster() if hasattr(model, "get_booster") else model
-    require_numbers(given.features, booster.num_features())
     config = msgspec.json.decode(booster.save_config())["learner"]
     if config["gradient_booster"]["name"] == "gblinear":
         raise Unsupported("gblinear has no compiled form")
+    missing = [0.0] if given.is_sparse else []  # a sparse matrix does not hold its zeros
     if booster is not model:
-        if model.missing is not None and model.missing == model.missing:
-            raise Unsupported("XGBoost has no compiled form with a number for missing values")
+        missing += [] if model.missing is None or math.isnan(model.missing) else [model.missing]
         rounds = int(booster.attr("best_iteration") or -1) + 1
+    start, document = _initial_margins(booster), (booster[:rounds] if rounds else booster).save_raw("json")
+    groups = xgboost.groups_of(document, None if booster is model else start)
+    ensemble = Ensemble(groups, start, booster.num_features(), rounds_inputs=True)
+    kernel = kernel_of(ensemble, given.features)
 
-    def margins(matrix: Array) -> Array:
-        found: Array = booster.inplace_predict(
-            matrix, iteration_range=(0, rounds), predict_type="margin", validate_features=False
-        )
-        return found.reshape(len(matrix), -1)
+    def with_missing(matrix: Array) -> Array:
+        matrix = matrix.astype(np.float32)
+        matrix[np.isin(matrix, np.array(missing, np.float32))] = np.nan
+        return kernel(matrix)
 
-    is_walked = config["gradient_booster"]["name"] == "gbtree" and len(booster.save_raw("ubj")) <= WALKED_BYTES_MAX
-    used = booster[: (rounds or booster.num_boosted_rounds()) if is_walked else 1]
-    groups = _xgboost_trees(used, given.features, is_walked=is_walked)
-    methods = _xgboost_methods(model, config["objective"]["name"])
-    return Estimator(Scorer(margins, groups, len(given.features)), methods, np.float32, True, given.is_sparse)
-
-
-def _xgboost_trees(booster: Any, features: Sequence[Feature], *, is_walked: bool) -> list[list[Tree]]:
-    """The trees for each score; none if they cannot be walked."""
-    stored = msgspec.json.decode(booster.save_raw("json"))["learner"]["gradient_booster"]
-    stored = stored.get("gbtree", stored)["model"]
-    trees = list(map(_xgboost_tree, stored["trees"]))
-    probe_trees(features, trees)
-    if not is_walked or any(int(tree["tree_param"]["size_leaf_vector"]) > 1 for tree in stored["trees"]):
-        return []
-    return [
-        [constant(first), *(tree for tree, score in zip(trees, stored["tree_info"], strict=True) if score == at)]
-        for at, first in enumerate(_initial_margins(booster))
-    ]
+    methods = _xgboost_methods(model, config["objective"]["name"], len(start))
+    return Estimator(with_missing if missing else kernel, methods)
 
 
 def _initial_margins(booster: Any) -> Array:
     """How they follow from base_score depends on objective and release. So the library is asked
     what it predicts if all leaves are zero."""
-    document = msgspec.json.decode(booster[:1].save_raw("json"))
-    for tree in document["learner"]["gradient_booster"]["model"]["trees"]:
-        tree["split_conditions"] = [0.0] * len(tree["split_conditions"])
-    empty, row = (
-        type(booster)(model_file=bytearray(msgspec.json.encode(document))),
-        np.zeros((1, booster.num_features())),
+    document = msgspec.json.decode(booster[:1].save_raw("json").replace(b"NaN", b"0.0"))
+    stored = document["learner"]["gradient_booster"]
+    for tree in stored.get("gbtree", stored)["model"]["trees"]:
+        for values in tree.keys() & {"split_conditions", "base_weights", "leaf_weights"}:
+            tree[values] = [-0.0] * len(tree[values])
+    empty = type(booster)(model_file=bytearray(msgspec.json.encode(document)))
+    margins = empty.inplace_predict(
+        np.zeros((1, booster.num_features())), predict_type="margin", validate_features=False
     )
-    margins: Array = empty.inplace_predict(row, predict_type="margin", validate_features=False)
-    return margins.reshape(-1)
+    return np.array(margins, np.float32).reshape(-1)
 
 
-def _xgboost_tree(tree: Mapping[str, Any]) -> Tree:
-    values = np.array(tree["split_conditions"], np.float32)  # a threshold, or the value of a leaf
-    parts = (tree.get(f"categories_{part}", ()) for part in ("nodes", "segments", "sizes"))
-    return Tree(
-        np.array(tree["left_children"]),
-        np.array(tree["right_children"]),
-        np.array(tree["split_indices"]),
-        np.nextafter(values.astype(float), -np.inf),  # it goes left if it is less
-        np.array(tree["default_left"], bool),
-        values[:, None],
-        {node: tree["categories"][first : first + size] for node, first, size in zip(*parts, strict=True)},
-    )
-
-
-def _xgboost_methods(model: Any, objective: str) -> dict[str, Step]:
-    from scipy.special import expit, softmax
-
+def _xgboost_methods(model: Any, objective: str, scores: int) -> dict[str, Step]:
     link: Step = unchanged
     if objective in ("binary:logistic", "reg:logistic"):
-        link = lambda margins: expit(np.maximum(margins, np.float32(-88.7)))  # noqa: E731
+        link = lambda margins: _sigmoid(np.maximum(margins, np.float32(-88.7)))  # noqa: E731
     elif objective in ("count:poisson", "reg:gamma", "reg:tweedie", "survival:aft", "survival:cox"):
-        link = _exp
+        link = exp
     elif objective == "multi:softprob":
         link = _softmax
     elif objective == "multi:softmax":
@@ -117,8 +112,12 @@ def _xgboost_methods(model: Any, objective: str) -> dict[str, Step]:
     if not hasattr(model, "predict_proba"):
         return {"predict": link}
     if objective == "multi:softmax":
+        from scipy.special import softmax
+
         return {"predict": lambda margins: link(margins).astype(np.int32), "predict_proba": lambda m: softmax(m, 1)}
-    if objective == "multi:softprob":
+    if scores > 1 and model.n_classes_ == 2:  # a 0 or 1 for each of several labels
+        return {"predict": lambda margins: (link(margins) > 0.5).astype(float), "predict_proba": link}
+    if scores > 1:
         return {"predict": lambda margins: link(margins).argmax(axis=1), "predict_proba": link}
     return {
         "predict": lambda margins: (link(margins) > 0.5).astype(int),
@@ -126,47 +125,69 @@ def _xgboost_methods(model: Any, objective: str) -> dict[str, Step]:
     }
 
 
-def _exp(margins: Array) -> Array:
-    """numpy's float32 version is less exact than the C library's."""
-    with np.errstate(over="ignore"):
-        powers: Array = np.exp(margins.astype(float)).astype(np.float32)
-    return powers
-
-
-def _softmax(margins: Array) -> Array:
-    powers = _exp(margins - margins.max(axis=1, keepdims=True))
-    powers /= powers.sum(axis=1, keepdims=True, dtype=float).astype(np.float32)
-    return powers
+# -- LightGBM --------------------------------------------------------------------------------------
 
 
 def of_lightgbm(model: Any, given: Transform) -> Estimator:
-    """Raises Unsupported."""
     booster = getattr(model, "booster_", model)
-    require_numbers(given.features, booster.num_feature())
     if booster is not model and (
         callable(model.objective) or any(key.startswith("pred") for key in model.get_params())
     ):
         raise Unsupported("LightGBM has no compiled form with a custom objective or with prediction parameters")
-    text = booster.model_to_string(num_iteration=max(1, PROBED_TREES // booster.num_model_per_iteration()))
-    columns, thresholds = (
-        np.array(" ".join(re.findall(rf"^{key}=(.*)$", text, re.MULTILINE)).split(), float)
-        for key in ("split_feature", "threshold")
-    )
-    probe_splits(given.features, columns.astype(np.intp), thresholds)
+    header, ensemble = lightgbm.read(booster.model_to_string())  # up to its best iteration, as `predict`
+    kernel, convert = kernel_of(ensemble, given.features), _lightgbm_link(header)
+    rounds = len(ensemble.groups[0]) if "average_output" in header else 1
 
-    def score(matrix: Array) -> Array:
-        found: Array = booster.predict(matrix)
-        return found.reshape(len(matrix), -1)
+    def link(scores: Array) -> Array:
+        return convert(scores if rounds == 1 else scores / rounds)
 
-    def probabilities(scores: Array) -> Array:
-        return two_classes(scores) if scores.shape[1] == 1 else scores
+    methods: dict[str, Step] = {"predict": link}
+    if hasattr(model, "predict_proba"):
+        methods = _of_probabilities(model.classes_, link) | {"decision_function": unchanged}
+    return Estimator(kernel, methods, allows_infinite=True)
 
-    if not hasattr(model, "predict_proba"):
-        return Estimator(score, {"predict": unchanged})
-    return Estimator(
-        score,
-        {
-            "predict": lambda scores: model.classes_.take(probabilities(scores).argmax(axis=1)),
-            "predict_proba": probabilities,
-        },
-    )
+
+def _lightgbm_link(header: Mapping[str, str]) -> Step:
+    objective, *settings = header.get("objective", "custom").split(" ")
+    slope = next((float(setting[8:]) for setting in settings if setting.startswith("sigmoid:")), 1.0)
+    match objective:
+        case "binary" | "multiclassova" | "cross_entropy":
+            return _sigmoid if slope == 1 else lambda scores: _sigmoid(slope * scores)
+        case "multiclass":
+            return _softmax
+        case "poisson" | "gamma" | "tweedie":
+            return exp
+        case "cross_entropy_lambda":
+            return lambda scores: np.log1p(exp(scores))
+    return (lambda scores: np.sign(scores) * scores * scores) if "sqrt" in settings else unchanged
+
+
+# -- CatBoost --------------------------------------------------------------------------------------
+
+
+def of_catboost(model: Any, given: Transform) -> Estimator:
+    if model.get_cat_feature_indices() or model.get_text_feature_indices() or model.get_embedding_feature_indices():
+        raise Unsupported("CatBoost has no compiled form with categorical, text or embedding features")
+    if model.get_tree_leaf_counts().sum() > CATBOOST_LEAVES_MAX:
+        raise Unsupported(f"its trees have more than {CATBOOST_LEAVES_MAX:,} leaves")
+    with TemporaryDirectory() as folder:
+        model.save_model(str(path := Path(folder, "model.json")), format="json")
+        ensemble, scale, bias = catboost.read(path.read_bytes(), len(model.feature_names_))
+    kernel = kernel_of(ensemble, given.features)
+    return Estimator(lambda matrix: kernel(matrix) * scale + bias, _catboost_methods(model), allows_infinite=True)
+
+
+def _catboost_methods(model: Any) -> dict[str, Step]:
+    loss = str(model.get_all_params().get("loss_function", "")).partition(":")[0]
+    if hasattr(model, "predict_proba"):
+        if loss in ("MultiLogloss", "MultiCrossEntropy"):
+            return {"predict": lambda scores: (scores > 0).astype(np.int64), "predict_proba": _sigmoid}
+        methods = _of_probabilities(model.classes_, _softmax if loss == "MultiClass" else _sigmoid)
+        if not loss.startswith("MultiClass") and (threshold := model.get_probability_threshold()) != 0.5:
+            methods["predict"] = lambda scores: model.classes_.take(_sigmoid(scores) > threshold)
+        return methods
+    if type(model).__name__ == "CatBoostRegressor" and loss in ("Poisson", "Tweedie"):
+        return {"predict": exp}
+    if type(model).__name__ == "CatBoostRegressor" and loss == "RMSEWithUncertainty":  # a mean and a variance
+        return {"predict": lambda scores: np.column_stack((scores[:, 0], exp(2 * scores[:, 1])))}
+    return {"predict": unchanged}

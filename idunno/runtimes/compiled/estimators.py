@@ -1,8 +1,7 @@
 # Compiles scikit-learn's linear models, forests and boosted trees.
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Callable
 from typing import Any, Final
 
 import numpy as np
@@ -20,15 +19,17 @@ from idunno.runtimes.compiled.parts import (
     two_classes,
     unchanged,
 )
-from idunno.runtimes.compiled.trees import Scorer, Tree, constant, probe_trees
+from idunno.runtimes.compiled.trees import kernel_of
+from idunno.runtimes.trees.ensemble import Ensemble, Tree, edges_of, members_of
 
-_LINEAR: Final = """
+_LINEAR_NAMES: Final = """
     ARDRegression BayesianRidge ElasticNet ElasticNetCV GammaRegressor HuberRegressor Lars Lasso LassoCV LassoLars
     LinearRegression LinearSVR MultiTaskElasticNet MultiTaskLasso PoissonRegressor QuantileRegressor Ridge RidgeCV
     SGDRegressor TheilSenRegressor TweedieRegressor
     LinearDiscriminantAnalysis LinearSVC LogisticRegression LogisticRegressionCV Perceptron RidgeClassifier
     RidgeClassifierCV SGDClassifier
 """
+LINEAR: Final = frozenset(f"sklearn.{name}" for name in _LINEAR_NAMES.split())
 _SPREAD: Final = np.linspace(-2, 2, 41)
 """The values at which a linear model is checked."""
 
@@ -45,7 +46,7 @@ def _linear(model: Any, given: Transform) -> Estimator:
 
     def score(matrix: Array) -> Array:
         # With BLAS, the last bits of a row's sum depend on the size of the batch.
-        scores: Array = np.einsum("ij,kj->ik", matrix, weights) + model.intercept_
+        scores: Array = np.einsum("ij,kj->ik", np.ascontiguousarray(matrix, float), weights) + model.intercept_
         return scores
 
     if not hasattr(model, "classes_"):
@@ -89,33 +90,28 @@ def _tree(tree: Any, value: Array) -> Tree:
     return Tree(tree.children_left, tree.children_right, tree.feature, tree.threshold, missing_left, value)
 
 
-def _add_leaves(trees: Sequence[Any], values: Sequence[Array], start: Array, matrix: Array) -> Array:
-    total = np.tile(start, (len(matrix), 1))
-    for tree, value in zip(trees, values, strict=True):
-        total += value.take(tree.apply(matrix), axis=0)
-    return total
-
-
 def _forest(model: Any, given: Transform) -> Estimator:
-    require_numbers(given.features, model.n_features_in_)
-    members, is_classifier = getattr(model, "estimators_", [model]), hasattr(model, "classes_")
-    if is_classifier and model.n_outputs_ > 1:
-        raise Unsupported("a classifier with several targets has no compiled form")
-    fitted = [one.tree_ for one in members]
-    values = [tree.value.reshape(tree.node_count, -1) for tree in fitted]
-    if is_classifier and not np.isclose(values[0][0].sum(), 1):  # until 1.4, a leaf held counts
-        values = [value / value.sum(axis=1, keepdims=True) for value in values]
-    trees = list(map(_tree, fitted, values))
-    probe_trees(given.features, trees)
-    score = Scorer(partial(_add_leaves, fitted, values, np.zeros(values[0].shape[1])), [trees], len(given.features))
+    fitted = [member.tree_ for member in getattr(model, "estimators_", [model])]
+    values = [tree.value for tree in fitted]  # by node, target and class
+    is_classifier, shape = hasattr(model, "classes_"), values[0].shape[1:]
+    if is_classifier and not np.isclose(values[0][0, 0].sum(), 1):  # until 1.4, a leaf held counts
+        values = [value / value.sum(axis=2, keepdims=True) for value in values]
+    trees = [_tree(tree, value.reshape(len(value), -1)) for tree, value in zip(fitted, values, strict=True)]
+    ensemble = Ensemble([trees], np.zeros(shape).reshape(-1), model.n_features_in_, rounds_inputs=True)
+    count = len(trees)
 
     def mean(total: Array) -> Array:
-        return total / len(members)
+        return total / count
 
-    methods: dict[str, Step] = {"predict": mean}
-    if is_classifier:
+    def labels_by_target(total: Array) -> Array:
+        chosen = mean(total).reshape(-1, *shape).argmax(axis=2).T
+        labels = [classes.take(some) for classes, some in zip(model.classes_, chosen, strict=True)]
+        return np.column_stack(labels).astype(model.classes_[0].dtype)
+
+    methods: dict[str, Step] = {"predict": labels_by_target if is_classifier else mean}
+    if is_classifier and model.n_outputs_ == 1:
         methods = {"predict": lambda total: model.classes_.take(mean(total).argmax(axis=1)), "predict_proba": mean}
-    return Estimator(score, methods, np.float32, not given.is_sparse and _takes_missing(model))
+    return Estimator(kernel_of(ensemble, given.features), methods, not given.is_sparse and _takes_missing(model))
 
 
 def _takes_missing(model: Any) -> bool:
@@ -128,48 +124,31 @@ def _takes_missing(model: Any) -> bool:
 
 
 def _gradient_boosting(model: Any, given: Transform) -> Estimator:
-    require_numbers(given.features, model.n_features_in_)
     if model.init not in (None, "zero"):
         raise Unsupported("gradient boosting has no compiled form with an init estimator")
     start = model._raw_predict_init(np.zeros((1, model.n_features_in_), np.float32))[0]
-    groups, calls = [], []
-    for at, members in enumerate(model.estimators_.T):
-        fitted = [one.tree_ for one in members]
-        values = [model.learning_rate * tree.value[:, 0] for tree in fitted]
-        groups.append([constant(start[at]), *map(_tree, fitted, values)])
-        calls.append(partial(_add_leaves, fitted, values, start[at]))
-    probe_trees(given.features, groups[0])
-    score = Scorer(lambda matrix: np.hstack([call(matrix) for call in calls]), groups, len(given.features))
-    return Estimator(score, _of_boosting(model, np.greater_equal, unchanged), np.float32, allows_missing=False)
+    groups = [
+        [_tree(member.tree_, model.learning_rate * member.tree_.value[:, 0]) for member in members]
+        for members in model.estimators_.T
+    ]
+    kernel = kernel_of(Ensemble(groups, start, model.n_features_in_, rounds_inputs=True), given.features)
+    return Estimator(kernel, _of_boosting(model, np.greater_equal, unchanged), allows_missing=False)
 
 
 def _histogram_boosting(model: Any, given: Transform) -> Estimator:
     if model.is_categorical_ is not None and not hasattr(model, "_preprocessor"):
         raise Unsupported(f"{type(model).__name__} has a compiled form with categories from scikit-learn 1.4 on")
-    require_numbers(given.features, model.n_features_in_)
-    from sklearn.utils._openmp_helpers import _openmp_effective_n_threads
-
-    start, threads = model._baseline_prediction.reshape(-1), _openmp_effective_n_threads()
-    groups = [
-        [constant(first), *map(_of_predictor, predictors)]
-        for first, *predictors in zip(start, *model._predictors, strict=True)
-    ]
-    probe_trees(given.features, groups[0])
-
-    def library(matrix: Array) -> Array:
-        scores = np.tile(start, (len(matrix), 1))
-        model._predict_iterations(matrix, model._predictors, scores, False, threads)
-        return scores
-
+    groups = [list(map(_of_predictor, predictors)) for predictors in zip(*model._predictors, strict=True)]
+    ensemble = Ensemble(groups, model._baseline_prediction.reshape(-1).astype(float), model.n_features_in_)
     methods = _of_boosting(model, np.greater, model._loss.link.inverse)
-    return Estimator(Scorer(library, groups, len(given.features)), methods)
+    return Estimator(kernel_of(ensemble, given.features), methods, allows_infinite=True)
 
 
 def _of_predictor(predictor: Any) -> Tree:
     nodes = predictor.nodes
     swapped = (nodes["is_categorical"] != 0) & (nodes["is_leaf"] == 0)  # it lists the categories that go left
     left, right = np.where(swapped, (nodes["right"], nodes["left"]), (nodes["left"], nodes["right"])).astype(np.intp)
-    sets = predictor.raw_left_cat_bitsets.astype("<u4").view(np.uint8)
+    sets = predictor.raw_left_cat_bitsets
     return Tree(
         np.where(nodes["is_leaf"], -1, left),
         right,
@@ -177,10 +156,7 @@ def _of_predictor(predictor: Any) -> Tree:
         nodes["num_threshold"],
         (nodes["missing_go_to_left"] != 0) ^ swapped,
         nodes["value"][:, None],
-        {
-            node: np.flatnonzero(np.unpackbits(sets[nodes["bitset_idx"][node]], bitorder="little")).tolist()
-            for node in np.flatnonzero(swapped).tolist()
-        },
+        {node: edges_of(members_of(sets[nodes["bitset_idx"][node]])) for node in np.flatnonzero(swapped).tolist()},
     )
 
 
@@ -191,7 +167,7 @@ def _of_boosting(model: Any, is_positive: Callable[[Array, int], Array], link: S
 
 
 COMPILERS: Final[dict[str, Callable[[Any, Transform], Estimator]]] = {
-    **{f"sklearn.{name}": _linear for name in _LINEAR.split()},
+    **dict.fromkeys(LINEAR, _linear),
     **{
         f"sklearn.{name}{task}": compiler
         for name, compiler in {

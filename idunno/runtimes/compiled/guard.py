@@ -63,10 +63,11 @@ class Guard:
         if self._rows_left > 0 or (began_s := self._clock()) < self._due_s:
             return ours
         rows = slice(None, None, -(-count // ROWS_COMPARED))
-        self._is_on = self._agrees(take(arrays, rows), take(ours, rows))
+        agrees = self._agrees(take(arrays, rows), take(ours, rows))
         self._rows_left, self._due_s = ROWS_BETWEEN, began_s + (self._clock() - began_s) / TIME_SHARE
-        if self._is_on:
+        if agrees:
             return ours
+        self._is_on = False  # nothing sets it again, so another thread cannot undo this
         self._on_difference()
         return None
 

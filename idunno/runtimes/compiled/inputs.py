@@ -95,7 +95,7 @@ class Inputs:
     def matrix(self, arrays: Mapping[str, Any]) -> Array:
         rows = arrays[self._layout.input]
         if not isinstance(rows, Frame):
-            return np.asarray(rows, float)
+            return np.asarray(rows, np.float32 if rows.dtype == np.float32 else float)
         parts: list[Any] = list(map(rows.columns.__getitem__, self._layout.names))
         for at, code in self._coders:
             parts[at] = np.array(map_distinct(code, parts[at].tolist()))

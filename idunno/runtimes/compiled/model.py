@@ -9,98 +9,132 @@ import numpy as np
 from idunno.inputs.common.rows import Array
 from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled import boosters, estimators
+from idunno.runtimes.compiled.calibration import of_calibrator
 from idunno.runtimes.compiled.inputs import Inputs
-from idunno.runtimes.compiled.parts import Declined, Unsupported, decline_extreme
+from idunno.runtimes.compiled.parts import Declined, Estimator, Transform, Unsupported, unchanged
 from idunno.runtimes.compiled.steps import booster_categories, compile_steps, steps_of
-from idunno.runtimes.compiled.trees import Scorer
 from idunno.runtimes.tabular.boosters import Booster
+from idunno.runtimes.trees import library
 
 BLOCK_CELLS: Final = 1 << 18
 """Rows are computed in blocks of this many cells, which stay in the CPU's cache."""
 BLOCK_ROWS_MIN: Final = 64
+TREE_ROWS: Final = 512
+"""The kernel's largest block. One that is partly filled costs almost as much."""
 SPARSE_WIDTH_MAX: Final = 512
 """With more columns, the library's sparse matrix is faster for a batch of several blocks."""
 WIDTH_MAX: Final = 20_000
 """With more columns, compiling and checking would take seconds."""
 PROBES: Final = 512
+_CALIBRATOR: Final = "sklearn.CalibratedClassifierCV"
+_LAST_STEPS: Final = {*estimators.COMPILERS, *boosters.XGBOOST, *boosters.LIGHTGBM, *boosters.CATBOOST, _CALIBRATOR}
 
 
 def steps_to_compile(model: Any) -> list[Any]:
     """Raises Unsupported if the last one has no compiled form."""
     steps = steps_of(model) or [model]
-    if class_of(steps[-1]) not in estimators.COMPILERS.keys() | boosters.XGBOOST | boosters.LIGHTGBM:
+    if class_of(steps[-1]) not in _LAST_STEPS:
         raise Unsupported(f"{type(steps[-1]).__name__} has no compiled form")
     return steps
 
 
+class _Compiler:
+    """Compiles a model's steps, also those under a calibrator, and notes what it finds."""
+
+    def __init__(self, known: Mapping[int, Booster], rounds: int) -> None:
+        self._boosters, self._rounds = known, rounds
+        self.width = 1
+        """Of the widest matrix."""
+        self.is_sparse = False
+        self.has_trees = False
+
+    def steps(self, all_steps: Sequence[Any], before: Transform) -> Estimator:
+        """It takes the matrix that `before` returns."""
+        *steps, last = all_steps
+        given = compile_steps(steps, before.features, is_sparse=before.is_sparse)
+        if (booster := self._boosters.get(id(last))) is not None:
+            given = booster_categories(booster, given)
+        self.width = max(self.width, len(given.features), len(before.features))
+        self.is_sparse |= given.is_sparse
+        if self.width > WIDTH_MAX:
+            raise Unsupported(f"it has more than {WIDTH_MAX:,} features")
+        estimator = self._estimator(last, given)
+        if not steps and not (booster and booster.categories):
+            return estimator
+        return Estimator(lambda matrix: estimator.scores_of(given.run(np.asarray(matrix, float))), estimator.methods)
+
+    def _estimator(self, model: Any, given: Transform) -> Estimator:
+        kind = class_of(model)
+        if kind == _CALIBRATOR:
+            return of_calibrator(model, lambda member: self.steps(steps_to_compile(member), given))
+        if kind in estimators.LINEAR:
+            return estimators.COMPILERS[kind](model, given)
+        library.load()  # before the trees are read
+        self.has_trees = True
+        if kind in boosters.XGBOOST:
+            return boosters.of_xgboost(model, given, self._rounds)
+        if kind in boosters.CATBOOST:
+            return boosters.of_catboost(model, given)
+        return estimators.COMPILERS.get(kind, boosters.of_lightgbm)(model, given)
+
+
 class CompiledModel:
-    """`methods`: by output name. `booster`: the last step, if it is one. `rounds`: as in
-    TablePredictor. Raises Unsupported."""
+    """`methods`: by output name. `known` boosters and `rounds`: as in TablePredictor. Raises
+    Unsupported, UnusableTrees and library.Missing."""
 
     def __init__(
-        self, all_steps: Sequence[Any], methods: Mapping[str, str], inputs: Inputs, booster: Booster | None, rounds: int
+        self,
+        steps: Sequence[Any],
+        methods: Mapping[str, str],
+        inputs: Inputs,
+        known: Mapping[int, Booster],
+        rounds: int,
     ) -> None:
-        *steps, last = all_steps
-        kind, self._inputs = class_of(last), inputs
-        given = compile_steps(steps, inputs.features)
-        given = given if booster is None else booster_categories(booster, given)
-        self._has_steps = bool(steps) or bool(booster and booster.categories)
-        width = max(len(given.features), len(self._inputs.features))
-        if width > WIDTH_MAX:
-            raise Unsupported(f"it has more than {WIDTH_MAX:,} features")
-        if kind in boosters.XGBOOST:
-            self._estimator = boosters.of_xgboost(last, given, rounds)
-        else:
-            self._estimator = estimators.COMPILERS.get(kind, boosters.of_lightgbm)(last, given)
-        for method in set(methods.values()) - set(self._estimator.methods):
-            raise Unsupported(f"the method {method} of {type(last).__name__} has no compiled form")
-        self._methods = {name: self._estimator.methods[method] for name, method in methods.items()}
+        compiler = _Compiler(known, rounds)
+        estimator = compiler.steps(steps, Transform(unchanged, inputs.features))
+        for method in set(methods.values()) - set(estimator.methods):
+            raise Unsupported(f"the method {method} of {type(steps[-1]).__name__} has no compiled form")
+        self._inputs, self._estimator = inputs, estimator
+        self._methods = {name: estimator.methods[method] for name, method in methods.items()}
+        self.has_trees = compiler.has_trees
         self.shapes: Mapping[str, tuple[int, ...]] = {}
         """Of the outputs, as the library returns them: a column, or one value for each row."""
-        self._transform, self._block_rows = given.run, max(BLOCK_ROWS_MIN, BLOCK_CELLS // width)
-        self._takes_blocks = not given.is_sparse or width <= SPARSE_WIDTH_MAX
+        rows = max(BLOCK_ROWS_MIN, BLOCK_CELLS // compiler.width)
+        self._probes = min(PROBES, rows)
+        self._block_rows = max(1, rows // TREE_ROWS) * TREE_ROWS if self.has_trees else rows
+        self._takes_blocks = not compiler.is_sparse or compiler.width <= SPARSE_WIDTH_MAX
 
     def __call__(self, arrays: Mapping[str, Array]) -> dict[str, Array] | None:
         """None: the library must get these rows."""
-        count, step, score = len(next(iter(arrays.values()))), self._block_rows, self._estimator.score
+        count, step = len(next(iter(arrays.values()))), self._block_rows
         if not count or (count > step and not self._takes_blocks):
             return None
         try:
             if count <= step:
-                scores = score(self._features(arrays))
+                scores = self._scores(arrays)
             else:
                 blocks = (take(arrays, slice(first, first + step)) for first in range(0, count, step))
-                scores = np.concatenate([score(self._features(block)) for block in blocks])
+                scores = np.concatenate(list(map(self._scores, blocks)))
         except Declined:
             return None
         scores = np.ascontiguousarray(scores)  # numpy's functions have another version for strided arrays
         return {name: method(scores).reshape(self.shapes.get(name, -1)) for name, method in self._methods.items()}
 
-    def prepare(self) -> dict[str, Array]:
-        """Choose how to score by measuring. Returns the rows for the check, without those that are
-        left to the library. Raises Unsupported."""
-        arrays = self._inputs.probes(min(PROBES, self._block_rows))
+    def probes(self) -> dict[str, Array]:
+        """The rows for the check, without those left to the library. Raises Unsupported."""
+        arrays = self._inputs.probes(self._probes)
         while len(next(iter(arrays.values()))) >= BLOCK_ROWS_MIN // 4:
             try:
-                features = self._features(arrays)
+                self._scores(arrays)
             except Declined as declined:
                 arrays = take(arrays, np.flatnonzero(~declined.rows))  # a Frame takes no mask
                 continue
-            if isinstance(self._estimator.score, Scorer):
-                self._estimator.score.tune(features)
             return arrays
         raise Unsupported("it rejects too many synthetic rows to be checked")
 
-    def _features(self, arrays: Mapping[str, Array]) -> Array:
-        """The matrix that the estimator gets. Raises Declined."""
-        matrix, estimator = self._inputs.matrix(arrays), self._estimator
-        if self._has_steps:
-            decline_extreme(matrix, allow_missing=True)
-        matrix = self._transform(matrix)
-        decline_extreme(matrix, allow_missing=estimator.allows_missing)
-        if estimator.zero_is_missing:
-            matrix = np.where(matrix == 0, np.nan, matrix)
-        return np.ascontiguousarray(matrix, estimator.precision)
+    def _scores(self, arrays: Mapping[str, Array]) -> Array:
+        """Raises Declined."""
+        return self._estimator.scores_of(self._inputs.matrix(arrays))
 
 
 def take(arrays: Mapping[str, Array], rows: slice | Array) -> dict[str, Array]:

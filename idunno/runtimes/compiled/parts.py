@@ -20,6 +20,7 @@ FLOAT32: Final = np.dtype(np.float32)
 FLOAT64: Final = np.dtype(np.float64)
 LARGEST: Final = 1e38
 """Beyond it, a value may be infinite as a float32. Each library has its own rules for that."""
+_FEW_CELLS: Final = 1024
 
 
 class Unsupported(Exception):
@@ -81,10 +82,15 @@ class Estimator:
     score: Step
     methods: Mapping[str, Step]
     """What the library's methods return, given the scores."""
-    precision: type = np.float64
-    """Of the matrix that `score` takes."""
     allows_missing: bool = True
-    zero_is_missing: bool = False
+    allows_infinite: bool = False
+    """Whether the library takes every number."""
+
+    def scores_of(self, matrix: Array) -> Array:
+        """Raises Declined."""
+        if not self.allows_infinite:
+            decline_extreme(matrix, allow_missing=self.allows_missing)
+        return self.score(matrix)
 
 
 def require_numbers(features: Sequence[Feature], count: int) -> None:
@@ -109,6 +115,10 @@ def decline_if(cells: Array) -> None:
 
 def decline_extreme(matrix: Array, *, allow_missing: bool) -> None:
     """Raises Declined."""
+    if matrix.size > _FEW_CELLS:  # two passes that allocate nothing; fmax and fmin skip NaN
+        highest, lowest = (np.fmax, np.fmin) if allow_missing else (np.maximum, np.minimum)
+        if highest.reduce(matrix, axis=None) <= LARGEST and lowest.reduce(matrix, axis=None) >= -LARGEST:
+            return
     sizes = np.abs(matrix)
     decline_if(sizes > LARGEST if allow_missing else ~(sizes <= LARGEST))
 

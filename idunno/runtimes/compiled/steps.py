@@ -50,9 +50,9 @@ def _parts_of(step: Any) -> list[Any]:
     return [] if is_identity or step in (None, "passthrough") else [step]
 
 
-def compile_steps(steps: Sequence[Any], features: Sequence[Feature]) -> Transform:
+def compile_steps(steps: Sequence[Any], features: Sequence[Feature], *, is_sparse: bool = False) -> Transform:
     """Raises Unsupported."""
-    done, runs = Transform(unchanged, features), []
+    done, runs = Transform(unchanged, features, is_sparse), []
     for step in steps:
         if class_of(step) not in _COMPILERS:
             raise Unsupported(f"{type(step).__name__} has no compiled form")

@@ -1,4 +1,4 @@
-# Turns Spark's tables of nodes into the trees of the fast path (runtimes/compiled/trees.py).
+# Turns Spark's tables of nodes into the trees of the kernel (runtimes/trees).
 #
 # Rule 1: thresholds stay 64-bit floats. NaN goes right at a threshold.
 # Rule 2: Spark tests a split by category against the smaller of its two sets. So whatever is not a
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
@@ -14,17 +15,19 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.inputs.common.rows import Array
-from idunno.runtimes.compiled.trees import Tree, Walk
 from idunno.runtimes.sparkml import tables, vectors
 from idunno.runtimes.sparkml.folder import Stage
 from idunno.runtimes.sparkml.vectors import Vectors
+from idunno.runtimes.trees import library
+from idunno.runtimes.trees.ensemble import Ensemble, Tree, UnusableTrees, below
+from idunno.runtimes.trees.fallback import scores_of
+from idunno.runtimes.trees.kernel import Kernel
+from idunno.runtimes.trees.layout import lay_out
 
-BLOCK_LEAVES: Final = 1 << 14
-"""Rows times trees in one walk, so that its arrays stay in the CPU's cache."""
 BLOCK_CELLS: Final = 1 << 20
-"""Rows times the features and category tests that the trees use."""
+"""Rows times the features that the trees use."""
 CATEGORY_CELLS_MAX: Final = 1 << 27
-"""Distinct splits by category times the most categories. Each takes a byte."""
+"""Distinct splits by category times their categories."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +65,7 @@ def scorer(stage: Stage, value: Callable[[Leaves], Array], classes: int = 0) -> 
     used = np.unique(feature[is_split]) if is_split.any() else np.zeros(1, int)
     feature, threshold = used.searchsorted(feature), np.append(bounds, 0.0)[starts[:-1]]
     by_category, trees = is_split & (arity >= 0), []
-    tests: dict[tuple[int, int, bytes], tuple[tuple[int, ...], bool]] = {}
+    tests: dict[tuple[int, int, bytes], tuple[Array, bool]] = {}
     for first, last in pairwise(ends):
         part, sets = slice(first, last), {}
         _check_links(stage, left[part], right[part])
@@ -78,19 +81,20 @@ def scorer(stage: Stage, value: Callable[[Leaves], Array], classes: int = 0) -> 
         trees.append(
             Tree(left[part], right[part], feature[part], threshold[part], by_category[part], values[part], sets)
         )
-    if len(tests) * arity.max() > CATEGORY_CELLS_MAX:
-        raise stage.unsupported("so many splits of so many categories", "train smaller trees")
-    walk, categorical = Walk([trees], len(used)), np.unique(feature[by_category])
-    step = max(1, min(BLOCK_LEAVES // len(trees), BLOCK_CELLS // (len(used) + len(tests))))
+    try:
+        layout = lay_out(Ensemble([trees], np.zeros(values.shape[1]), len(used)))
+    except UnusableTrees as error:
+        raise stage.damaged(str(error)) from error
+    try:
+        add: Callable[[Array], Array] = Kernel(layout)
+    except library.Missing:
+        add = partial(scores_of, layout)
+    step = max(1, BLOCK_CELLS // len(used))
 
     def score(given: Vectors) -> Array:
-        matrix = vectors.selected(given, used)
-        if len(categorical):  # a walk would round 1.5 down to a category
-            codes = matrix[:, categorical]
-            matrix[:, categorical] = np.where(codes == np.floor(codes), codes, -1)
-        return walk(matrix)
+        return np.concatenate([add(vectors.selected(block, used)) for block in vectors.blocks(given, step)])
 
-    return lambda given: np.concatenate(list(map(score, vectors.blocks(given, step)))), len(trees)
+    return score, len(trees)
 
 
 def _nodes(stage: Stage) -> tuple[Any, Array, Array]:
@@ -120,13 +124,14 @@ def _check_links(stage: Stage, left: Array, right: Array) -> None:
         raise stage.damaged("its nodes do not form a tree")
 
 
-def _smaller_set(stage: Stage, left: Array, arity: int) -> tuple[tuple[int, ...], bool]:
-    """Also whether it is the left one."""
+def _smaller_set(stage: Stage, left: Array, arity: int) -> tuple[Array, bool]:
+    """The edges around exactly its codes, and whether it is the left one."""
     if not ((left >= 0) & (left < arity) & (left == np.floor(left))).all():
         raise stage.damaged("a split has an unknown category")
     codes = set(left.astype(int).tolist())
     is_left = len(left) <= arity // 2
-    return tuple(sorted(codes if is_left else set(range(arity)) - codes)), is_left
+    smaller = np.array(list(codes if is_left else set(range(arity)) - codes), float)
+    return np.append(below(smaller), smaller), is_left
 
 
 def _integers(column: Any) -> Array:

@@ -6,52 +6,6 @@ import pytest
 
 from idunno.runtimes.compiled import guard
 from idunno.runtimes.compiled.guard import Guard, difference
-from idunno.runtimes.compiled.trees import Scorer, Tree, Walk, constant
-
-VALUES = np.array([-np.pi, -1, -0.0, 0, 0.5, np.nextafter(0.5, 1), 1, 2, 2.5, 7, np.nan])
-
-
-def random_tree(random, splits):
-    """Each split divides a leaf, so the tree is unbalanced. Column 2 has categories."""
-    size = 2 * splits + 1
-    left, right = np.full(size, -1), np.full(size, -1)
-    for first in range(1, size, 2):
-        node = random.choice(np.flatnonzero(left[:first] < 0))
-        left[node], right[node] = first, first + 1
-    feature, threshold = random.integers(3, size=size), random.choice([*VALUES[:-1], np.inf], size)
-    sets = {node: random.choice(4, 2).tolist() for node in np.flatnonzero((left >= 0) & (feature == 2))}
-    value = random.normal(size=(size, 1)).astype(np.float32)
-    return Tree(left, right, feature, threshold, random.random(size) < 0.5, value, sets)
-
-
-def leaf_value(tree, row):
-    node = 0
-    while tree.left[node] >= 0:
-        cell = row[tree.feature[node]]
-        if np.isnan(cell):
-            goes_left = tree.missing_left[node]
-        elif node in tree.categories:
-            goes_left = np.floor(cell) not in tree.categories[node]
-        else:
-            goes_left = cell <= tree.threshold[node]
-        node = tree.left[node] if goes_left else tree.right[node]
-    return tree.value[node, 0]
-
-
-def test_a_walk_adds_the_leaves_in_order_at_any_batch_size():
-    random = np.random.default_rng(0)
-    groups = [[constant(np.float32(k)), *(random_tree(random, splits) for splits in range(12))] for k in range(2)]
-    rows, walk = random.choice(VALUES, (60, 3)), Walk(groups, 3)
-    expected = [[sum((leaf_value(tree, row) for tree in group), np.float32(0)) for group in groups] for row in rows]
-    assert walk(rows).dtype == np.float32
-    np.testing.assert_array_equal(walk(rows), expected)
-    np.testing.assert_array_equal([walk(row[None])[0] for row in rows], expected)
-
-
-def test_a_walk_that_differs_from_the_library_is_not_used():
-    scorer = Scorer(lambda matrix: np.full((len(matrix), 1), 2.0), [[constant(np.float64(1))]], 1)
-    scorer.tune(np.zeros((8, 1)))
-    assert scorer(np.zeros((1, 1))).tolist() == [[2]]
 
 
 @pytest.mark.parametrize(

@@ -94,7 +94,7 @@ def test_blocks_change_neither_outputs_nor_errors(serve, saved, monkeypatch):
 
 
 def test_a_forest_reads_sparse_vectors_in_blocks(serve, saved, monkeypatch):
-    monkeypatch.setattr(trees, "BLOCK_LEAVES", 2)
+    monkeypatch.setattr(trees, "BLOCK_CELLS", 2)
     forest = spark.forest([(113432, 0.5, [1, 0], (17291, 0.5, [0, 1], [1, 1]))], 2**18)
     found = serve(saved(*words(numFeatures=2**18), forest))(["bad", "good", "good film", "film", "good"])
     assert [one["probabilities"][1] for one in found] == [0, 1, 0.5, 0, 1]

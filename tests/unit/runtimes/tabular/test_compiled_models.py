@@ -15,7 +15,7 @@ from idunno.inputs.common.rows import Origin
 from idunno.inputs.tables.frames import Frame, values_of
 from idunno.runner.adapters.batches import batch_of
 from idunno.runner.load import load_model
-from idunno.runtimes.compiled.trees import Scorer
+from idunno.runtimes.trees import library
 from tests.support.python_models import serve, write  # noqa: F401
 
 pytestmark = pytest.mark.filterwarnings("ignore")
@@ -23,24 +23,14 @@ NUMBERS, WORDS = ["a", "b", "c", "d"], ["plan", "city"]
 COUNT = 400
 
 
-@pytest.fixture(autouse=True)
-def walks_agree(monkeypatch):
-    """A walk that differs from the library's call is dropped, which only its speed would show. Here
-    it is an error, and each walk is used for small batches whatever the machine's timing."""
-
-    def tune(scorer, matrix):
-        np.testing.assert_array_equal(scorer._walk(matrix), scorer._library(matrix))
-        scorer._rows_max = 16
-
-    monkeypatch.setattr(Scorer, "tune", tune)
-
-
 def make(name, **settings):
     """An estimator or a transformer by its class name."""
     modules = "linear_model ensemble tree svm preprocessing impute discriminant_analysis decomposition"
-    for module in (*(f"sklearn.{one}" for one in modules.split()), "xgboost", "lightgbm"):
+    for module in (*(f"sklearn.{one}" for one in modules.split()), "xgboost", "lightgbm", "catboost"):
         if hasattr(import_module(module), name):
             made = getattr(import_module(module), name)(**settings)
+            if module == "catboost":
+                return made.set_params(iterations=12, verbose=0, thread_count=1, allow_writing_files=False)
             usual = {"random_state": 0, "n_estimators": 12, "verbose": -1 if module == "lightgbm" else 0}
             usual |= {"max_iter": 12} if name.startswith("Hist") else {}
             known = made.get_params().keys() | ({"verbose"} if module == "lightgbm" else set())
@@ -121,11 +111,11 @@ def named(result):
 
 def methods(model):
     if hasattr(model, "predict_proba"):
-        return lambda table: {"label": model.predict(table), "probabilities": model.predict_proba(table)}
+        return lambda table: {"label": model.predict(table).reshape(-1), "probabilities": model.predict_proba(table)}
     return model.predict
 
 
-def hold(served, library, *tables, accepted=1):
+def hold(served, by_library, *tables, accepted=1):
     """The fast path equals the library on each table, or declines one that the library rejects.
     It takes at least the first `accepted` tables."""
     assert served.signature.execution.startswith("compiled"), served.signature.execution
@@ -138,7 +128,7 @@ def hold(served, library, *tables, accepted=1):
             with pytest.raises(Exception):  # noqa: B017 - each library has its own
                 predictor.predict(batch_of(predictor.form, served.signature.inputs, arrays))
             continue
-        ours, theirs = named(ours), named(library(table))
+        ours, theirs = named(ours), named(by_library(table))
         assert list(ours) == list(theirs)
         for name, expected in theirs.items():
             assert (ours[name].dtype, ours[name].shape) == (expected.dtype, expected.shape)
@@ -195,8 +185,9 @@ TREES = [
     *(("XGBRegressor", "two", {"objective": one}) for one in ("reg:logistic", "binary:hinge", "binary:logitraw")),
     *(("LGBMClassifier", target, {}) for target in ("two", "words")),
     ("LGBMClassifier", "three", {"objective": "multiclassova", "zero_as_missing": True}),
-    ("LGBMRegressor", "value", {"linear_tree": True}),
     ("LGBMRegressor", "positive", {"objective": "poisson"}),
+    *(("CatBoostClassifier", target, {}) for target in ("two", "three")),
+    ("CatBoostRegressor", "value", {}),
 ]
 REGRESSORS = """ARDRegression BayesianRidge ElasticNet ElasticNetCV GammaRegressor HuberRegressor Lars Lasso LassoCV
 LassoLars LinearRegression LinearSVR PoissonRegressor QuantileRegressor Ridge RidgeCV SGDRegressor TheilSenRegressor
@@ -241,13 +232,15 @@ def test_boosted_trees_with_categories(deploy, name, target):
     settings = {"X": {"enable_categorical": True}, "L": {"min_data_per_group": 5, "cat_smooth": 1}, "H": {}}[name[0]]
     model = make(name, **settings).fit(table.astype(types), values)
 
-    def library(rows):
+    def by_library(rows):
         known = {column: rows[column].where(rows[column].isin(one.categories)) for column, one in types.items()}
         return methods(model)(rows.assign(**known).astype(types))
 
     near = around(table, [] if name[0] == "H" else thresholds(model)).assign(d=1)
     unknown = table.assign(city="Oslo"), table.assign(d=77)
-    hold(deploy(model), library, near, with_gaps(table, table.columns), *unknown, accepted=2 if name[0] == "X" else 4)
+    hold(
+        deploy(model), by_library, near, with_gaps(table, table.columns), *unknown, accepted=2 if name[0] == "X" else 4
+    )
 
 
 def pipeline(numbers, words, last, **settings):
@@ -296,6 +289,60 @@ def test_a_pipeline_equals_its_library(deploy, case, last):
     near = around(table, [(name, on) for name in NUMBERS for on in table[name].dropna()])
     tables = table, near, with_gaps(table, ["a", "b", "c", *WORDS]), table.assign(city="Oslo"), with_gaps(table, ["d"])
     hold(deploy(model), methods(model), *tables, accepted=3)
+
+
+@pytest.mark.parametrize(
+    ("name", "target", "method", "place"),
+    [
+        ("XGBClassifier", "two", "sigmoid", "around"),
+        ("XGBClassifier", "three", "isotonic", "last"),
+        ("LGBMClassifier", "two", "isotonic", "frozen"),
+        ("LGBMClassifier", "words", "temperature", "around"),
+        ("CatBoostClassifier", "two", "sigmoid", "last"),
+        ("RandomForestClassifier", "words", "sigmoid", "around"),
+        ("RandomForestClassifier", "two", "temperature", "frozen"),
+        ("HistGradientBoostingClassifier", "two", "isotonic", "last"),
+    ],
+)
+def test_trees_under_a_calibrator(deploy, name, target, method, place):
+    from sklearn.calibration import CalibratedClassifierCV
+    from sklearn.frozen import FrozenEstimator
+
+    def behind_steps(last):
+        return pipeline(
+            [make("StandardScaler")], [make("OneHotEncoder", handle_unknown="ignore")], last, sparse_threshold=0
+        )
+
+    table, values = training(target, missing=True)
+    inner = make(name) if place == "last" else behind_steps(make(name))
+    inner = FrozenEstimator(inner.fit(table, values)) if place == "frozen" else inner
+    model = CalibratedClassifierCV(inner, method=method, cv=2)
+    model = (behind_steps(model) if place == "last" else model).fit(table, values)
+    hold(deploy(model), methods(model), table, with_gaps(table, table.columns), table.assign(city="Oslo"), accepted=3)
+
+
+def test_a_calibrated_booster_with_categories(deploy):
+    from sklearn.calibration import CalibratedClassifierCV
+
+    table, values = training("two")
+    table = table.astype(dict.fromkeys(WORDS, "category"))
+    model = CalibratedClassifierCV(make("XGBClassifier", enable_categorical=True), cv=2).fit(table, values)
+    hold(deploy(model), methods(model), table)
+
+
+def test_without_the_kernel_the_library_serves_and_other_workers_still_compile(deploy, monkeypatch):
+    def missing():
+        raise library.Missing("it was not built: run this")
+
+    table, values = training("two")
+    model, table = make("LGBMClassifier").fit(table[NUMBERS], values), table[NUMBERS][:20]
+    with monkeypatch.context() as patched:
+        patched.setattr(library, "load", missing)
+        served = deploy(model)
+        assert deploy(make("LogisticRegression").fit(table, values[:20])).signature.execution.startswith("compiled")
+    assert re.fullmatch("by its library.*: it was not built: run this", served.signature.execution)
+    assert [one["probabilities"] for one in served(table.to_dict("records"))] == model.predict_proba(table).tolist()
+    assert load_model("sklearn", str(served.work / "model"), 1, served.signature).inner.predictor.fast is not None
 
 
 def test_encoded_numbers_markers_empty_columns_and_searches(deploy):
@@ -368,7 +415,7 @@ def test_files_of_boosters_mlserver_and_mlflow(tmp_path, serve):
 
     table, values = training("two", missing=True)
     table = table[NUMBERS]
-    boosted, light = (make(name).fit(table, values) for name in ("XGBClassifier", "LGBMClassifier"))
+    boosted, light, cat = (make(f"{name}Classifier").fit(table, values) for name in ("XGB", "LGBM", "CatBoost"))
     booster = xgboost.train({"objective": "binary:logistic"}, xgboost.DMatrix(table, values), 5)
     boosted.save_model(tmp_path / "classifier.ubj")
     booster.save_model(tmp_path / "booster.json")
@@ -376,6 +423,8 @@ def test_files_of_boosters_mlserver_and_mlflow(tmp_path, serve):
     hold(serve(tmp_path / "classifier.ubj"), methods(boosted), table)
     hold(serve(tmp_path / "booster.json"), lambda rows: booster.predict(xgboost.DMatrix(rows)), table)
     hold(serve(tmp_path / "light.txt"), light.booster_.predict, table)
+    cat.save_model(str(tmp_path / "cat.cbm"))
+    hold(serve(tmp_path / "cat.cbm"), methods(cat), table)
 
     def mlserver(runtime, name, file):
         settings = json.dumps({"name": "m", "implementation": runtime})
@@ -398,6 +447,7 @@ def test_files_of_boosters_mlserver_and_mlflow(tmp_path, serve):
             (mlflow.xgboost, boosted, table, {}),
             (mlflow.xgboost, booster, table.astype("float32"), {}),
             (mlflow.lightgbm, light.booster_, table, {}),
+            (mlflow.catboost, cat, table, {}),
         ]
     ):
         path, signature = tmp_path / f"mlflow-{number}", mlflow.models.infer_signature(rows.dropna())
@@ -409,11 +459,12 @@ def test_the_library_runs_what_is_not_listed_and_the_signature_says_why(deploy):
     from sklearn.pipeline import make_pipeline
 
     table, values = training("two")
-    table = table[NUMBERS]
+    table = table[NUMBERS].astype({"d": int})
     for model, toml, why in [
+        (make("CatBoostClassifier", cat_features=["d"]), "", "with categorical, text or embedding features"),
         (make("SVC"), "", "SVC has no compiled form"),
         (make_pipeline(make("PCA"), make("LogisticRegression")), "", "PCA has no compiled form"),
-        (make("XGBClassifier", missing=0.0), "", "a number for missing values"),
+        (make("LGBMClassifier", linear_tree=True), "", "linear trees have no compiled form"),
         (make("LogisticRegression"), "accelerate = false", "model.toml says accelerate = false"),
     ]:
         served = deploy(model.fit(table, values), toml)
