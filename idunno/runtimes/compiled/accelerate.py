@@ -33,7 +33,7 @@ FORMS_MAX: Final = 3
 """Each holds a copy of the trees."""
 WITHOUT_KERNEL: Final = "by its library, on workers like the first that loaded it"
 _COMPILING: Final = threading.RLock()
-"""The warning filters are global: two threads that restore them in turn would leave the wrong ones."""
+"""Warning filters are global: two threads that restore them in turn would leave the wrong ones."""
 
 
 def accelerate(predictor: Predictor, model: Any, methods: Mapping[str, str], setup: Setup) -> Predictor:

@@ -6,6 +6,7 @@ import json
 import math
 import shutil
 from decimal import Decimal
+from unittest.mock import Mock
 
 import numpy as np
 import pyarrow as pa
@@ -16,6 +17,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
 from idunno.runtimes.sparkml import folder, load, patterns, tables, text, trees
+from idunno.runtimes.trees import library
 from tests.support import python_models
 from tests.support.samples import spark_folders as spark
 from tests.support.samples.spark_folders import Stage, assembler, feature, indexer, pipeline
@@ -65,8 +67,11 @@ def test_a_forest_keeps_64_bit_thresholds_and_sends_nan_right(serve, saved):
     assert [one["probabilities"] for one in found] == [[0.625, 0.375], [0.25, 0.75], [0.25, 0.75]]
 
 
+@pytest.mark.parametrize("has_kernel", [True, False])
 @pytest.mark.parametrize(("left", "of_others"), [([1], 1), ([0, 1, 3], 0)])
-def test_what_is_no_category_goes_the_way_of_the_larger_set(serve, saved, left, of_others):
+def test_what_is_no_category_goes_the_way_of_the_larger_set(serve, saved, monkeypatch, left, of_others, has_kernel):
+    if not has_kernel:
+        monkeypatch.setattr(trees, "Kernel", Mock(side_effect=library.Missing("it was not built")))
     model = serve(saved(assembler(["a"], "keep"), spark.forest([(0, (left, 4), [1, 0], [0, 1])], 1)))
     labels = [one["label"] for one in model([{"a": a} for a in (0, 1, 2, 3, 4, -1, 1.5, 2.5, None)])]
     assert labels == [int(code not in left) for code in range(4)] + [of_others] * 5

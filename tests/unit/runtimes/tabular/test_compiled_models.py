@@ -332,7 +332,7 @@ def test_a_calibrated_booster_with_categories(deploy):
 
 def test_without_the_kernel_the_library_serves_and_other_workers_still_compile(deploy, monkeypatch):
     def missing():
-        raise library.Missing("it was not built: run this")
+        raise library.Missing("it was not built")
 
     table, values = training("two")
     model, table = make("LGBMClassifier").fit(table[NUMBERS], values), table[NUMBERS][:20]
@@ -340,7 +340,7 @@ def test_without_the_kernel_the_library_serves_and_other_workers_still_compile(d
         patched.setattr(library, "load", missing)
         served = deploy(model)
         assert deploy(make("LogisticRegression").fit(table, values[:20])).signature.execution.startswith("compiled")
-    assert re.fullmatch("by its library.*: it was not built: run this", served.signature.execution)
+    assert re.fullmatch("by its library.*: it was not built: .*trees.build`", served.signature.execution)
     assert [one["probabilities"] for one in served(table.to_dict("records"))] == model.predict_proba(table).tolist()
     assert load_model("sklearn", str(served.work / "model"), 1, served.signature).inner.predictor.fast is not None
 
