@@ -56,6 +56,7 @@ nav:
           - guides/batch-jobs.md
           - guides/tables.md
           - guides/spark-dask-ray.md
+          - guides/local-models.md
           - guides/postgresql.md
           - guides/object-stores.md
           - guides/streaming.md
@@ -107,6 +108,7 @@ nav:
       - reference/model-toml.md
       - reference/environment.md
       - reference/table-models.md
+      - reference/local-models.md
       - reference/model-py.md
       - reference/hub-sources.md
       - reference/hub-models.md

@@ -11,7 +11,7 @@
 
 `connect()` finds the cluster that `idunno up` started on this machine, or the one
 of `idunno login`. `help(idunno.Cluster)` describes every method. Programs with
-asyncio use `idunno.connect_async`.
+asyncio use `idunno.connect_async`. `idunno.load` runs a model without a cluster.
 """
 
 # Importing this is light: the client is loaded when one of its names is first asked for.
@@ -23,7 +23,7 @@ if sys.platform == "win32":
 
 from idunno.base.version import VERSION as __version__
 
-__all__ = ["__version__", "connect", "connect_async"]
+__all__ = ["__version__", "connect", "connect_async", "load"]
 
 
 def __getattr__(name: str) -> object:

@@ -1,4 +1,4 @@
-# All public names of `idunno`: the two functions that connect, the types
+# All public names of `idunno`: the functions that connect and load, the types
 # that they return, and the errors.
 #
 # Rule 1: this file lists every type that a public method takes or returns, so that programs can
@@ -33,6 +33,7 @@ from idunno.client.admin.dumps import DumpMade
 from idunno.client.admin.operations import Matches
 from idunno.client.api import Cluster as AsyncCluster
 from idunno.client.api import connect_async
+from idunno.client.engines.local_model import LocalModel, load
 from idunno.client.engines.predictor import Predictor
 from idunno.client.files.folders import FolderDeleted, FolderGot, FolderPut, FolderRestored
 from idunno.client.jobs.control import HasId
@@ -196,6 +197,7 @@ __all__ = [
     "JobInfo",
     "Line",
     "ListRow",
+    "LocalModel",
     "Matches",
     "Member",
     "MemberEvent",
@@ -276,4 +278,5 @@ __all__ = [
     "WorkerRow",
     "connect",
     "connect_async",
+    "load",
 ]

@@ -16,14 +16,16 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Concatenate, Final, Generic, Literal, ParamSpec, TypeVar
 
+from idunno.base.errors import InvalidArgument
 from idunno.client import api, shared
 from idunno.client.connection.address import Address, address_of
+from idunno.client.engines.backends import Backend, Pinned, Remote
 from idunno.client.engines.predictor import Predictor
-from idunno.client.engines.requests import RETRY_S, make_plan
+from idunno.client.engines.requests import RETRY_S, checked_options, make_plan
 from idunno.client.engines.spark import column_function
+from idunno.client.engines.trust import pin
 from idunno.client.loop import LoopThread
 from idunno.client.serving.failures import FinishedJob
-from idunno.models.options import Options
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -271,6 +273,8 @@ class Cluster(_Mirror[api.Cluster]):
         params: Mapping[str, Any] | None = None,
         per_partition: bool = False,
         retry_s: float = RETRY_S,
+        local: bool = False,
+        trust: bool | str | Sequence[str] = False,
     ) -> Predictor:
         """Return a picklable function that scores a partition of Spark, Dask, Ray or Polars.
 
@@ -281,15 +285,27 @@ class Cluster(_Mirror[api.Cluster]):
         to `version`, by default the one that serves now; once it is replaced, calls raise
         Conflict. A model whose rows interact needs `per_partition`, which makes each partition
         one request. A request is retried for `retry_s`. `keep`, `keep_all`, `column` and
-        `params` are as in `infer`. Raises NotFound, NotReady, InvalidArgument.
+        `params` are as in `infer`.
+
+        With `local`, each process that calls it fetches the version once and runs it itself,
+        outside the sandbox and with its own packages, also after another deploy. A version that can
+        carry code needs `trust`, unless you have deployed it: True, or the names of the users whose
+        code may run. Raises NotFound, NotReady, InvalidArgument, PermissionDenied.
 
         >>> predict = cluster.predictor("churn", keep="id")
+        >>> predict = cluster.predictor("churn", keep="id", local=True)
         >>> predict = cluster.predictor("tags", schema={"label": "string", "score": "float64"})
         """
-        kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
-        chosen = Options(dict(params or {}), column, kept, keep_all)
+        if trust and not local:
+            raise InvalidArgument("trust is only for local=True: in the cluster, every model runs in its sandbox")
+        chosen = checked_options(keep, keep_all, column, params, on_error, per_partition)
         plan = self._thread.run(make_plan(self._original, model, version, chosen, on_error, per_partition, retry_s))
-        return Predictor._of(Cluster(self._address), plan, sample, schema)
+        backend: Backend = Remote(Cluster(self._address))
+        if local:
+            backend = Pinned(Cluster(self._address), self._thread.run(pin(self._original, plan, trust=trust)))
+        predictor = Predictor._of(backend, plan, sample, schema)
+        predictor.schema()  # outputs without known types are an error now, and not on an executor
+        return predictor
 
     def spark_udf(self, model: str, **options: Any) -> Callable[..., Any]:
         """Return a function that makes a Spark column of predictions from input columns.

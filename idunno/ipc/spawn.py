@@ -16,6 +16,8 @@ from idunno.ipc.last_lines import LastLines
 
 MODEL_NICE: Final = 5
 """The node has priority: its heartbeats and the syncs of its log must not wait for a model."""
+THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
+"""Libraries read these when they are imported. Without them each model would take all cores."""
 INHERITED: Final = ("PATH", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH")
 VARIABLES: Final = {
     # numpy's own thread pool would cost each process a stack per core: the runtime has its own.

@@ -41,7 +41,8 @@ class _Plain(NamedTuple):
 
 
 class BodyReader:
-    def __init__(self) -> None:
+    def __init__(self, rows_max: int = ROWS_MAX) -> None:
+        self._rows_max = rows_max
         self._records: RecordReader | None = None
 
     def read(
@@ -68,12 +69,12 @@ class BodyReader:
                     if reader and (frame := reader.frame(body, kind)):
                         groups, note = [frame[0]], _note(frame[1], model.note([frame[0]], context))
                     else:
-                        groups, note = parse_body(body, kind, model, context, chosen)
+                        groups, note = parse_body(body, kind, model, context, chosen, self._rows_max)
                     batch.notes.update({request: note} if note else {})
                 except Exception as error:  # noqa: BLE001 - a bug in a reader must not end the others' requests
                     groups, batch.errors[request] = [], _client_error(error)
             first = sum(batch.rows)
-            parsed.append([(group, [first + index for index in group.indices]) for group in groups])
+            parsed.append([(group, _shifted(group.indices, first)) for group in groups])
             batch.rows.append(sum(len(group.indices) for group in groups))
         batch.groups.extend(merging.merge(parsed, context.policy))
         return batch
@@ -109,7 +110,7 @@ def _note(of_reader: str, of_model: str) -> str:
 
 
 def parse_body(
-    content: memoryview, kind: str, model: Model, context: CallContext, chosen: Options
+    content: memoryview, kind: str, model: Model, context: CallContext, chosen: Options, rows_max: int = ROWS_MAX
 ) -> tuple[list[Group], str]:
     """The rows, and a warning for the client. Raises IdunnoError, OSError."""
     signature = context.signature
@@ -117,8 +118,8 @@ def parse_body(
         envelopes.check_none_left(bytes(content), signature, context.params)
     with open_bytes(content, kind, signature, chosen) as source:
         count = source.count()
-        if count > ROWS_MAX:
-            raise TooLarge(f"the request has {count} rows; the limit is {ROWS_MAX}: {SIZE_HINT}")
+        if count > rows_max:
+            raise TooLarge(f"the request has {count} rows; the limit is {rows_max}: {SIZE_HINT}")
         groups: list[Group] = []
         budget, rows, warning = Budget(BYTES_MAX), 0, ""
         while rows < count:
@@ -126,10 +127,17 @@ def parse_body(
             found, bad = feeds(chunk, signature)
             for index, error in sorted(bad.items()):
                 raise InvalidArgument(row_error(error.error, rows + index, count))
-            groups += [Group([rows + i for i in group.indices], group.rows, group.shared) for group in found]
+            groups += [Group(_shifted(group.indices, rows), group.rows, group.shared) for group in found]
             warning = warning or model.note(found, context)
             rows += len(chunk.ids)
         return groups, _note(source.note, warning)
+
+
+def _shifted(indices: Sequence[int], by: int) -> Sequence[int]:
+    """A range stays one, so that no later step needs a Python object for each row."""
+    if isinstance(indices, range):
+        return range(indices.start + by, indices.stop + by)
+    return [index + by for index in indices]
 
 
 def _client_error(error: Exception) -> IdunnoError:

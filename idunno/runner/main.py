@@ -51,7 +51,7 @@ from idunno.ipc.control import (
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.replay_page import ReplayPage
 from idunno.ipc.sample_page import SamplePage
-from idunno.ipc.spawn import MODEL_NICE
+from idunno.ipc.spawn import MODEL_NICE, THREAD_VARIABLES
 from idunno.models import model_toml
 from idunno.models.kinds import import_object, kind
 from idunno.models.signature import Signature
@@ -67,8 +67,6 @@ from idunno.runner.requests import RequestHandler
 from idunno.runner.watchdog import Watchdog
 from idunno.sandbox.child.launcher import PACKAGES
 
-THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")
-"""Libraries read these when they are imported. Without them each model would take all cores."""
 GC_THRESHOLD: Final = 200_000
 """Allocations between garbage collections. By default they take a quarter of the time."""
 FREE_S: Final = 10.0

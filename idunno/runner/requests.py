@@ -57,9 +57,8 @@ class RequestHandler:
     def __init__(
         self, packets: Packets, model: Callable[[], BatchedModel], activity: Activity, observer: Observer | None = None
     ) -> None:
-        self._packets, self._model, self._activity, self._observer = packets, model, activity, observer
-        self._bodies, self._packed_rows = BodyReader(), PackedRowReader()
-        self._verdicts, self._chunk_size = RequestVerdicts(), ChunkSize()
+        self._packets, self._activity = packets, activity
+        self._run_batch = BatchRunner(model, activity.begin, observer).run
         # The model's timeout is for each step.
         self._calls = CompatCallServer(model, self._run_batch, lambda: activity.begin(time.monotonic()))
 
@@ -95,9 +94,23 @@ class RequestHandler:
             self._activity.end(0.0)
         return bool(self._calls)
 
-    def _run_batch(
-        self, message: BatchRequest, data: memoryview, began_s: float
-    ) -> tuple[BatchResponse, Sequence[Bytes]]:
+
+class BatchRunner:
+    """Runs one batch at a time. `heartbeat` and `observer` are those of a CallContext. `rows_max`:
+    the limit for one body."""
+
+    def __init__(
+        self,
+        model: Callable[[], BatchedModel],
+        heartbeat: Callable[[float], None] | None = None,
+        observer: Observer | None = None,
+        rows_max: int = ROWS_MAX,
+    ) -> None:
+        self._model, self._heartbeat, self._observer = model, heartbeat, observer
+        self._bodies, self._packed_rows = BodyReader(rows_max), PackedRowReader()
+        self._verdicts, self._chunk_size = RequestVerdicts(), ChunkSize()
+
+    def run(self, message: BatchRequest, data: memoryview, began_s: float) -> tuple[BatchResponse, Sequence[Bytes]]:
         model = self._model()
         signature, policy = model.signature, self._verdicts.policy(model.policy)
         try:
@@ -108,7 +121,7 @@ class RequestHandler:
             return Batch([0] * count, [], dict.fromkeys(range(count), error)).response(message.id, began_s), ()
         deadline_s, top_k = began_s + message.left_s, not message.tensors
         context = CallContext(
-            signature, policy, params, Unit.REQUEST, top_k, deadline_s, self._activity.begin, self._observer
+            signature, policy, params, Unit.REQUEST, top_k, deadline_s, self._heartbeat, self._observer
         )
         if isinstance(message, RowsRequest):
             batch = self._packed_rows.read(message, data, context)

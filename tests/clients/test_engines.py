@@ -167,7 +167,7 @@ def test_partitions_outlive_the_nodes_that_serve_them(running, cluster):
     """It is the last test, since the node stays dead."""
     predict = cluster.predictor("churn", keep="id")
     predict(FRAME[:1])
-    session = predict._cluster._original.session
+    session = predict._backend.cluster._original.session
     entry = running.pid(session.place.endpoints[session._now].label)
     with ThreadPoolExecutor(4) as pool:
         parts = [pool.submit(predict, FRAME[at : at + 100]) for at in range(0, len(FRAME), 100)]

@@ -21,7 +21,7 @@ TOP = Path(__file__).parents[2] / "idunno"
 
 ORDER = [
     *("base", "models", "wire", "membership", "consensus", "coordinator", "sdfs", "grep", "ipc", "sandbox", "inputs"),
-    *("runner", "runtimes", "scheduler", "worker", "client", "gateway", "node", "fs", "cli"),
+    *("runner", "runtimes", "scheduler", "worker", "client", "local", "gateway", "node", "fs", "cli"),
 ]
 """A package imports only those before it."""
 NEVER = {
@@ -30,10 +30,11 @@ NEVER = {
     "scheduler": {"ipc", "sandbox", "inputs", "runner", "runtimes"},
     "worker": {"inputs", "runner", "runtimes"},
     "client": {"membership", "consensus", "ipc", "sandbox", "runner", "worker"},
-    "gateway": {"membership", "consensus", "coordinator", "sdfs", "sandbox", "runner", "worker"},
-    "node": {"inputs", "runner", "runtimes", "client"},
-    "fs": {"gateway", "node", "runner", "worker"},
-    "cli": {"gateway", "runner", "worker"},
+    "local": {"membership", "consensus", "sandbox", "worker"},
+    "gateway": {"membership", "consensus", "coordinator", "sdfs", "sandbox", "runner", "worker", "local"},
+    "node": {"inputs", "runner", "runtimes", "client", "local"},
+    "fs": {"gateway", "node", "runner", "worker", "local"},
+    "cli": {"gateway", "runner", "worker", "local"},
 }
 """Earlier packages that belong to another process."""
 PLUGGABLE = ("features", "connectors")

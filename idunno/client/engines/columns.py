@@ -12,24 +12,33 @@ from typing import Any, Final
 import pyarrow as pa
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.client.engines.requests import Plan
+from idunno.client.engines.requests import ESTIMATORS, OUTPUT, Plan
 from idunno.client.tables import cells, outputs
-from idunno.client.tables.outputs import Form, Vector
+from idunno.client.tables.outputs import Form, Values, Vector
 from idunno.client.tables.result_table import ERROR, QUERY, unique
 from idunno.models.results import column_labels
 from idunno.models.signature import BY_CLASS, JSON, Signature, fits_labels
 
-OUTPUT: Final = "output"
-_ESTIMATORS: Final = ("sklearn", "xgboost", "lightgbm", "catboost")
-_HOLDS: Final = {"long": ("int", "long"), "unsigned": ("int", "long", "unsigned"), "float64": ("int", "float64")}
+_HOLDS: Final = {
+    "long": ("int", "long"),
+    "unsigned": ("int", "long", "unsigned"),
+    "float64": ("int", "float32", "float64"),
+}
 _SETTLED: Final = {"int": "long", "float32": "float64"}
-_IN_WORDS: Final = {"int": "int64", "long": "int64", "unsigned": "uint64", "text": "string", "mixed": "several types"}
+_IN_WORDS: Final = {
+    "int": "int64",
+    "long": "int64",
+    "unsigned": "uint64",
+    "float32": "float64",
+    "text": "string",
+    "mixed": "several types",
+}
 _ALIASES: Final = {bool: "bool", int: "int64", float: "float64", str: "string"}
 
 
 def declared(signature: Signature) -> Form:
     """The form by the signature. Raises InvalidArgument if it leaves anything open."""
-    if signature.kind in _ESTIMATORS and not signature.top_k and [one.type for one in signature.outputs] == [JSON]:
+    if signature.kind in ESTIMATORS and not signature.top_k and [one.type for one in signature.outputs] == [JSON]:
         return _of_estimator(signature.labels)
     forms: dict[str, Form] = {}
     for spec in signature.outputs:
@@ -56,8 +65,22 @@ def _of_estimator(classes: Sequence[str]) -> Form:
     return {"label": label, "probabilities": Vector("float64", len(classes))}
 
 
-def of_sample(values: list[Any]) -> Form:
+def of_sample(values: Values) -> Form:
     return _settled(outputs.form_of(values), "the sample", "give other rows, or the types as schema=")
+
+
+def fitting(form: Form | None, values: Values) -> Form:
+    """`form` if it holds these outputs, and else their own."""
+    found, _ = _by_key(values)
+    if form is not None and not _misfit(form, found, ""):
+        return form
+    return _widened(found) if isinstance(found, dict) else {OUTPUT: found}
+
+
+def _widened(form: Form) -> Form:
+    if isinstance(form, Vector):
+        return Vector(_widened(form.item), form.length)
+    return {key: _widened(part) for key, part in form.items()} if isinstance(form, dict) else _SETTLED.get(form, form)
 
 
 def of_schema(schema: Any) -> Form:
@@ -103,13 +126,15 @@ def _settled(form: Form, source: str, advice: str) -> Form:
     return settle(form if isinstance(form, dict) else {OUTPUT: form}, OUTPUT, False)
 
 
-def table_of(values: list[Any], errors: Mapping[int, str], form: Form, plan: Plan, kept: Sequence[str]) -> Any:
+def _by_key(values: Values) -> tuple[Form, Values]:
+    found = outputs.form_of(values)
+    return (found, values) if isinstance(found, dict) or found == "null" else ({OUTPUT: found}, {OUTPUT: values})
+
+
+def table_of(values: Values, errors: Mapping[int, str], form: Form, plan: Plan, kept: Sequence[str]) -> Any:
     """The flat columns of these outputs, named apart from the `kept` ones. A row with an error has
     the output None. Raises ModelFailed."""
-    found = outputs.form_of(values)
-    keyed: outputs.Values = values
-    if not isinstance(found, dict) and found != "null":
-        found, keyed = {OUTPUT: found}, {OUTPUT: values}
+    found, keyed = _by_key(values)
     if misfit := _misfit(form, found, "its output"):
         raise ModelFailed(f"{misfit}: give the predictor a schema= or a sample= that covers all outputs")
     try:
@@ -120,12 +145,14 @@ def table_of(values: list[Any], errors: Mapping[int, str], form: Form, plan: Pla
     error_name = unique(ERROR, taken)
     names = [unique(name, taken) for name in outputs.names(form, column_labels(plan.signature))]
     if plan.error_column:
-        arrays.append(pa.array(map(errors.get, range(len(values))), pa.string(), size=len(values)))
+        count = len(arrays[0])
+        reasons = pa.array(map(errors.get, range(count)), pa.string(), size=count) if errors else None
+        arrays.append(pa.nulls(count, pa.string()) if reasons is None else reasons)
     return pa.Table.from_arrays(arrays, [*names, error_name][: len(arrays)])
 
 
 def _misfit(form: Form, found: Form, name: str) -> str:
-    if found == "null" or form == "mixed":
+    if found in ("null", form) or form == "mixed":
         return ""
     if isinstance(form, dict) and isinstance(found, dict):
         if unknown := [key for key in found if key not in form]:

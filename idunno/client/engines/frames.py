@@ -68,7 +68,7 @@ class _Pandas(Partition):
         found = outputs.to_pandas(types_mapper=nullable.get, use_threads=False)
         # By position, since an index may have duplicates.
         both = pandas.concat([self.select(kept).reset_index(drop=True), found], axis=1) if kept else found
-        return both.set_axis(self.frame.index)
+        return both.set_axis(self.frame.index) if len(both) == len(self) else both
 
 
 class _Polars(Partition):

@@ -7,16 +7,17 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator
+from functools import cached_property
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.engines.requests import Plan, send
-from idunno.client.serving.predictions import Prediction
+from idunno.client.engines.backends import Backend, Remote
+from idunno.client.engines.requests import Plan
 
 if TYPE_CHECKING:
     from idunno.client.sync import Cluster
-    from idunno.client.tables.outputs import Form
+    from idunno.client.tables.outputs import Form, Values
 
 
 class Predictor:
@@ -26,32 +27,51 @@ class Predictor:
     iterator of these. `model` and `version` name what it calls.
     """
 
-    def __init__(self, cluster: Cluster, plan: Plan, form: Form) -> None:
+    def __init__(self, backend: Backend | Cluster, plan: Plan, form: Form | None) -> None:
+        """`form`: None for the one that the signature declares. Pickles of the previous release
+        have a Cluster."""
         from idunno.client.engines.scoring import Scoring
 
         self.model, self.version = plan.model, plan.version
         self.__name__ = "predict"  # engines name their tasks by it
-        self._cluster, self._plan, self._form = cluster, plan, form
-        self._scoring = Scoring(plan, self._send)
+        self._backend = backend if isinstance(backend, Backend) else Remote(backend)
+        self._plan, self._given_form = plan, form
+        self._scoring = Scoring(plan, self._backend)
 
     @classmethod
-    def _of(cls, cluster: Cluster, plan: Plan, sample: Any, schema: Any) -> Predictor:
+    def _of(cls, backend: Backend, plan: Plan, sample: Any, schema: Any) -> Self:
         from idunno.client.engines import columns, frames, scoring
 
         if sample is not None and schema is not None:
             raise InvalidArgument("give either a sample or a schema")
         if sample is None:
-            return cls(cluster, plan, columns.declared(plan.signature) if schema is None else columns.of_schema(schema))
+            return cls(backend, plan, None if schema is None else columns.of_schema(schema))
         partition = frames.partition_of(sample)
         if not len(partition):
             raise InvalidArgument("the sample is empty: give at least one row")
-        values, errors = cls(cluster, plan, "null")._scoring.outputs(scoring.inputs_of(plan, partition))
-        if len(errors) == len(values):
+        values, errors = scoring.Scoring(plan, backend).outputs(scoring.inputs_of(plan, partition))
+        if len(errors) == len(partition):
             raise InvalidArgument(f"{plan.model} rejects all rows of the sample: {errors[0]}")
-        return cls(cluster, plan, columns.of_sample(values))
+        return cls(backend, plan, columns.of_sample(values))
+
+    @cached_property
+    def _form(self) -> Form:
+        """Raises InvalidArgument if the model cannot score partitions."""
+        from idunno.client.engines import columns
+
+        self._plan.check_may_partition()
+        return columns.declared(self._plan.signature) if self._given_form is None else self._given_form
+
+    @property
+    def execution(self) -> str:
+        """Whether a compiled form of the model runs or its library, and why. It is empty for a kind
+        of model that is never compiled. A local predictor loads the model to find out."""
+        return self._backend.execution(self._plan)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Predictor, (self._cluster, self._plan, self._form)
+        # Executors with the previous release can read a remote predictor.
+        backend = self._backend
+        return Predictor, (backend.cluster if type(backend) is Remote else backend, self._plan, self._form)
 
     def __repr__(self) -> str:
         return f"<Predictor {self.model}@{self.version}>"
@@ -63,13 +83,14 @@ class Predictor:
 
         if isinstance(data, Iterator):  # Spark's mapInPandas and mapInArrow
             return map(self, data)
-        partition, plan = frames.partition_of(data), self._plan
+        partition, plan, form = frames.partition_of(data), self._plan, self._form
         kept = scoring.kept_names(plan, partition.names)
-        if not len(partition) or _is_dask_guessing():
+        blocks: Iterator[tuple[Values, dict[int, str]]]
+        if not len(partition) or is_dask_guessing():
             blocks = iter([([None] * len(partition), dict[int, str]())])
         else:
             blocks = self._scoring.blocks(scoring.inputs_of(plan, partition))
-        tables = [columns.table_of(values, errors, self._form, plan, kept) for values, errors in blocks]
+        tables = [columns.table_of(values, errors, form, plan, kept) for values, errors in blocks]
         return partition.joined(kept, pa.concat_tables(tables))
 
     def schema(self, frame: Any = None) -> Any:
@@ -89,11 +110,8 @@ class Predictor:
         outputs = import_module("pyspark.sql.pandas.types").from_arrow_schema(found)
         return type(outputs)([*(frame.schema[name] for name in kept), *outputs])
 
-    def _send(self, content: bytes, kind: str) -> Prediction:
-        return self._cluster._thread.run(send(self._cluster._original, self._plan, content, kind))
 
-
-def _is_dask_guessing() -> bool:
+def is_dask_guessing() -> bool:
     """Whether Dask calls with dummy rows to learn the columns. It has no flag for that. A model may
     reject those rows, and Dask's scheduler, which does this too, may have no login."""
     frame = inspect.currentframe()

@@ -6,7 +6,8 @@ from __future__ import annotations
 
 import asyncio
 import random
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
 
 import msgspec
 
@@ -18,7 +19,8 @@ from idunno.client.serving.signatures import stored_signature
 from idunno.models import options, parameters
 from idunno.models.batching import Mode
 from idunno.models.options import Options
-from idunno.models.signature import JSON, Signature, call_timeout_s
+from idunno.models.results import CODES
+from idunno.models.signature import JSON, TEXT, Signature, call_timeout_s, row_size
 from idunno.scheduler.api.calls import GET_MODEL, GetModel, PredictFile
 from idunno.wire.attempts import Attempts, may_pass
 
@@ -28,6 +30,10 @@ INTERACTING: Final = (
     "so its outputs would depend on how the data is partitioned: use `infer`, which gives it all rows together, or "
     "per_partition=True if each partition is a unit of its own"
 )
+OUTPUT: Final = "output"
+ESTIMATORS: Final = ("sklearn", "xgboost", "lightgbm", "catboost")
+TENSOR_VALUES_MAX: Final = 4_096
+"""For a row. Only a response in JSON is refused as too large, so that fewer rows are sent."""
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -49,17 +55,52 @@ class Plan(msgspec.Struct, frozen=True):
         """Whether the model is code that might mix rows, and gets them in pieces all the same."""
         return self.signature.batching.whole and not self.per_partition
 
+    @property
+    def wants_tensors(self) -> bool:
+        """Whether the outputs as tensors mean what their JSON does. Tensors have no top labels, and
+        always have the signature's names, whichever keys code returns."""
+        signature, specs = self.signature, self.signature.outputs
+        sizes = [row_size(spec) if spec.type in (*CODES, TEXT) else None for spec in specs]
+        if signature.top_k or signature.stepwise or None in sizes or sum(filter(None, sizes)) > TENSOR_VALUES_MAX:
+            return False
+        if len(specs) == 1:
+            return signature.kind == "onnx" or specs[0].name == OUTPUT
+        return signature.kind in ("onnx", "sparkml", *ESTIMATORS)
+
+    def check_may_partition(self) -> None:
+        """Raises InvalidArgument."""
+        if not self.per_partition and (why := _why_whole(self.signature)):
+            raise InvalidArgument(f"{self.model} needs its rows together ({why}), {INTERACTING}")
+
+    def check_params(self) -> None:
+        """Raises InvalidArgument."""
+        if self.chosen.params and self.signature.typed:
+            parameters.bind(self.signature.parameters, self.chosen.params)
+
+
+def checked_options(
+    keep: str | Sequence[str],
+    keep_all: bool,
+    column: str,
+    params: Mapping[str, Any] | None,
+    on_error: str,
+    per_partition: bool,
+) -> Options:
+    """Equal options have equal pickles. Raises InvalidArgument."""
+    if on_error not in ("raise", "column"):
+        raise InvalidArgument(f'on_error is "raise" or "column", not {on_error!r}')
+    if per_partition and on_error == "column":
+        raise InvalidArgument('a partition that is one request fails as a whole: omit on_error="column"')
+    kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
+    if kept and keep_all:
+        raise InvalidArgument("give either the columns to keep, or keep all")
+    return options.decode(options.encode(Options(dict(params or {}), column, kept, keep_all)))
+
 
 async def make_plan(
     cluster: Predictions, model: str, version: int, chosen: Options, on_error: str, per_partition: bool, retry_s: float
 ) -> Plan:
     """Raises NotFound, NotReady, InvalidArgument."""
-    if on_error not in ("raise", "column"):
-        raise InvalidArgument(f'on_error is "raise" or "column", not {on_error!r}')
-    if per_partition and on_error == "column":
-        raise InvalidArgument('a partition that is one request fails as a whole: omit on_error="column"')
-    if chosen.keep and chosen.keep_all:
-        raise InvalidArgument("give either the columns to keep, or keep all")
     if not retry_s > 0:
         raise InvalidArgument(f"retry_s must be positive, not {retry_s}")
     deadline = cluster._deadline()
@@ -74,12 +115,10 @@ async def make_plan(
     signature = await stored_signature(cluster, model, version, deadline)
     if signature is None:
         raise NotFound(f"version {version} of {model} has no signature: see `idunno models {model}`")
-    if not per_partition and (why := _why_whole(signature)):
-        raise InvalidArgument(f"{model} needs its rows together ({why}), {INTERACTING}")
-    if chosen.params and signature.typed:
-        parameters.bind(signature.parameters, chosen.params)
-    plain = options.decode(options.encode(chosen))  # equal options then have equal pickles
-    return Plan(model, version, signature, plain, on_error == "column", per_partition, retry_s)
+    plan = Plan(model, version, signature, chosen, on_error == "column", per_partition, retry_s)
+    plan.check_may_partition()
+    plan.check_params()
+    return plan
 
 
 def _why_whole(signature: Signature) -> str:
@@ -92,11 +131,11 @@ def _why_whole(signature: Signature) -> str:
     return "a missing value changes other rows" if policy.whole and policy.mode is Mode.MISSING_ALONE else ""
 
 
-async def send(cluster: Predictions, plan: Plan, content: bytes, kind: str) -> Prediction:
+async def send(cluster: Predictions, plan: Plan, content: bytes, kind: str, tensors: bool) -> Prediction:
     """Raises Conflict if the version was replaced, and what `predict` raises."""
     loop = asyncio.get_running_loop()
     end_s, longest_s = loop.time() + plan.retry_s, cluster._timeout_s or REQUEST_S + call_timeout_s(plan.signature)
-    request = PredictFile(plan.model, plan.version, kind, options=options.encode(plan.sent))
+    request = PredictFile(plan.model, plan.version, kind, options=options.encode(plan.sent), tensors=tensors)
     attempts = Attempts(f"the request to {plan.model}", lambda: end_s - loop.time(), changes=False, rng=random.Random())
     async for left_s in attempts:
         try:

@@ -12,28 +12,30 @@ import itertools
 import logging
 import re
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
 import pyarrow.compute as pc
 
 from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, ModelFailed, TooLarge
+from idunno.client.engines.backends import Backend
 from idunno.client.engines.frames import Partition
+from idunno.client.engines.pieces import Rows, as_json, joined, values_of
 from idunno.client.engines.requests import INTERACTING, Plan
-from idunno.client.serving.pieces import rows_of
-from idunno.client.serving.predictions import ROWS_MAX, Prediction, encoded
+from idunno.client.serving.predictions import ROWS_MAX
 from idunno.client.serving.tables import table_of
+from idunno.client.tables.outputs import Values, count_of
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.models.columns import listed
-from idunno.models.signature import IMAGE, takes_files
+from idunno.models.signature import COMPILED, IMAGE, takes_files
 
 PIECE_S: Final = 1.0
 FIRST_ROWS: Final = 16
 GROWTH: Final = 4
 """A request has at most this many times the rows of the one before."""
 BLOCK_ROWS: Final = 8 * ROWS_MAX
-"""Outputs are held as Python objects for so many rows at once. They take hundreds of bytes each."""
+"""Outputs may be Python objects for so many rows at once. They take hundreds of bytes each."""
 CHECKED_ROWS: Final = 8
 TOLERANCE: Final = 1e-3
 """Of a number, relative to the largest of its field, as in the cluster's own check."""
@@ -76,25 +78,39 @@ def _files(cells: Any) -> Any:
 
 
 class Scoring:
-    def __init__(self, plan: Plan, send: Callable[[bytes, str], Prediction]) -> None:
-        self._plan, self._send = plan, send
-        self._rows = FIRST_ROWS  # of the next request; threads may overwrite each other's value
+    """`tensors`: whether to ask for those where possible. `source`: what errors call the rows."""
 
-    def blocks(self, data: Any) -> Iterator[tuple[list[Any], dict[int, str]]]:
+    def __init__(self, plan: Plan, backend: Backend, *, tensors: bool = True, source: str = "a partition") -> None:
+        self._plan, self._backend, self._source = plan, backend, source
+        self._tensors = tensors and plan.wants_tensors
+        # Of the next request; threads may overwrite each other's value.
+        self._rows = ROWS_MAX if plan.signature.execution.startswith(COMPILED) else FIRST_ROWS
+
+    def blocks(self, data: Any) -> Iterator[tuple[Values, dict[int, str]]]:
         """The `outputs` of consecutive parts of `data`."""
-        step = len(data) if self._plan.per_partition else BLOCK_ROWS
-        return (self.outputs(rows_of(data, start, start + step), start) for start in range(0, len(data), step))
+        rows, step = Rows.of(data, self._plan), len(data) if self._plan.per_partition else BLOCK_ROWS
+        return (self._outputs(rows.part(start, start + step), start) for start in range(0, len(data), step))
 
-    def outputs(self, data: Any, start: int = 0) -> tuple[list[Any], dict[int, str]]:
-        """Each row's output, and the errors by position. `start`: where `data` begins in its
-        partition. Raises what `predict` raises."""
+    def outputs(self, data: Any) -> tuple[Values, dict[int, str]]:
+        """Each row's output, and the errors by position. Raises what `predict` raises."""
+        return self._outputs(Rows.of(data, self._plan), 0)
+
+    def of_request(self, content: bytes, kind: str) -> Values:
+        """The outputs, however many they are. Raises what `predict` raises."""
+        plan, found = self._plan, self._backend.send(self._plan, content, kind, self._tensors)
+        if found.note and next(_notes_of(plan.model, plan.version)) == 0:
+            log.warning("%s: %s", plan.model, found.note)
+        return values_of(found)
+
+    def _outputs(self, data: Rows, start: int) -> tuple[Values, dict[int, str]]:
+        """`start`: where `data` begins in its partition."""
         if self._plan.per_partition:
-            if len(data) > ROWS_MAX:
+            if len(data) > self._backend.rows_max:
                 raise TooLarge(
                     f"a partition that is one request may have {ROWS_MAX} rows, not {len(data)}: use `infer`"
                 )
             return self._request(data, 0, len(data)), {}
-        values: list[Any] = [None] * len(data)
+        pieces: dict[int, Values] = {}  # by their first row
         errors: dict[int, str] = {}
         todo, self._rows = [(0, len(data))], max(2, self._rows)  # of two rows, an error says whose it is
         while todo:
@@ -102,20 +118,21 @@ class Scoring:
             last, began_s = min(end, first + self._rows), time.monotonic()
             todo += [(last, end)] * (last < end)
             try:
-                values[first:last] = self._request(data, first, last)
+                pieces[first] = self._request(data, first, last)
             except (InvalidArgument, ModelFailed, TooLarge) as error:
                 if last - first > 1 and self._needs_fewer_rows(error):
                     self._rows = (last - first) // 2
                     todo.append((first, last))
                     continue
                 row, reason = self._bad_row(error, first, last, start)
-                errors[row] = reason
+                errors[row], pieces[row] = reason, [None]
                 todo += [(a, b) for a, b in ((row + 1, last), (first, row)) if a < b]
                 self._rows = max(1, row - first)  # each bad row costs a request, so they shrink where many are
             else:
                 self._adapt(last - first, time.monotonic() - began_s)
+        values = joined([pieces[first] for first in sorted(pieces)])
         if self._plan.needs_check:
-            self._check(data, values, errors)
+            self._check(data, as_json(values), errors)
         return values, errors
 
     def _needs_fewer_rows(self, error: IdunnoError) -> bool:
@@ -126,16 +143,14 @@ class Scoring:
 
     def _adapt(self, rows: int, took_s: float) -> None:
         if rows >= self._rows or took_s > PIECE_S:  # a short remainder says little
-            self._rows = max(1, min(ROWS_MAX, rows * GROWTH, int(rows * PIECE_S / max(took_s, 1e-6))))
+            most = min(self._backend.rows_max, BLOCK_ROWS, rows * GROWTH)
+            self._rows = max(1, min(most, int(rows * PIECE_S / max(took_s, 1e-6))))
 
-    def _request(self, data: Any, first: int, last: int) -> list[Any]:
-        plan = self._plan
-        found = self._send(*encoded(rows_of(data, first, last), plan.signature, plan.sent))
-        if len(found.outputs) != last - first:
-            raise Conflict(f"{plan.model} returned {len(found.outputs)} outputs for {last - first} rows: use `infer`")
-        if found.note and next(_notes_of(plan.model, plan.version)) == 0:
-            log.warning("%s: %s", plan.model, found.note)
-        return found.outputs
+    def _request(self, data: Rows, first: int, last: int) -> Values:
+        values = self.of_request(*data.part(first, last).encoded())
+        if (count := count_of(values)) != last - first:
+            raise Conflict(f"{self._plan.model} returned {count} outputs for {last - first} rows: use `infer`")
+        return values
 
     def _bad_row(self, error: IdunnoError, first: int, last: int, start: int) -> tuple[int, str]:
         """Its position and its reason. Raises unless the error gets a cell."""
@@ -146,19 +161,19 @@ class Scoring:
         if row >= last:
             raise error
         if not self._plan.error_column:
-            advice = 'with on_error="column" such rows get their reason in a column'
+            advice = 'with on_error="column" such rows of a table get their reason in a column'
             raise type(error)(
-                f"{self._plan.model} rejects row {start + row} of a partition: {reason}; {advice}"
+                f"{self._plan.model} rejects row {start + row} of {self._source}: {reason}; {advice}"
             ) from None
         return row, reason
 
-    def _check(self, data: Any, values: list[Any], errors: dict[int, str]) -> None:
+    def _check(self, data: Rows, values: list[Any], errors: dict[int, str]) -> None:
         """Rule 3. Raises InvalidArgument."""
-        for first, last in _windows(data, errors):
+        for first, last in _windows(data.data, errors):
             try:
-                differing = _differing(values[first:last], alone := self._request(data, first, last))
+                differing = _differing(values[first:last], alone := as_json(self._request(data, first, last)))
                 # A field that differs between two equal requests is random.
-                if differing and differing - _differing(alone, self._request(data, first, last)):
+                if differing and differing - _differing(alone, as_json(self._request(data, first, last))):
                     break
             except ModelFailed as error:  # code may fail on few rows, e.g. on a column without a value
                 log.debug("rows %d to %d of a partition cannot be checked: %s", first, last - 1, error)

@@ -264,9 +264,7 @@ class Predictions(Base):
                     lines.clear()
                 item = await _receive(stream, deadline.total_s)
             done = await stream.response()
-        outputs = [msgspec.json.decode(line) for line in lines.splitlines()]
-        found = Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
-        yield found._with(labels=done.labels)
+        yield prediction_of(done, lines)
 
     async def _begin(
         self, call: AsyncExitStack, request: PredictFile, content: bytes, deadline: Deadline
@@ -311,6 +309,13 @@ class Predictions(Base):
                 f"predict does not read {without_secrets(data)}: use `infer`, or to send it as text, give it in a list"
             )
         return await asyncio.to_thread(encoded, data, signature, chosen)
+
+
+def prediction_of(done: Predicted, data: bytes | bytearray) -> Prediction:
+    """`data`: the lines or the tensors of the response. Only a predictor asks for tensors."""
+    outputs = [] if done.tensors else msgspec.json.Decoder().decode_lines(data)
+    found = Prediction(done.model, done.version, outputs, done.note, done.variants, done.default, done.request)
+    return found._with(labels=done.labels, **({"tensors": (done.tensors, data)} if done.tensors else {}))
 
 
 async def first_model(client: Base, name: str, deadline: Deadline) -> tuple[ModelInfo, Signature | None]:

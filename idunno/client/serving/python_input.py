@@ -208,6 +208,13 @@ def _pack_table(table: MemoryTable, signature: Signature | None, chosen: Options
     return packed(lambda file: table.write(file, for_text=for_text)), "jsonl"
 
 
+def takes_arrow(table: MemoryTable, signature: Signature, chosen: Options) -> bool:
+    """Whether every part of this table may be sent as Arrow."""
+    by_name = takes_text(signature) or bool(chosen.column) or not _takes_places(signature, len(table.columns))
+    has_images = any(spec.meaning == IMAGE for spec in signature.inputs)
+    return signature.typed and table.names is not None and by_name and not has_images
+
+
 @lru_cache(maxsize=64)
 def _warn_once(note: str) -> None:
     """A program may send thousands of parts of one table."""

@@ -73,6 +73,11 @@ class MemoryTable:
                 write_line(file, row if self.names is None else dict(zip(self.names, row, strict=True)))
 
 
+def is_table(value: Any) -> bool:
+    """Whether it is one of pandas, polars or pyarrow."""
+    return any(hasattr(value, name) for name in ("iloc", "get_columns", "column_names")) and hasattr(value, "columns")
+
+
 def table_of(value: Any) -> MemoryTable | None:
     """`value` as a table if it is one of pandas, polars or pyarrow. Raises InvalidArgument."""
     if hasattr(value, "iloc") and hasattr(value, "columns"):  # pandas

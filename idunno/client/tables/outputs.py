@@ -160,7 +160,7 @@ def _size(form: Form) -> int:
 
 def _member(values: Values, key: Any) -> Any:
     if isinstance(values, dict):
-        return values[key] if key in values else [None] * _count(values)
+        return values[key] if key in values else [None] * count_of(values)
     if isinstance(values, np.ndarray):
         return values[:, key]
     if isinstance(key, str):
@@ -168,8 +168,8 @@ def _member(values: Values, key: Any) -> Any:
     return [None if value is None else value[key] for value in values]
 
 
-def _count(values: Values) -> int:
-    return _count(next(iter(values.values()))) if isinstance(values, dict) else len(values)
+def count_of(values: Values) -> int:
+    return count_of(next(iter(values.values()))) if isinstance(values, dict) else len(values)
 
 
 def _type(form: Form) -> Any:
@@ -188,7 +188,7 @@ def arrays(form: Form, values: Values) -> Iterator[Any]:
         for key, part in members.items():
             yield from arrays(part, _member(values, key))
     elif (kind := _type(form)) is None:
-        yield pa.array(map(as_text, _listed(values)), pa.string(), size=_count(values))
+        yield pa.array(map(as_text, as_list(values)), pa.string(), size=count_of(values))
     elif isinstance(values, np.ndarray):
         flat = values.reshape(-1)
         array = pa.array(flat.astype(np.float32) if flat.dtype == np.float16 else flat, from_pandas=True)
@@ -196,12 +196,12 @@ def arrays(form: Form, values: Values) -> Iterator[Any]:
             array = pa.ListArray.from_arrays(np.arange(0, len(array) + 1, length, dtype=np.int32), array)
         yield array.cast(kind)
     else:
-        yield pa.array(_listed(values), kind)
+        yield pa.array(as_list(values), kind)
 
 
-def _listed(values: Values) -> list[Any]:
+def as_list(values: Values) -> list[Any]:
     if isinstance(values, dict):
-        return [dict(zip(values, row, strict=True)) for row in zip(*map(_listed, values.values()), strict=True)]
+        return [dict(zip(values, row, strict=True)) for row in zip(*map(as_list, values.values()), strict=True)]
     return values.tolist() if isinstance(values, np.ndarray) else values
 
 

@@ -102,6 +102,7 @@ class RpcRequest(msgspec.Struct, frozen=True, tag="ask-application"):
     """The data is a list of requests (features/streams/api.py)."""
     pairs: bool = False
     """With `stats`: hand out the pairs of the rollout, too."""
+    tensors: bool = False
 
 
 class RpcControl(msgspec.Struct, frozen=True, tag="rpc-control"):

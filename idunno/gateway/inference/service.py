@@ -318,7 +318,7 @@ class ClientRequest(InferenceRequest):
         history, now = service.history, service.clock()
         order = history.number = history.number + 1
         self.number = self.number or order  # a stream got its number at its start
-        rows = len(outputs.values) or (content.rows if type(content) is PackedRows else 1)
+        rows = len(outputs.values) or (content.rows if type(content) is PackedRows else outputs.rows or 1)
         endpoint.stats.add(rows, self.started, now, self.trip)
         if type(outputs) is Answered:
             endpoint.stats.prompt_tokens += outputs.ending.prompt_tokens

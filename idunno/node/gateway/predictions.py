@@ -141,6 +141,7 @@ class RpcPredictions:
             traceparent=request.traceparent[:ERROR_CHARACTERS_MAX],
             read_s=clock() - began_s,
             options=options.encode(options.decode(request.options)),
+            tensors=request.tensors and bool(request.version) and request.streaming == "no",
         )
 
         async def send_chunk(chunk: bytes) -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from functools import cache
+from itertools import accumulate, chain
 from typing import Any
 
 import msgspec
@@ -48,6 +50,9 @@ class TensorEncoder:
     def _joined(self) -> list[Column]:
         if len(self._chunks) == 1 and not self._batch.errors and isinstance(self._chunks[0][0], range):  # as usual
             return in_signature_order(self._chunks[0][1], self._specs, len(self._chunks[0][0]))
+        if not self._batch.errors and _are_consecutive([positions for positions, _ in self._chunks]):
+            chunks = [in_signature_order(columns, self._specs, len(positions)) for positions, columns in self._chunks]
+            return list(map(_concatenated, zip(*chunks, strict=True)))
         good = self._batch.good_rows()
         wanted, by_row = set(good), dict[int, tuple[Any, ...]]()
         for positions, columns in self._chunks:
@@ -55,6 +60,16 @@ class TensorEncoder:
                 outputs = in_signature_order(columns, self._specs, len(positions))
                 by_row.update(zip(positions, zip(*outputs, strict=True), strict=True))
         return [[by_row[row][i] for row in good] for i in range(len(self._specs))]
+
+
+def _are_consecutive(chunks: Sequence[Sequence[int]]) -> bool:
+    ends = accumulate(map(len, chunks))
+    return all(positions == range(end - len(positions), end) for positions, end in zip(chunks, ends, strict=True))
+
+
+def _concatenated(parts: Sequence[Column]) -> Column:
+    kinds = {(part.dtype, part.shape[1:]) if isinstance(part, np.ndarray) else None for part in parts}
+    return np.concatenate(parts) if len(kinds) == 1 and None not in kinds else list(chain.from_iterable(parts))
 
 
 def _encode(columns: Iterable[tuple[str, Column]]) -> tuple[list[Output], list[bytes]]:
@@ -98,5 +113,5 @@ def encode_output(name: str, column: Array | list[Any]) -> tuple[Output, bytes]:
         kind, little = _wire_type(column.dtype)
         content = column.astype(little, copy=False).tobytes()
         return Output(name, kind, shape, len(content)), content
-    content = _encode_lines([np.asarray(part, object).reshape(-1).tolist() for part in column])
+    content = _encode_lines(column.reshape(len(column), math.prod(shape)).tolist())
     return Output(name, "text", shape, len(content)), content

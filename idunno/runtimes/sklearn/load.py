@@ -15,7 +15,10 @@ from pathlib import Path
 from typing import Any
 
 from idunno.base.errors import ModelFailed
+from idunno.models import model_toml
 from idunno.models.kinds.contents import head
+from idunno.models.kinds.files import REQUIREMENTS
+from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.runtimes.boosters import load as boosters
 from idunno.runtimes.common.tables import library_of, predict_of
@@ -26,10 +29,17 @@ from idunno.runtimes.tabular.formulas import of_formula
 
 
 def load(setup: Setup) -> Predictor:
-    enter(setup.folder)  # for modules of the user's own steps
+    if not is_alone(setup.folder):
+        enter(setup.folder)  # for modules of the user's own steps
     with _naming_versions(setup.entry):
         predictor = _predictor(deserialize(setup.entry), setup)
     return replace(predictor, predict=partial(_call, setup.entry, predictor.predict))
+
+
+def is_alone(folder: Path) -> bool:
+    """Whether the pickle has no file beside it that its code could import or open. Loading it then
+    leaves the process as it is."""
+    return len([path for path in folder.iterdir() if path.name not in (ENTRY, REQUIREMENTS, model_toml.NAME)]) == 1
 
 
 def _predictor(model: Any, setup: Setup) -> Predictor:

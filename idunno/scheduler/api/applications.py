@@ -182,6 +182,9 @@ class StoredModel(msgspec.Struct, frozen=True):
     has_description: bool = False
     unloaded_by: str = ""
     changes_owner: bool = False  # the caller may deploy a version, and would become the owner
+    # Of the version. Earlier releases leave these out.
+    runtime: str = ""
+    other_authors: list[str] | None = None  # the users but the caller who have deployed it or stored a file of it
 
 
 class Removal(msgspec.Struct, AsDataclass, frozen=True):

@@ -148,6 +148,17 @@ class PredictFile(msgspec.Struct, frozen=True):
     streaming: Streaming = "no"
     step_s: float = 0.0  # with streaming: the timeout for each chunk, since that of the call is for all
     options: bytes = b""  # models/options.py; see PREDICT_WITH_OPTIONS
+    tensors: bool = False  # the caller prefers the outputs as tensors; earlier releases ignore that
+
+
+class OutputTensor(msgspec.Struct, frozen=True):
+    """One output of all rows. Numbers are row-major and little-endian; "text" and "json" are a JSON
+    list of all items."""
+
+    name: str
+    type: str
+    shape: tuple[int, ...]
+    size: int  # in bytes
 
 
 class Prediction(msgspec.Struct, frozen=True):
@@ -162,6 +173,7 @@ class Prediction(msgspec.Struct, frozen=True):
     request: str = ""  # its id, for a trace
     needs_s: float = 0.0  # nothing was run, since the model may take longer: send it again with this timeout
     labels: tuple[str, ...] = ()  # the classes that name the columns of the outputs as a table
+    tensors: list[OutputTensor] = []  # the stream has these, one after another, and no lines
 
 
 DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")

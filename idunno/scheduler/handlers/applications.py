@@ -15,6 +15,7 @@ from idunno.coordinator.state_machine.model_changes import check_undeploy
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.names import tracking_name
+from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.features.canary.api import SET_RULE, SetCanaryRule
 from idunno.features.canary.core import rules
@@ -123,6 +124,8 @@ class ApplicationCalls:
             has_description=machine.description(model) is not None,
             unloaded_by=serving.unloaded_by,
             changes_owner=call.actor.may(Role.ADMIN) and call.actor.name != serving.owner,
+            runtime=record.runtime,
+            other_authors=_other_authors(machine, record, call.actor.name),
         )
 
     async def check_undeploy(self, call: Call[ByModel]) -> Empty:
@@ -187,3 +190,17 @@ def _reason(machine: ClusterStateMachine, application: Application) -> str:
         elif record is not None and record.state != "deployed":
             reasons.append(f"{variant} is {record.state}: {reason_of(record)[:200]}")
     return "; ".join(dict.fromkeys(reasons))
+
+
+def _other_authors(machine: ClusterStateMachine, record: ModelRecord, caller: str) -> list[str] | None:
+    """A model's owner could replace a file between an admin's put and deploy. None: a file's
+    record is gone, so it is not known who stored it."""
+    try:
+        files = [machine.namespace.version(file.name, file.version) for file in record.files]
+    except NotFound:
+        return None
+    if any(stored.blocks != file.blocks for stored, file in zip(files, record.files, strict=True)):
+        return None
+    owners = [permissions.present_actor(machine.roster, file.owner) for file in files]
+    users = {owner.name for owner in owners if owner.role is not Role.NODE}  # nodes store what a training makes
+    return sorted({deployer_of(record), *users} - {caller})

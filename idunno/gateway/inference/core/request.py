@@ -99,6 +99,10 @@ class Outputs(msgspec.Struct, frozen=True, gc=False):
     note: str = ""
     """A note for the client on how its input was read, or on a wait for the model to load."""
 
+    @property
+    def rows(self) -> int:
+        return self.tensors[0].shape[0] if self.tensors else len(self.values)
+
     def without_wait(self) -> Outputs:
         """For the cache: without the note about waiting for a load."""
         return msgspec.structs.replace(self, note=_LOAD_WAIT.sub("", self.note))

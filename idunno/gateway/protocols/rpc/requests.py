@@ -17,7 +17,7 @@ from idunno.gateway.protocols.rpc.batches import RequestBatch
 from idunno.ipc.calls import Opening, encode
 from idunno.ipc.packets import Bytes
 from idunno.models import options
-from idunno.scheduler.api.calls import Prediction
+from idunno.scheduler.api.calls import OutputTensor, Prediction
 
 
 class RpcRequests:
@@ -85,6 +85,7 @@ class _RpcPrediction(ClientRequest):
         service, client = rpcs.service, ("rpc", message.caller)
         began, traceparent = service.clock() - message.read_s, checked(message.traceparent)
         super().__init__(service, endpoint, body, client, message.caller, began, traceparent, message.version)
+        self.values = not message.tensors
         self._rpcs, self._id, self._body, self.can_read_logs = rpcs, message.id, body, message.can_read_logs
         # An owner needs the model's own error, and a durable request passed when it was stored.
         self.skips_breaker = message.can_read_logs or message.is_replay
@@ -102,12 +103,14 @@ class _RpcPrediction(ClientRequest):
             (outputs.variants, outputs.default) if isinstance(outputs, ApplicationResponse) else ((), "")
         )
         request_id = self.service.history.request_id(self.number) if self.number else ""
-        rows, labels = len(outputs.values), labels_of(self.service, self.model, outputs)
+        labels = labels_of(self.service, self.model, outputs)
         note = join_notes(outputs.note, self.note)
+        tensors = [OutputTensor(one.name, one.type, one.shape, len(one.data)) for one in outputs.tensors]
         summary = Prediction(
-            self.model, outputs.version, rows, note, list(variants), default, request_id, labels=labels
+            self.model, outputs.version, outputs.rows, note, list(variants), default, request_id, 0.0, labels, tensors
         )
-        self._end(RpcResponse(self._id, summary), b"\n".join((*outputs.values, b"")))
+        data = b"".join(one.data for one in outputs.tensors) if tensors else b"\n".join((*outputs.values, b""))
+        self._end(RpcResponse(self._id, summary), data)
 
     def refuse(self, error: IdunnoError) -> None:
         self._end(RpcResponse(self._id, code=error.code, text=str(error)), b"")

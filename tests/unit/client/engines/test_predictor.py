@@ -88,15 +88,24 @@ def test_models_that_need_their_rows_together_are_told_from_those_run_row_by_row
     assert not requests._why_whole(signature(batched=False, why=Reason.INTERACT.value))
 
 
+def backend(answer):
+    """It answers with `answer(rows)`."""
+
+    def send(plan, content, kind, tensors):
+        return Prediction("m", 1, answer(json.loads(content)))
+
+    return SimpleNamespace(send=send, rows_max=4_096)
+
+
 def scored(answer, rows, **options):
     """The outputs and errors of the rows 0, 1, ..., and the size of each request."""
     sizes = []
 
-    def send(content, kind):
-        sizes.append(len(asked := json.loads(content)))
-        return Prediction("m", 1, answer(asked))
+    def send(rows):
+        sizes.append(len(rows))
+        return answer(rows)
 
-    return *scoring.Scoring(plan(**options), send).outputs(list(range(rows))), sizes
+    return *scoring.Scoring(plan(**options), backend(send)).outputs(list(range(rows))), sizes
 
 
 def test_requests_take_about_a_second_and_stay_below_the_limits(monkeypatch):
@@ -133,16 +142,16 @@ def test_bad_rows_cost_only_themselves(bad):
 
 
 def test_a_bad_row_of_a_later_block_is_named_by_its_place_in_the_partition(monkeypatch):
-    def send(content, kind):
-        if 9 in (rows := json.loads(content)):
+    def send(rows):
+        if 9 in rows:
             raise ModelFailed(f"row {rows.index(9)}: no" if len(rows) > 1 else "no")
-        return Prediction("m", 1, rows)
+        return rows
 
     monkeypatch.setattr(scoring, "BLOCK_ROWS", 4)
-    found = scoring.Scoring(plan(error_column=True), send).blocks(list(range(11)))
+    found = scoring.Scoring(plan(error_column=True), backend(send)).blocks(list(range(11)))
     assert list(found) == [([0, 1, 2, 3], {}), ([4, 5, 6, 7], {}), ([8, None, 10], {1: "no"})]
     with pytest.raises(ModelFailed, match="rejects row 9 of a partition"):
-        list(scoring.Scoring(plan(), send).blocks(list(range(11))))
+        list(scoring.Scoring(plan(), backend(send)).blocks(list(range(11))))
 
 
 def test_a_random_output_is_not_taken_for_rows_that_interact_and_hides_none():
@@ -170,8 +179,8 @@ class Busy:
 @pytest.mark.virtual_time
 async def test_overload_and_lost_nodes_are_retried_until_the_deadline():
     passing = [Exhausted("full"), ConnectionLost("killed"), NotReady("loading"), NotFound("this node lags")]
-    assert await requests.send(Busy(passing), plan(), b"", "json") == 1
+    assert await requests.send(Busy(passing), plan(), b"", "json", False) == 1
     began_s = asyncio.get_running_loop().time()
     with pytest.raises(Exhausted, match="full"):
-        await requests.send(Busy(itertools.repeat(Exhausted("full"))), plan(), b"", "json")
+        await requests.send(Busy(itertools.repeat(Exhausted("full"))), plan(), b"", "json", False)
     assert asyncio.get_running_loop().time() - began_s == pytest.approx(60, abs=1)

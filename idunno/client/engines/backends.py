@@ -1,0 +1,140 @@
+"""Where the requests of a predictor go: to the cluster, or to a model in this process.
+
+A backend can be pickled. The package `local` belongs to the model's process, and imports much, so
+it is loaded by name, on first use.
+"""
+
+from __future__ import annotations
+
+import sys
+import uuid
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
+from importlib import import_module
+from typing import IO, TYPE_CHECKING, Any, Protocol
+
+import msgspec
+
+from idunno.base.errors import Conflict, NotFound
+from idunno.client.connection.base import TRANSFER_S
+from idunno.client.engines.requests import Plan, send
+from idunno.client.engines.trust import PinnedFile, PinnedModel
+from idunno.client.files.files import get_file
+from idunno.client.files.transfer import sink_of
+from idunno.client.serving.predictions import ROWS_MAX, Prediction, prediction_of
+from idunno.models import options
+from idunno.models.kinds import FoundModel
+from idunno.models.signature import Signature
+from idunno.scheduler.api.calls import Prediction as Predicted
+
+if TYPE_CHECKING:
+    from idunno.client.sync import Cluster
+
+
+class Host(Protocol):
+    """A loaded model (local/hosts.py)."""
+
+    signature: Signature
+    execution: str
+
+    def run(self, content: bytes, kind: str, chosen: bytes, tensors: bool) -> tuple[Predicted, bytes]: ...
+    def contents(self) -> dict[str, bytes]: ...
+
+
+class Backend(ABC):
+    rows_max: int
+    """Of one request."""
+
+    @abstractmethod
+    def send(self, plan: Plan, content: bytes, kind: str, tensors: bool) -> Prediction: ...
+
+    @abstractmethod
+    def execution(self, plan: Plan) -> str: ...
+
+
+class Remote(Backend):
+    rows_max = ROWS_MAX
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+
+    def send(self, plan: Plan, content: bytes, kind: str, tensors: bool) -> Prediction:
+        return self.cluster._thread.run(send(self.cluster._original, plan, content, kind, tensors))
+
+    def execution(self, plan: Plan) -> str:
+        return plan.signature.execution
+
+
+class _Local(Backend):
+    rows_max = sys.maxsize
+    _host: Host | None = None
+
+    @abstractmethod
+    def _open(self, plan: Plan) -> Host:
+        """The one that this process has for the model."""
+
+    def host(self, plan: Plan) -> Host:
+        if self._host is None:
+            self._host = self._open(plan)
+        return self._host
+
+    def send(self, plan: Plan, content: bytes, kind: str, tensors: bool) -> Prediction:
+        return prediction_of(*self.host(plan).run(content, kind, options.encode(plan.sent), tensors))
+
+    def execution(self, plan: Plan) -> str:
+        return self.host(plan).execution
+
+
+class Pinned(_Local):
+    """A version whose files the cluster has."""
+
+    def __init__(self, cluster: Cluster, model: PinnedModel) -> None:
+        self._cluster, self._model = cluster, model
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Pinned, (self._cluster, self._model)
+
+    def _open(self, plan: Plan) -> Host:
+        def fetch(file: PinnedFile, target: IO[bytes]) -> None:
+            async def get() -> None:
+                await get_file(
+                    client, file.name, sink_of(target), deadline=client._deadline(TRANSFER_S), version=file.version
+                )
+
+            client = self._cluster._original
+            try:
+                self._cluster._thread.run(get())
+            except NotFound as error:
+                raise Conflict(
+                    f"this predictor is for version {plan.version} of {plan.model}, whose files the cluster no longer "
+                    "keeps: make a new predictor and score all partitions again"
+                ) from error
+
+        key = msgspec.msgpack.encode((self._model, plan.signature))
+        host: Host = _hosts().of_pinned(key, plan.model, self._model, plan.signature, fetch)
+        return host
+
+
+class Carried(_Local):
+    """A model of `idunno.load`. Its pickle has its files, whose path executors may not see."""
+
+    def __init__(self, key: bytes, kind: str, contents: Mapping[str, bytes]) -> None:
+        self._key, self._kind, self._contents = key, kind, contents
+
+    @classmethod
+    def load(cls, name: str, found: FoundModel) -> tuple[Carried, Signature]:
+        carried = cls(uuid.uuid4().bytes, found.runtime, {})
+        carried._host = host = _hosts().of_found(carried._key, name, found)
+        return carried, host.signature
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        contents = self._contents if self._contents or self._host is None else self._host.contents()
+        return Carried, (self._key, self._kind, contents)
+
+    def _open(self, plan: Plan) -> Host:
+        host: Host = _hosts().of_contents(self._key, plan.model, self._kind, self._contents, plan.signature)
+        return host
+
+
+def _hosts() -> Any:
+    return import_module("idunno.local.hosts")

@@ -1,0 +1,97 @@
+"""Whether a version may run outside the sandbox, and which bytes it consists of (decision 59).
+
+The driver decides once. Executors load the kind that it has judged, from files with these hashes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
+from idunno.base.ids import check_file_name
+from idunno.client.connection.base import Base
+from idunno.client.engines.requests import Plan
+from idunno.client.files.files import read_file
+from idunno.models.kinds import upstream
+from idunno.models.kinds.folders import ENTRY
+from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
+from idunno.sdfs.core.block_id import block_id
+
+WITHOUT_CODE: Final = frozenset(("xgboost", "lightgbm", "catboost", "onnx", "sparkml"))
+"""Their loaders import and evaluate nothing of a model's files. Any other kind may."""
+PREDICTING: Final = ("", "predict", "predict_proba", "predict_log_proba", "apply")
+"""`--api` may name any method of a booster, such as one that writes a file."""
+ENTRY_BYTES_MAX: Final = 64 * 1024
+
+
+class PinnedFile(msgspec.Struct, frozen=True):
+    path: str  # in the model's folder
+    name: str  # in the file store
+    version: int
+    blocks: tuple[tuple[str, int], ...]  # the hash and the size of each
+
+    @property
+    def size(self) -> int:
+        return sum(size for _, size in self.blocks)
+
+
+class PinnedModel(msgspec.Struct, frozen=True):
+    kind: str
+    files: tuple[PinnedFile, ...]
+
+
+class _Entry(msgspec.Struct):
+    entry: str = ""
+    api: str = ""
+
+
+async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) -> PinnedModel:
+    """Raises PermissionDenied if the version needs `trust`, InvalidArgument, NotFound."""
+    stored = await client._call(STORED_MODEL, ByVersion(plan.model, plan.version))
+    files = [
+        PinnedFile(check_file_name(file.path), file.name, file.version, tuple(blocks))
+        for file, blocks in zip(stored.files, stored.blocks, strict=True)
+    ]
+    pinned = PinnedModel(stored.runtime or plan.signature.kind, tuple(files))
+    if pinned.kind == upstream.KIND:
+        raise InvalidArgument(f"{plan.model} stands for servers that only the cluster may call: omit local=True")
+    trusted = {trust} if isinstance(trust, str) else set(() if isinstance(trust, bool) else trust)
+    others = None if stored.other_authors is None else sorted(set(stored.other_authors) - trusted)
+    if trust is True or others == []:
+        return pinned
+    if why := why_code(pinned, await _entry_of(client, pinned)):
+        whose = f"it comes from {', '.join(others)}" if others else "the cluster does not report who has deployed it"
+        how = f"trust={sorted({*trusted, *others})} for these users, or trust=True for any" if others else "trust=True"
+        raise PermissionDenied(
+            f"version {plan.version} of {plan.model} can carry code ({why}), and {whose}. With local=True that code "
+            f"runs outside the sandbox, with all rights of your executors: to allow that, pass {how}"
+        )
+    return pinned
+
+
+def why_code(model: PinnedModel, entry: bytes) -> str:
+    """Why the version can carry code; "" if it cannot. `entry`: the content of ENTRY."""
+    if model.kind not in WITHOUT_CODE:
+        return f"it is of kind {model.kind}"
+    try:
+        opened = msgspec.json.decode(entry, type=_Entry)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return f"its {ENTRY} cannot be read"
+    if opened.entry not in ("", *(file.path for file in model.files)):
+        return "it opens a file that is not its own"
+    return "" if opened.api in PREDICTING else f"it calls the method {opened.api[:40]!r}"
+
+
+async def _entry_of(client: Base, model: PinnedModel) -> bytes:
+    file = next((file for file in model.files if file.path == ENTRY), None)
+    if file is None:
+        return b"{}"
+    if file.size > ENTRY_BYTES_MAX:
+        return b""
+    content = await read_file(client, file.name, client._deadline(), file.version)
+    if content and file.blocks != ((block_id(content), len(content)),):
+        raise Conflict(f"{file.name} has just been replaced: make the predictor again")
+    return content

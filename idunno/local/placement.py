@@ -1,0 +1,51 @@
+"""Loads a model into this process if that leaves the process as it is, and else into a child."""
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib import import_module
+from pathlib import Path
+from typing import Final, TypeAlias
+
+from idunno.local.forks import may_have_lost_threads
+from idunno.local.in_child import InChild
+from idunno.local.in_process import InProcess
+from idunno.models.kinds.contents import pieces
+from idunno.models.signature import Signature
+from idunno.runtimes.sklearn.load import is_alone
+
+BOOSTERS: Final = frozenset(("xgboost", "lightgbm", "catboost"))
+NO_TELEMETRY: Final = "ORT_DISABLE_TELEMETRY"
+
+Placed: TypeAlias = InProcess | InChild
+
+
+def place(kind: str, folder: Path, signature: Signature | None) -> Placed:
+    """Raises InvalidArgument, ModelFailed, DeadlineExceeded."""
+    if may_have_lost_threads() or not _fits_in_process(kind, folder):
+        return InChild(kind, folder, _threads(), signature)
+    if kind == "onnx" and "onnxruntime" not in sys.modules and NO_TELEMETRY not in os.environ:
+        os.environ[NO_TELEMETRY] = "1"  # it is read at the import
+        try:
+            import_module("onnxruntime").disable_telemetry_events()
+        finally:
+            del os.environ[NO_TELEMETRY]
+    return InProcess(kind, folder, _threads(), signature)
+
+
+def _fits_in_process(kind: str, folder: Path) -> bool:
+    """Other loaders change the working directory, `sys.path`, `__main__` or the environment. Spark
+    ML has regular expressions, which only a child's timeout can end."""
+    if kind == "onnx":  # this operator may need $LOCPATH (runtimes/onnx/session.py)
+        graphs = folder.glob("*.onnx")
+        return not any(b"StringNormalizer" in piece for path in graphs for piece in pieces(path))
+    return kind in BOOSTERS or (kind == "sklearn" and is_alone(folder))
+
+
+def _threads() -> int:
+    """As many as the model's library would take. Engines set the variable for their executors."""
+    given = os.environ.get("OMP_NUM_THREADS", "")
+    if given.isdecimal() and int(given):
+        return int(given)
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
