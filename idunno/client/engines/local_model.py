@@ -1,4 +1,4 @@
-"""`idunno.load`: a model in the caller's process, without a cluster (docs/guides/local-models.md).
+"""`idunno.load`: a model in the caller's process, without a cluster.
 
 pyarrow and numpy are imported on first use, since every client imports this module.
 """

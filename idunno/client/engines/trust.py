@@ -89,9 +89,9 @@ async def _entry_of(client: Base, model: PinnedModel) -> bytes:
     file = next((file for file in model.files if file.path == ENTRY), None)
     if file is None:
         return b"{}"
-    if file.size > ENTRY_BYTES_MAX:
+    if not 0 < file.size <= ENTRY_BYTES_MAX:
         return b""
     content = await read_file(client, file.name, client._deadline(), file.version)
-    if content and file.blocks != ((block_id(content), len(content)),):
+    if file.blocks != ((block_id(content), len(content)),):
         raise Conflict(f"{file.name} has just been replaced: make the predictor again")
     return content

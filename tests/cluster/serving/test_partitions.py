@@ -8,11 +8,13 @@ import pickle
 import shutil
 
 import dask.dataframe as dd
+import joblib
 import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pytest
 from dask.tokenize import tokenize
+from sklearn.linear_model import LogisticRegression
 
 import idunno
 from idunno.client import shared
@@ -131,6 +133,38 @@ def test_every_partition_gets_the_same_columns_in_its_own_library(client, monkey
         client.predictor("share")(messy)
     with pytest.raises(idunno.InvalidArgument, match="no column b"):
         predict(FRAME.drop(columns="b"))
+
+
+def test_a_local_predictor_equals_the_cluster_and_runs_only_trusted_code(cluster, client, tmp_path, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setenv("IDUNNO_HOME", str(home := tmp_path / "home"))
+    monkeypatch.setattr(cluster, "home", home)
+    address = client.members()[0].address
+    cluster.look("login", address, "--token", client.new_token("user").token, "--name", "alice")
+    joblib.dump(LogisticRegression().fit(FRAME[["a", "b"]], SHARES > 0.5), path := tmp_path / "linear.joblib")
+    (tmp_path / "linear.requirements.txt").touch()
+    messy, options = FRAME.assign(a=FRAME.a.mask(FRAME.id == "04500")), {"keep": "id", "on_error": "column"}
+    with idunno.connect(address) as alice:
+        alice.deploy("linear", path)
+        own = alice.predictor("linear", local=True, **options)
+        remote = alice.predictor("linear", **options)
+        expected = remote(messy)
+        assert isinstance(remote._scoring.outputs(FRAME[:2])[0]["probabilities"], np.ndarray)  # not JSON
+        with pytest.raises(idunno.PermissionDenied, match="comes from alice"):
+            client.predictor("linear", local=True)
+        trusting = client.predictor("linear", local=True, trust="alice", **options)
+        client.deploy("linear", path, keep_owner=True)
+        with pytest.raises(idunno.PermissionDenied, match=r"comes from \w+@local"):  # although she owns it
+            alice.predictor("linear", local=True)
+        late = client.predictor("linear", local=True)
+        for predict in (own, copy_of(trusting)):
+            pd.testing.assert_frame_equal(predict(messy), expected)
+        assert expected.error.notna().sum() == 1
+        alice.undeploy("linear")
+    pd.testing.assert_frame_equal(copy_of(own)(messy), expected)
+    shutil.rmtree(next(tmp_path.glob("idunno-models-*")))
+    with pytest.raises(idunno.Conflict, match="no longer keeps"):
+        late(FRAME)
 
 
 def test_dask_needs_no_meta(client):

@@ -12,6 +12,7 @@ from idunno.ipc.inference import CallLoad, StreamRequest
 from idunno.runner.adapters import batches
 from idunno.runner.interface import calls
 from idunno.runner.interface.model import Expired
+from idunno.runner.requests import BatchRunner
 from tests.support.python_models import Process, serve  # noqa: F401 - a fixture
 
 ENDLESS = """
@@ -125,7 +126,7 @@ def test_an_ordinary_request_to_an_endless_stream_ends_at_its_deadline(serve):  
             raise Expired(model.policy)
 
     process = Process(model)
-    process.handler._activity.begin = heartbeat
+    process.handler._run_batch = BatchRunner(lambda: model, heartbeat).run
     assert process(["q"]) == ["deadline-exceeded"]
     assert sys.modules["model"].closed == ["q"]
 

@@ -6,15 +6,22 @@ import itertools
 import json
 from types import SimpleNamespace
 
+import msgspec
+import numpy as np
 import pyarrow as pa
 import pytest
 
 from idunno.base.errors import ConnectionLost, Exhausted, InvalidArgument, ModelFailed, NotFound, NotReady, TooLarge
-from idunno.client.engines import columns, requests, scoring
-from idunno.client.serving.predictions import Prediction
+from idunno.client.engines import columns, pieces, requests, scoring
+from idunno.client.serving.predictions import Prediction, prediction_of
+from idunno.local.in_process import _as_sent
 from idunno.models.batching import Reason
 from idunno.models.options import NO_OPTIONS
-from idunno.models.signature import JSON, Signature, TensorSpec
+from idunno.models.signature import JSON, TEXT, Signature, TensorSpec
+from idunno.runner.encoders.tensors import encode_output
+from idunno.runner.interface.outputs import json_rows
+from idunno.scheduler.api.calls import OutputTensor
+from idunno.scheduler.api.calls import Prediction as Predicted
 from tests.support.fake_cluster import model
 
 VALUE = TensorSpec("output", JSON, (None,), 0)
@@ -159,6 +166,40 @@ def test_a_random_output_is_not_taken_for_rows_that_interact_and_hides_none():
     scored(lambda rows: [{"n": row, "id": next(chance)} for row in rows], 50, of=code)
     with pytest.raises(InvalidArgument, match="change each other's outputs"):
         scored(lambda rows: [{"n": row - rows[0], "id": next(chance)} for row in rows], 50, of=code)
+
+
+@pytest.mark.parametrize("rows", [[0.5, 0.25], [float("nan"), float("-inf")]])
+def test_tensors_json_and_a_mix_of_both_give_the_same_table(rows):
+    """Nodes of the previous release return JSON."""
+    declared = signature(TensorSpec("label", TEXT, (None,), 0), SCORES, kind="xgboost", labels=tuple("abc"))
+    outputs = {"label": np.array(["a", 'b"]\n['], object), "scores": np.array([[one, 0.1, 1] for one in rows], "f4")}
+    heads, parts = zip(*(encode_output(*pair) for pair in outputs.items()), strict=True)
+    parts = list(map(_as_sent, heads, parts))
+    tensors = [
+        OutputTensor(one.name, one.type, (2, *one.shape), len(part)) for one, part in zip(heads, parts, strict=True)
+    ]
+    new = pieces.values_of(prediction_of(Predicted("m", 1, 2, tensors=tensors), b"".join(parts)))
+    old = pieces.values_of(prediction_of(Predicted("m", 1, 2), msgspec.json.Encoder().encode_lines(json_rows(outputs))))
+    tables = [
+        columns.table_of(pieces.joined(pair), {}, columns.declared(declared), plan(declared), [])
+        for pair in itertools.product((old, new), repeat=2)
+    ]
+    assert plan(declared).wants_tensors
+    assert tables == [tables[0]] * 4
+
+
+def test_tensors_are_not_asked_for_where_they_would_mean_something_else():
+    labelled = signature(SCORES, kind="onnx", labels=tuple("abc"), top_k=1)
+    for declared in (labelled, signature(), signature(SCORES), signature(SCORES, TensorSpec("n", "int64", (None,), 0))):
+        assert not plan(declared).wants_tensors
+
+
+def test_even_one_row_of_a_table_is_sent_as_arrow():
+    inputs = (TensorSpec("input", "float64", (None, 2), 0, columns=("a", "b")),)
+    table = pa.table({"a": [1.0, 2.0], "b": [None, 4.0]})
+    rows = pieces.Rows.of(table, plan(Signature("xgboost", inputs, (SCORES,), typed=True)))
+    content, kind = rows.part(1, 2).encoded()
+    assert (kind, pa.ipc.open_file(content).read_all()) == ("arrow", table[1:])
 
 
 class Busy:
