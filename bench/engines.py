@@ -1,96 +1,103 @@
-"""Rows per second from Dask, Polars, Ray and Spark, beside the same model inside the engine.
+"""Rows per second in Dask, Polars, Ray and Spark: idunno's two predictors, and the model's library.
 
-    python -m bench.engines [ENGINE ...]
+    OMP_NUM_THREADS=1 python -m bench.engines FOLDER [ENGINE ...]
 
-It needs the environment `.venv-clients/engines`, which `scripts/test --clients` makes. The sum of
-the probabilities is compared between both ways.
+It needs the environment `.venv-clients/engines`, which `scripts/test --clients` makes. FOLDER keeps
+the trained models. Each engine runs two partitions at once, and the node shares its cores. All
+three ways load the model once for each process, which the best of three runs leaves out. Their sums
+of the probabilities are compared.
 """
 
 from __future__ import annotations
 
 import sys
-import tempfile
 import time
 from functools import partial
+from pathlib import Path
 
 import dask.dataframe as dd
-import joblib
 import numpy as np
 import polars as pl
-from sklearn.ensemble import RandomForestClassifier
+import pyarrow as pa
 
 import idunno
+from bench import tables_data
+from bench.engines_peer import Library
 from tests.clients import engines, nodes
 
-ROWS, PARTITIONS, RUNS = 200_000, 4, 3
+ROWS, PARTITIONS, RUNS = 1_000_000, 4, 3
 
 
-def inside(model, frame):
-    probabilities = model.predict_proba(frame[engines.FEATURES])
-    label = model.classes_.take(probabilities.argmax(axis=1))
-    return frame[["id"]].assign(label=label, probability_no=probabilities[:, 0], probability_yes=probabilities[:, 1])
-
-
-def compare(engine, pairs, total):
+def compare(engine, models, total):
     """`total(function, predict)` scores all rows with the function. `predict` knows the schema."""
-    for name, (predict, model) in pairs.items():
-        seconds, totals = [], []
-        for function in (predict, partial(inside, model)):
+    for name, (local, remote, library) in models.items():
+        rates, totals = [], []
+        for function in (local, remote, library):
             took = []
             for _ in range(RUNS):
                 began = time.perf_counter()
-                totals.append(total(function, predict))
+                totals.append(total(function, remote))
                 took.append(time.perf_counter() - began)
-            seconds.append(min(took))
+            rates.append(ROWS / min(took))
         assert np.allclose(totals, totals[0])
-        ours, theirs = (ROWS / one for one in seconds)
-        print(f"| {engine} | {name} | {ours:,.0f} | {theirs:,.0f} | {ours / theirs:.2f} |", flush=True)
+        ours = " | ".join(f"{rate / 1000:,.0f} ({rate / rates[2]:.1f})" for rate in rates[:2])
+        print(f"| {engine} | {name} | {rates[2] / 1000:,.0f} | {ours} |", flush=True)
 
 
-def on_dask(pairs, frame):
-    parts = dd.from_pandas(frame, npartitions=PARTITIONS)
-    compare(
-        "Dask", pairs, lambda f, predict: parts.map_partitions(f, meta=predict(frame[:0])).compute().iloc[:, 3].sum()
-    )
-
-
-def on_polars(pairs, frame):
+def on_dask(models, frame):
     def total(function, predict):
-        call = function if function is predict else lambda part: pl.from_pandas(function(part.to_pandas()))
-        return lazy.map_batches(call, schema=predict.schema(lazy)).collect()["probability_yes"].sum()
+        return parts.map_partitions(function, meta=predict(frame[:0])).compute().iloc[:, -1].sum()
+
+    parts = dd.from_pandas(frame, npartitions=PARTITIONS).persist()
+    compare("Dask", models, total)
+
+
+def on_polars(models, frame):
+    def total(function, predict):
+        scored = lazy.map_batches(function, schema=predict.schema(lazy), streamable=True)
+        return scored.collect(engine="streaming")[:, -1].sum()
 
     lazy = pl.from_pandas(frame).lazy()
-    compare("Polars", pairs, total)
+    compare("Polars", models, total)
 
 
-def on_ray(pairs, frame):
-    with engines.ray_node() as ray:
-        data = ray.data.from_pandas([frame[at::PARTITIONS] for at in range(PARTITIONS)])
-        compare("Ray", pairs, lambda f, _: data.map_batches(f, batch_format="pandas").to_pandas().iloc[:, 3].sum())
+def on_ray(models, frame):
+    def total(function, _):
+        return data.map_batches(function, batch_format="pyarrow", batch_size=None).to_pandas().iloc[:, -1].sum()
+
+    with engines.ray_node(store_mib=2_000) as ray:
+        step = ROWS // PARTITIONS
+        data = ray.data.from_arrow([pa.Table.from_pandas(frame[at : at + step]) for at in range(0, ROWS, step)])
+        compare("Ray", models, total)
 
 
-def on_spark(pairs, frame):
+def on_spark(models, frame):
     def total(function, predict):
-        scored = data.mapInPandas(lambda parts: map(function, parts), predict.schema(data))
-        return scored.groupBy().sum("probability_yes").first()[0]
+        scored = data.mapInArrow(lambda batches: map(function, batches), predict.schema(data))
+        return scored.groupBy().sum(scored.columns[-1]).first()[0]
 
-    with engines.spark_session() as spark:
+    with engines.spark_session(cores=2) as spark:
         data = spark.createDataFrame(frame).repartition(PARTITIONS).cache()
-        compare("Spark", pairs, total)
+        compare("Spark", models, total)
 
 
-def main():
+def main(folder, *names):
     ways = {"dask": on_dask, "polars": on_polars, "ray": partial(engines.confined, on_ray), "spark": on_spark}
-    forest = RandomForestClassifier(100, random_state=0)
-    models = {"linear": engines.churn_model(), "forest": engines.churn_model(forest)}
-    with nodes.running(1) as running, idunno.connect(running.directory) as cluster, tempfile.TemporaryDirectory() as at:
-        for name, model in models.items():
-            cluster.deploy(name, joblib.dump(model, f"{at}/{name}.joblib")[0])
-        pairs = {name: (cluster.predictor(name, keep="id"), model) for name, model in models.items()}
-        print("| engine | model | idunno | inside the engine | ratio |\n| --- | --- | --- | --- | --- |", flush=True)
-        for name in sys.argv[1:] or ways:
-            ways[name](pairs, engines.customers(ROWS))
+    frame = tables_data.table(ROWS).drop(columns="plan").assign(id=np.arange(ROWS))
+    with nodes.running(1) as running, idunno.connect(running.directory) as cluster:
+        models = {}
+        for name in ("xgb500", "lgb500"):
+            path = Path(folder).resolve() / tables_data.MODELS[name]
+            if not path.exists():
+                tables_data.make(path.parent, name)
+            path.with_suffix(".requirements.txt").touch()  # the node's own packages
+            cluster.deploy(name, path)
+            predictors = (cluster.predictor(name, keep="id", local=local) for local in (True, False))
+            models[name] = (*predictors, Library(path))
+        print("| engine | model | library | local=True | remote |\n| --- | --- | --- | --- | --- |", flush=True)
+        for name in names or ways:
+            ways[name](models, frame)
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])

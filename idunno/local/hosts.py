@@ -55,6 +55,10 @@ class Host:
             log.warning("%s is slower on %s, where it runs %s", name, socket.gethostname(), self.execution)
         self._inherited: list[Placed] = []
 
+    @property
+    def threads(self) -> int:
+        return self._model.threads
+
     def run(self, content: bytes, kind: str, chosen: bytes, tensors: bool) -> tuple[Prediction, bytes]:
         if self._pid != os.getpid():
             with _loading:

@@ -36,6 +36,8 @@ _children: weakref.WeakSet[_Child] = weakref.WeakSet()
 class InChild:
     """Raises what `load_model` raises, and DeadlineExceeded."""
 
+    threads = 1
+
     def __init__(self, kind: str, folder: Path, threads: int, signature: Signature | None) -> None:
         self._kind, self._folder, self._threads = kind, folder, threads
         self._timeouts, self._turn = model_toml.timeouts(folder), threading.Lock()

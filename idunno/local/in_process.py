@@ -44,7 +44,10 @@ class InProcess:
         predictor = model.inner.predictor if isinstance(model.inner, PredictorModel) else None
         self.signature = model.signature
         self.execution = (predictor.execution if predictor is not None else "") or model.signature.execution
-        is_reentrant = kind in REENTRANT or (predictor is not None and predictor.fast is not None)
+        is_compiled = predictor is not None and predictor.fast is not None
+        is_reentrant = is_compiled or kind in REENTRANT
+        self.threads = threads if is_compiled else 1
+        """How many calls to make at once. A library has its own threads, a compiled model none."""
         self._turn: AbstractContextManager[object] = nullcontext() if is_reentrant else threading.Lock()
         self._new_runner = partial(BatchRunner, lambda: model, heartbeat, rows_max=sys.maxsize)
         self._idle: list[BatchRunner] = []  # as many as there have been calls at once

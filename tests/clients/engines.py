@@ -60,11 +60,11 @@ def has_only_loopback():
 
 
 @contextmanager
-def spark_session():
+def spark_session(cores=1):
     from pyspark.sql import SparkSession
 
     settings = {
-        "spark.master": "local[1]",
+        "spark.master": f"local[{cores}]",
         "spark.ui.enabled": "false",
         "spark.ui.showConsoleProgress": "false",
         "spark.driver.bindAddress": "127.0.0.1",
@@ -91,7 +91,7 @@ def dask_workers():
 
 
 @contextmanager
-def ray_node():
+def ray_node(store_mib=300):
     assert has_only_loopback()  # even without usage statistics, it asks cloud metadata addresses
     settings = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
     with tempfile.TemporaryDirectory(prefix="ray") as folder, patch.dict(os.environ, settings, HOME=folder):
@@ -100,7 +100,7 @@ def ray_node():
         ray.init(
             "local",
             num_cpus=2,
-            object_store_memory=300 * 2**20,
+            object_store_memory=store_mib * 2**20,
             include_dashboard=False,
             log_to_driver=False,
             _node_ip_address="127.0.0.1",

@@ -16,7 +16,9 @@ pytest.importorskip("ray")
 import dask.dataframe as dd
 import joblib
 import polars as pl
+from lightgbm import LGBMClassifier
 from sklearn.linear_model import LinearRegression
+from xgboost import XGBClassifier
 
 import idunno
 from tests.clients import engines, nodes
@@ -32,6 +34,12 @@ import pandas as pd
 
 def predict(frame: pd.DataFrame):
     return [{"months": int(age) * 12, "letters": list(plan * (age % 3))} for age, plan in zip(frame.age, frame.plan)]
+"""
+SHARE = """
+import pandas as pd
+
+def predict(frame: pd.DataFrame):
+    return frame.spend / frame.age
 """
 confined = pytest.mark.skipif(not engines.can_confine(), reason="it needs a network namespace: unshare and ip")
 
@@ -161,6 +169,118 @@ def test_a_null_does_not_change_the_other_integers_of_a_udfs_batch(cluster, spar
     frame = spark.createDataFrame([(2**53 + 1, 0), (None, 0)], "n long, other int").coalesce(1)
     found = frame.select(cluster.spark_udf("shown", schema=str)("n", "other")).collect()
     assert [row[0] for row in found] == [str(2**53 + 1), "None"]
+
+
+@pytest.fixture(scope="module")
+def ways(cluster, tmp_path_factory):
+    """Each way to call each model, with the library's probabilities."""
+    folder, found = tmp_path_factory.mktemp("local"), {}
+    rows, left = FRAME[["age", "spend"]], FRAME.spend * FRAME.age > 25
+    xgb, lgb = (
+        XGBClassifier(n_estimators=20).fit(rows, left),
+        LGBMClassifier(n_estimators=20, verbose=-1).fit(rows, left),
+    )
+    xgb.save_model(folder / "xgb.ubj")
+    lgb.booster_.save_model(folder / "lgb.txt")
+    (folder / "code.py").write_text(SHARE)
+    expected = {
+        "xgb.ubj": xgb.predict_proba(rows)[:, 1],
+        "lgb.txt": lgb.predict_proba(rows)[:, 1],
+        "code.py": (FRAME.spend / FRAME.age).to_numpy(),
+    }
+    for name, outputs in expected.items():
+        path, options = folder / name, {"keep": "id", "schema": float if name == "code.py" else None}
+        path.with_suffix(".requirements.txt").touch()
+        cluster.deploy(path.stem, path)
+        found[f"{name}, remote"] = cluster.predictor(path.stem, **options), outputs
+        found[f"{name}, local"] = cluster.predictor(path.stem, local=True, **options), outputs
+        found[f"{name}, loaded"] = idunno.load(path, **options), outputs
+        path.unlink()
+    assert all(
+        "kernel" in found[f"{name}, {way}"][0].execution
+        for name in ("xgb.ubj", "lgb.txt")
+        for way in ("local", "loaded")
+    )
+    return found
+
+
+def check_ways(ways, messy, score):
+    """`score(frame, predict)` runs the engine. `messy`: a local and a remote predictor of churn."""
+    for name, (predict, expected) in ways.items():
+        scored = score(FRAME, predict).sort_values("id")
+        assert scored.id.tolist() == FRAME.id.tolist(), name
+        np.testing.assert_allclose(scored.iloc[:, -1].astype(float), expected, rtol=1e-6, err_msg=name)
+    local, remote = (score(MESSY, predict).sort_values("id").reset_index(drop=True) for predict in messy)
+    check(local, BAD)
+    pd.testing.assert_frame_equal(local, remote, check_exact=True)
+
+
+@pytest.fixture(scope="module")
+def messy(cluster):
+    return [cluster.predictor("churn", keep="id", on_error="column", local=local) for local in (True, False)]
+
+
+def test_local_models_in_polars(ways, messy):
+    def score(frame, predict):
+        lazy = pl.concat([pl.from_pandas(frame[at::4]) for at in range(4)], rechunk=False).lazy()
+        return (
+            lazy.map_batches(predict, schema=predict.schema(lazy), streamable=True)
+            .collect(engine="streaming")
+            .to_pandas()
+        )
+
+    check_ways(ways, messy, score)
+    model, expected = ways["lgb.txt, loaded"]
+    np.testing.assert_allclose(model.predict(pl.from_pandas(FRAME))["output"], expected)
+
+
+def in_dask(frame, predict):
+    return dd.from_pandas(frame, npartitions=8).map_partitions(predict).compute()
+
+
+def test_local_models_in_threads_of_dask(ways, messy):
+    check_ways(ways, messy, in_dask)
+    model, expected = ways["xgb.ubj, loaded"]
+    np.testing.assert_allclose(in_dask(FRAME, model.predict).probability_1, expected)
+
+
+@confined
+def test_local_models_in_workers_of_dask(ways, messy):
+    def run():
+        with engines.dask_workers():
+            check_ways(ways, messy, in_dask)
+
+    engines.confined(run)
+
+
+@confined
+def test_local_models_in_ray(ways, messy):
+    def run():
+        def score(frame, predict):
+            blocks = ray.data.from_pandas([frame[at::4] for at in range(4)])
+            return blocks.map_batches(predict, batch_format="pyarrow").to_pandas()
+
+        with engines.ray_node() as ray:
+            check_ways(ways, messy, score)
+
+    engines.confined(run)
+
+
+def test_local_models_in_spark(cluster, ways, messy, spark):
+    def score(frame, predict):
+        data = spark.createDataFrame(frame).repartition(3)
+        return data.mapInArrow(predict, predict.schema(data)).toPandas()
+
+    check_ways(ways, messy, score)
+    frame = spark.createDataFrame(FRAME)
+    check(frame.withColumn("p", cluster.spark_udf("churn", local=True)()).select("id", "p.*").toPandas())
+
+    # A worker is a fork, but of a process without OpenMP: also its second model needs no child.
+    models = [ways[f"{name}, local"][0] for name in ("xgb.ubj", "lgb.txt")]
+    places = spark.sparkContext.parallelize([0], 1).map(
+        lambda _: [type(one._backend.host(one._plan)._model).__name__ for one in models]
+    )
+    assert places.collect() == [["InProcess"] * 2]
 
 
 def test_partitions_outlive_the_nodes_that_serve_them(running, cluster):

@@ -36,6 +36,7 @@ class Host(Protocol):
 
     signature: Signature
     execution: str
+    threads: int
 
     def run(self, content: bytes, kind: str, chosen: bytes, tensors: bool) -> tuple[Predicted, bytes]: ...
     def contents(self) -> dict[str, bytes]: ...
@@ -50,6 +51,10 @@ class Backend(ABC):
 
     @abstractmethod
     def execution(self, plan: Plan) -> str: ...
+
+    def threads(self, plan: Plan) -> int:
+        """How many requests of one partition to send at once."""
+        return 1
 
 
 class Remote(Backend):
@@ -83,6 +88,9 @@ class _Local(Backend):
 
     def execution(self, plan: Plan) -> str:
         return self.host(plan).execution
+
+    def threads(self, plan: Plan) -> int:
+        return self.host(plan).threads
 
 
 class Pinned(_Local):

@@ -13,6 +13,7 @@ import logging
 import re
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
 from typing import Any, Final
 
@@ -89,11 +90,22 @@ class Scoring:
     def blocks(self, data: Any) -> Iterator[tuple[Values, dict[int, str]]]:
         """The `outputs` of consecutive parts of `data`."""
         rows, step = Rows.of(data, self._plan), len(data) if self._plan.per_partition else BLOCK_ROWS
-        return (self._outputs(rows.part(start, start + step), start) for start in range(0, len(data), step))
+        starts = range(0, len(data), step)
+
+        def block(start: int) -> tuple[Values, dict[int, str]]:
+            return self._outputs(rows.part(start, start + step), start)
+
+        if len(starts) < 2 or (threads := self._backend.threads(self._plan)) < 2:
+            yield from map(block, starts)
+            return
+        with ThreadPoolExecutor(threads, "idunno-predict") as pool:
+            yield from pool.map(block, starts)
 
     def outputs(self, data: Any) -> tuple[Values, dict[int, str]]:
         """Each row's output, and the errors by position. Raises what `predict` raises."""
-        return self._outputs(Rows.of(data, self._plan), 0)
+        blocks = list(self.blocks(data))
+        errors = {at * BLOCK_ROWS + row: why for at, (_, some) in enumerate(blocks) for row, why in some.items()}
+        return joined([values for values, _ in blocks]), errors
 
     def of_request(self, content: bytes, kind: str) -> Values:
         """The outputs, however many they are. Raises what `predict` raises."""

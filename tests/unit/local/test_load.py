@@ -69,13 +69,15 @@ def test_each_kind_of_input_gets_its_kind_of_output(path):
     assert state_of_process() == before
 
 
-def test_a_bad_row_is_named_or_gets_its_reason(path):
-    messy = FRAME.assign(id=range(60), plan=[*"abc", "unknown", *FRAME.plan[4:]])
-    with pytest.raises(idunno.ModelFailed, match=r"row 3 .*unknown"):
+def test_a_bad_row_is_named_or_gets_its_reason(path, monkeypatch):
+    monkeypatch.setenv("OMP_NUM_THREADS", "3")
+    monkeypatch.setattr("idunno.client.engines.scoring.BLOCK_ROWS", 20)
+    messy = FRAME.assign(id=range(60), plan=[*FRAME.plan[:23], "unknown", *FRAME.plan[24:]])
+    with pytest.raises(idunno.ModelFailed, match=r"row 23 .*unknown"):
         idunno.load(path).predict(messy)
     scored = idunno.load(path, keep="id", on_error="column").predict(messy)
-    assert scored.id[scored.error.notna()].tolist() == [3]
-    np.testing.assert_allclose(scored.probability_yes[scored.id != 3], np.delete(EXPECTED[:, 1], 3))
+    assert scored.id[scored.error.notna()].tolist() == [23]
+    np.testing.assert_allclose(scored.probability_yes[scored.id != 23], np.delete(EXPECTED[:, 1], 23))
 
 
 def test_copies_of_a_pickle_share_one_load_and_need_no_path(path, tmp_path, monkeypatch):

@@ -101,7 +101,7 @@ def backend(answer):
     def send(plan, content, kind, tensors):
         return Prediction("m", 1, answer(json.loads(content)))
 
-    return SimpleNamespace(send=send, rows_max=4_096)
+    return SimpleNamespace(send=send, rows_max=4_096, threads=lambda plan: 1)
 
 
 def scored(answer, rows, **options):
