@@ -5,7 +5,7 @@
 It needs the environment `.venv-clients/engines`, which `scripts/test --clients` makes. FOLDER keeps
 the trained models. Each engine runs two partitions at once, and the node shares its cores. All
 three ways load the model once for each process, which the best of three runs leaves out. Their sums
-of the probabilities are compared.
+of the probabilities are compared. The last column is the engine's own limit: constants for outputs.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ ROWS, PARTITIONS, RUNS = 1_000_000, 4, 3
 
 def compare(engine, models, total):
     """`total(function, predict)` scores all rows with the function. `predict` knows the schema."""
-    for name, (local, remote, library) in models.items():
-        rates, totals = [], []
-        for function in (local, remote, library):
-            took = []
-            for _ in range(RUNS):
+    for name, (library, local, remote) in models.items():
+        functions, totals = (library, local, remote, library.without_model()), []
+        rates = np.zeros(len(functions))
+        for _ in range(RUNS):  # in turns, since a JVM keeps getting faster
+            for at, function in enumerate(functions):
                 began = time.perf_counter()
                 totals.append(total(function, remote))
-                took.append(time.perf_counter() - began)
-            rates.append(ROWS / min(took))
+                rates[at] = max(rates[at], ROWS / 1000 / (time.perf_counter() - began))
+            totals.pop()
         assert np.allclose(totals, totals[0])
-        ours = " | ".join(f"{rate / 1000:,.0f} ({rate / rates[2]:.1f})" for rate in rates[:2])
-        print(f"| {engine} | {name} | {rates[2] / 1000:,.0f} | {ours} |", flush=True)
+        others = " | ".join(f"{rate:,.0f} ({rate / rates[0]:.1f})" for rate in rates[1:])
+        print(f"| {engine} | {name} | {rates[0]:,.0f} | {others} |", flush=True)
 
 
 def on_dask(models, frame):
@@ -93,8 +93,8 @@ def main(folder, *names):
             path.with_suffix(".requirements.txt").touch()  # the node's own packages
             cluster.deploy(name, path)
             predictors = (cluster.predictor(name, keep="id", local=local) for local in (True, False))
-            models[name] = (*predictors, Library(path))
-        print("| engine | model | library | local=True | remote |\n| --- | --- | --- | --- | --- |", flush=True)
+            models[name] = (Library(path), *predictors)
+        print("| engine | model | library | local=True | remote | no model |\n" + "| --- " * 6 + "|", flush=True)
         for name in names or ways:
             ways[name](models, frame)
 

@@ -16,18 +16,22 @@ load = cache(predictor)
 
 
 class Library:
-    def __init__(self, path):
-        self.path, self.__name__ = path, "library"
+    def __init__(self, path, *, is_constant=False):
+        self.path, self.is_constant, self.__name__ = path, is_constant, "library"
+
+    def without_model(self):
+        return Library(self.path, is_constant=True)
 
     def __call__(self, part):
-        predict, names = load(self.path, 1)
         is_arrow = hasattr(part, "column_names")
-        positive = predict(
-            np.column_stack([part[name].to_numpy() for name in names]) if is_arrow else part[names].to_numpy()
-        )
-        positive = positive.astype(float, copy=False)
+        positive = np.zeros(len(part)) if self.is_constant else self._predict(part, is_arrow)
         outputs = {"output": positive}
         if self.path.suffix == ".ubj":
             outputs = {"label": (positive > 0.5).astype(int), "probability_0": 1 - positive, "probability_1": positive}
         columns = {"id": part["id"], **outputs}
         return type(part).from_pydict(columns) if is_arrow else type(part)(columns)
+
+    def _predict(self, part, is_arrow):
+        predict, names = load(self.path, 1)
+        rows = np.column_stack([part[name].to_numpy() for name in names]) if is_arrow else part[names].to_numpy()
+        return predict(rows).astype(float, copy=False)
