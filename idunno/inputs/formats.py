@@ -6,6 +6,8 @@ from __future__ import annotations
 import errno
 import io
 import os
+import platform
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from gzip import GzipFile
@@ -311,11 +313,24 @@ def open_bytes(
     content: bytes | memoryview, kind: str, signature: Signature, options: Options = NO_OPTIONS
 ) -> Iterator[Reader]:
     """A reader of an input that is in memory. Raises IdunnoError, OSError."""
+    with (
+        _as_file(content) as path,
+        closing(open_source(path, kind, rules=rules_of(signature), signature=signature, options=options)) as source,
+    ):
+        yield source
+
+
+@contextmanager
+def _as_file(content: bytes | memoryview) -> Iterator[str]:
+    if platform.system() != "Linux":  # a local model on macOS, which has no files in memory
+        with tempfile.NamedTemporaryFile() as named:
+            named.write(content)
+            named.flush()
+            yield named.name
+        return
     file = memory_file("input")
     try:
         write(file, 0, [content])
-        path, rules = f"/proc/self/fd/{file}", rules_of(signature)
-        with closing(open_source(path, kind, rules=rules, signature=signature, options=options)) as source:
-            yield source
+        yield f"/proc/self/fd/{file}"
     finally:
         os.close(file)

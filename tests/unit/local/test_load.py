@@ -69,6 +69,13 @@ def test_each_kind_of_input_gets_its_kind_of_output(path):
     assert state_of_process() == before
 
 
+def test_a_system_without_files_in_memory_uses_temporary_ones(path, monkeypatch):
+    model = idunno.load(path)
+    monkeypatch.setattr("platform.system", lambda: "Darwin")
+    monkeypatch.setattr("idunno.inputs.formats.memory_file", None)
+    np.testing.assert_allclose(model.predict(FRAME).probability_yes, EXPECTED[:, 1])
+
+
 def test_a_bad_row_is_named_or_gets_its_reason(path, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "3")
     monkeypatch.setattr("idunno.client.engines.scoring.BLOCK_ROWS", 20)
