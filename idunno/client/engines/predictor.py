@@ -69,7 +69,6 @@ class Predictor:
         return self._backend.execution(self._plan)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # Executors with the previous release can read a remote predictor.
         backend = self._backend
         return Predictor, (backend.cluster if type(backend) is Remote else backend, self._plan, self._form)
 
