@@ -39,13 +39,12 @@ class Kernel:
         wanted = variant or os.environ.get(VARIANT)
         self.variant = wanted if wanted in variants() else variants()[0]
         self.layout = layout  # the struct points into it
-        is_symmetric = layout.is_symmetric
-        self._ensemble = _struct_of(layout, is_symmetric)
+        self._ensemble = ensemble_struct(layout)
         self._walk, self._sweep = (
             _function(name, ctypes.c_int, ctypes.c_char_p, ctypes.c_char_p, ctypes.c_void_p)
             for name in ("walk", f"sweep_{self.variant}")
         )
-        self.swept_rows_min = _swept_rows_min(layout, _BLOCK_ROWS.get(self.variant, 128), is_symmetric)
+        self.swept_rows_min = _swept_rows_min(layout, _BLOCK_ROWS.get(self.variant, 128))
 
     def __call__(self, matrix: Array) -> Array:
         """A row of scores for each row. The matrix may have any strides."""
@@ -56,9 +55,8 @@ class Kernel:
             matrix = np.asarray(matrix, np.float64)
         scores = np.empty((len(matrix), len(layout.start)), layout.start.dtype)
         scores[:] = layout.start
-        table = _TABLE.pack(matrix.ctypes.data, len(matrix), *matrix.strides, matrix.itemsize == 8)
         add = self._sweep if len(matrix) >= self.swept_rows_min else self._walk
-        if add(self._ensemble, table, scores.ctypes.data):
+        if add(self._ensemble, table_struct(matrix), scores.ctypes.data):
             raise MemoryError
         return scores
 
@@ -75,13 +73,21 @@ def _function(name: str, result: Any, *arguments: Any) -> Any:
     return ctypes.CFUNCTYPE(result, *arguments)((name, library.load()))
 
 
-def _struct_of(layout: Layout, is_symmetric: bool) -> bytes:
-    arrays = (
+def table_struct(matrix: Array) -> bytes:
+    return _TABLE.pack(matrix.ctypes.data, len(matrix), *matrix.strides, matrix.itemsize == 8)
+
+
+def arrays_of(layout: Layout) -> tuple[Array, ...]:
+    """In the order of the struct's pointers."""
+    return (
         *(layout.nodes, layout.splits, layout.cuts, layout.values, layout.features, layout.column_starts),
         *(layout.set_starts, layout.set_cuts, layout.tree_starts, layout.group_starts),
     )
+
+
+def ensemble_struct(layout: Layout) -> bytes:
     return _ENSEMBLE.pack(
-        *(array.ctypes.data for array in arrays),
+        *(array.ctypes.data for array in arrays_of(layout)),
         len(layout.features),
         len(layout.set_starts) - 1,
         len(layout.group_starts) - 1,
@@ -89,16 +95,16 @@ def _struct_of(layout: Layout, is_symmetric: bool) -> bytes:
         int(np.diff(layout.tree_starts).max(initial=0)) + 1,
         layout.rounds_inputs,
         layout.values.itemsize == 8,
-        is_symmetric,
+        layout.is_symmetric,
     )
 
 
-def _swept_rows_min(layout: Layout, block_rows: int, is_symmetric: bool) -> float:
+def _swept_rows_min(layout: Layout, block_rows: int) -> float:
     """From how many rows on the sweep is faster. A block costs it the same however full it is."""
     leaves, bitmaps = np.diff(layout.tree_starts) + 1.0, len(layout.cuts) + len(layout.set_starts)
     if leaves.max(initial=1) > SWEPT_LEAVES_MAX or bitmaps * block_rows // 8 > SWEPT_BYTES_MAX:
         return np.inf
     # A step of the walk takes about as long as a split or a bitmap of the sweep.
     steps = np.log2(leaves).sum() + 1
-    rows = (bitmaps + (steps if is_symmetric else leaves.sum())) / steps
+    rows = (bitmaps + (steps if layout.is_symmetric else leaves.sum())) / steps
     return float(rows if rows < block_rows else np.inf)

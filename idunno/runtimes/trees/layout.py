@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, fields
+from functools import cached_property
 from typing import Final
 
 import numpy as np
@@ -26,7 +27,7 @@ VALUES_MAX: Final = 100_000_000
 _SIGN: Final = np.uint64(1 << 63)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Layout:
     """Part `i` of an array is between `starts[i]` and `starts[i + 1]`. Raises UnusableTrees."""
 
@@ -66,7 +67,7 @@ class Layout:
         _require(self.start.dtype in (np.float32, np.float64), "scores are not floats")
         _require(self._has_whole_parts() and self._stays_inside(), "an index is out of range")
 
-    @property
+    @cached_property
     def is_symmetric(self) -> bool:
         """Whether all trees are full, and have one test for each level, as CatBoost's."""
         counts, own = np.diff(self.tree_starts), np.arange(len(self.splits))
