@@ -13,6 +13,9 @@
 
 #define INLINE static inline __attribute__((always_inline))
 #define UNROLL _Pragma("GCC unroll 16")
+/* Hides a value from the optimiser, which would turn arithmetic on it into a branch, or into vector
+ * code that loads one element at a time. */
+#define OPAQUE(value) __asm__("" : "+r"(value))
 
 /* A number as an integer of the same order. A missing value is below or above all numbers. */
 typedef uint64_t Key;
@@ -63,8 +66,8 @@ INLINE int64_t first_leaf(const Ensemble *e, int64_t tree) { return e->tree_star
 
 enum { LANES = 256, WALK_ROWS = 2048, WALK_KEYS = 1 << 16 };
 
-/* A row on its way through a tree. */
-typedef struct { int32_t node; uint32_t keys, lane; } Walker;
+/* A row on its way through a tree. Its keys start below WALK_KEYS. */
+typedef struct { int32_t node; uint16_t keys, lane; } Walker;
 
 static int exceeds_odd(const Ensemble *e, uint64_t set, Key key) {
     const uint32_t *cuts = e->set_cuts + e->set_starts[set];
@@ -78,40 +81,49 @@ static int exceeds_odd(const Ensemble *e, uint64_t set, Key key) {
 }
 
 /* All walkers take a step in turn, so that their cache misses overlap. No branch depends on a row. */
-static void descend(const Ensemble *e, const Key *keys, Walker *walkers, int count, int32_t *leaves) {
+static void descend(const Ensemble *e, const Key *keys, Walker *walkers, size_t count, int32_t *leaves) {
     const Node *nodes = e->nodes;
-    while (count) {
-        for (int i = 0; i < count; i++) {
-            const Node *node = nodes + walkers[i].node;
-            Key key = keys[walkers[i].keys + node->input];
-            int is_right = key > node->threshold;
+    for (Walker *others = walkers + LANES; count;) {
+        Walker *end = others;
+        for (const Walker *walker = walkers; walker < walkers + count; walker++) {
+            const Node *node = nodes + walker->node;
+            const Key key = keys[walker->keys + node->input];
+            size_t is_right = key > node->threshold;
             if (__builtin_expect(node->is_set, 0)) is_right = key == MISSING_HIGH || exceeds_odd(e, node->threshold, key);
-            walkers[i].node = node->child[is_right];
+            OPAQUE(is_right);
+            const uint32_t child = node->child[is_right];
+            *end = *walker;
+            end->node = child;
+            leaves[walker->lane] = ~child;
+            end += ~child >> 31;
         }
-        int left = 0;
-        for (int i = 0; i < count; i++) {
-            Walker walker = walkers[i];
-            leaves[walker.lane] = ~walker.node;
-            walkers[left] = walker;
-            left += walker.node >= 0;
-        }
-        count = left;
+        Walker *spent = walkers;
+        walkers = others;
+        others = spent;
+        count = end - walkers;
     }
 }
 
-#define ADD_WALKED(T)                                                                        \
-    for (int64_t t = 0; t < trees; t++)                                                      \
-        for (int64_t r = 0; r < count; r++)                                                  \
-            for (int64_t d = 0; d < size; d++)                                               \
-                ((T *)scores)[at + r * step + d] += ((const T *)e->values)[leaves[t * count + r] * size + d]
+#define ADD_WALKED(T)                                                                                     \
+    INLINE void add_walked_##T(const T *values, const int32_t *leaves, int64_t trees, int64_t rows,       \
+                               int64_t size, T *scores, int64_t step) {                                   \
+        for (int64_t d = 0; d < size; d++)                                                                \
+            for (int64_t r = 0; r < rows; r++) {                                                          \
+                T sum = scores[r * step + d];                                                             \
+                for (int64_t t = 0; t < trees; t++) sum += values[leaves[t * rows + r] * size + d];       \
+                scores[r * step + d] = sum;                                                               \
+            }                                                                                             \
+    }
+ADD_WALKED(float)
+ADD_WALKED(double)
 
 /* Some rows through some trees, at most LANES pairs. `at`: the first row's first score. */
 static void walk_trees(const Ensemble *e, const Key *keys, int64_t count, int64_t tree, int64_t trees, void *scores,
                        int64_t at) {
     const int64_t size = e->leaf_size, step = e->groups * size;
-    Walker walkers[LANES];
+    Walker walkers[2 * LANES];
     int32_t leaves[LANES];
-    int active = 0;
+    size_t active = 0;
     for (int64_t t = 0; t < trees; t++) {
         const uint32_t root = e->tree_starts[tree + t], has_splits = root < e->tree_starts[tree + t + 1];
         for (int64_t r = 0; r < count; r++) {
@@ -121,7 +133,8 @@ static void walk_trees(const Ensemble *e, const Key *keys, int64_t count, int64_
         }
     }
     descend(e, keys, walkers, active, leaves);
-    if (e->adds_doubles) ADD_WALKED(double); else ADD_WALKED(float);
+    if (e->adds_doubles) add_walked_double(e->values, leaves, trees, count, size, (double *)scores + at, step);
+    else add_walked_float(e->values, leaves, trees, count, size, (float *)scores + at, step);
 }
 
 INLINE int64_t least(int64_t a, int64_t b) { return a < b ? a : b; }

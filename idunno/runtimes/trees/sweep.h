@@ -12,13 +12,17 @@
 typedef uint16_t Bitmap __attribute__((vector_size(BYTES), may_alias));
 
 /* For each cut of a column, the rows that exceed it. The first stands for all rows. */
-TARGET INLINE void NAMED(compare)(const Key *keys, int64_t count, const Key *cuts, size_t cut_count, Bitmap *above) {
+TARGET static __attribute__((noinline)) void NAMED(compare)(const Key *keys, int64_t count, const Key *cuts, size_t cut_count, Bitmap *above) {
     uint32_t highest[BLOCK];
     for (int64_t r = 0; r < count; r += SEARCHES) {
         const Key *at[SEARCHES];
         UNROLL for (int k = 0; k < SEARCHES; k++) at[k] = cuts + 1; /* MISSING_LOW, which all numbers exceed */
         for (size_t rest = cut_count - 1, half; (half = rest / 2); rest -= half)
-            UNROLL for (int k = 0; k < SEARCHES; k++) at[k] += half & -(size_t)(at[k][half] < keys[r + k]);
+            UNROLL for (int k = 0; k < SEARCHES; k++) {
+                size_t is_above = -(size_t)(at[k][half] < keys[r + k]);
+                OPAQUE(is_above);
+                at[k] += half & is_above;
+            }
         UNROLL for (int k = 0; k < SEARCHES; k++) highest[r + k] = at[k] - cuts - (keys[r + k] == MISSING_LOW);
     }
     memset(above, 0, cut_count * BYTES);
@@ -100,7 +104,10 @@ TARGET INLINE void NAMED(sweep_tree)(const Ensemble *e, int64_t tree, const Bitm
 #define ADD_SWEPT(T)                                                                                \
     do {                                                                                            \
         const T *values[TREES];                                                                     \
-        UNROLL for (int t = 0; t < trees; t++) values[t] = (const T *)e->values + first_leaf(e, tree + t) * size; \
+        UNROLL for (int t = 0; t < trees; t++) {                                                    \
+            values[t] = (const T *)e->values + first_leaf(e, tree + t) * size;                      \
+            OPAQUE(values[t]);                                                                      \
+        }                                                                                           \
         for (int64_t r = 0; r < count; r++) {                                                       \
             T *restrict sums = (T *)scores + at + r * step;                                         \
             for (int64_t d = 0; d < size; d++) {                                                    \
