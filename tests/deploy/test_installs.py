@@ -18,7 +18,7 @@ INSTALL_S = 900
 
 @pytest.fixture
 def checkout(tmp_path):
-    run("git", "clone", "--quiet", "--depth=1", TOP.as_uri(), tmp_path / "checkout")
+    run("git", "clone", "--quiet", TOP, tmp_path / "checkout")
     return tmp_path / "checkout"
 
 
