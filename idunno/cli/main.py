@@ -19,6 +19,8 @@ def main() -> NoReturn:
     try:
         hold_standard_streams()
         escape_unencodable()
+        # No command multiplies matrices, and each idle thread of numpy's BLAS spins for 0.1 s.
+        os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
         from idunno.base.garbage import lasting
 
         with lasting():

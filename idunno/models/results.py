@@ -110,9 +110,10 @@ def is_columnar(file: IO[bytes]) -> bool:
     return found
 
 
-def blocks(file: IO[bytes]) -> Iterator[Block]:
-    """The blocks of a columnar file, whose sizes agree with each other. Raises Corrupt."""
-    file.seek(len(MAGIC))
+def blocks(file: IO[bytes], position: int = 0) -> Iterator[Block]:
+    """The blocks of a columnar file, whose sizes agree with each other. `position`: the bytes of
+    the blocks to skip. Raises Corrupt."""
+    file.seek(len(MAGIC) + position)
     while head := file.read(_LENGTH.size):
         try:
             (length,) = _LENGTH.unpack(head)

@@ -5,8 +5,8 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager
 from heapq import merge
 from io import BytesIO
 from pathlib import Path
@@ -169,12 +169,13 @@ async def _finished(cluster: Cluster, job: str, output: Output | Target | None) 
 
     only_line = BytesIO()
     try:
-        info = await _wait(cluster, job)
-        if output is not None:
-            if _has_results(info) and (output.name == STREAM or info.state != "cancelled"):
-                await _write_results(cluster, job, output)
-        elif info.queries == 1:
-            await _copy_results(cluster, job, only_line)
+        async with _writing(cluster, job, output) as write:
+            info = await _wait(cluster, job)
+            if output is not None:
+                if _has_results(info) and (output.name == STREAM or info.state != "cancelled"):
+                    await write()
+            elif info.queries == 1:
+                await _copy_results(cluster, job, only_line)
     except CancelledError:
         note(f"job {job} keeps running: `idunno results {job}` waits for it, `idunno cancel {job}` stops it")
         raise
@@ -208,9 +209,45 @@ def _report(why: WaitReason, info: JobInfo) -> None:
     why.update((info.state, info.done, info.tasks.success, info.tasks.failed), "" if goes_on else info.reason)
 
 
-async def _write_results(cluster: Cluster, job: str, output: Output | Target, keep: Sequence[str] = ()) -> None:
+@asynccontextmanager
+async def _writing(
+    cluster: Cluster, job: str, output: Output | Target | None, keep: Sequence[str] = ()
+) -> AsyncIterator[Callable[[], Awaitable[None]]]:
+    """Gives the function that puts a finished job's results in their place. A file is written
+    while the job runs. But it appears, and its errors and notes show, only with that call."""
+    import asyncio
+
     from idunno.client.jobs.results import JobResults
 
+    if not isinstance(output, Output) or not output.is_file:
+        yield lambda: _write_results(cluster, job, output, keep)
+        return
+    is_wanted, notes = asyncio.Event(), list[str]()
+    results = JobResults(cluster, job, keep=keep, warn=notes.append)
+
+    async def write_file() -> None:
+        with output.open() as file:
+            await results.write(file, output.format, escape_formulas=output.escape_formulas, is_temporary=True)
+            await is_wanted.wait()
+
+    async def publish() -> None:
+        is_wanted.set()
+        await writing
+        for text in notes:
+            note(text)
+
+    writing = asyncio.create_task(write_file(), name=f"write {output.name}")
+    try:
+        yield publish
+    finally:
+        writing.cancel()
+        await asyncio.gather(writing, return_exceptions=True)  # the error of a file that is not wanted is no news
+
+
+async def _write_results(cluster: Cluster, job: str, output: Output | Target | None, keep: Sequence[str]) -> None:
+    from idunno.client.jobs.results import JobResults
+
+    assert output is not None
     results = JobResults(cluster, job, keep=keep, warn=note)
     if isinstance(output, Target):
         try:
@@ -407,15 +444,17 @@ def results(
     began = time.monotonic()
 
     async def body(cluster: Cluster) -> FinishedJob:
+        from idunno.client.jobs.control import whole_id
         from idunno.client.jobs.saving import is_input_of
 
         if isinstance(target, Target):
             await target.check(keep=keep or None)
         elif target.name != STREAM and await is_input_of(cluster, job, Path(target.name)):
             raise usage(f"writing to {output} would overwrite the input of job {job}: name another file")
-        info = await _wait(cluster, job)
-        if _has_results(info):
-            await _write_results(cluster, info.job, target, keep)
+        async with _writing(cluster, await whole_id(cluster, job), target, keep) as write:
+            info = await _wait(cluster, job)
+            if _has_results(info):
+                await write()
         return info
 
     info = work(body)

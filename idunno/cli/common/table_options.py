@@ -83,6 +83,13 @@ class Output:
     def is_table(self) -> bool:
         return self.format != JSON_LINES
 
+    @property
+    def is_file(self) -> bool:
+        """Whether nobody sees what is written before it is complete."""
+        from idunno.client.files.local_files import is_replaceable
+
+        return self.name != STREAM and is_replaceable(Path(self.name))
+
     @contextmanager
     def open(self) -> Iterator[IO[bytes]]:
         """A file is replaced only if the block succeeds."""

@@ -149,8 +149,13 @@ def check_place(path: Path) -> None:
     if path.is_dir():
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
     # A pipe must not be opened twice: its reader would take the first close for the end.
-    if path.is_file() or not path.exists():
+    if is_replaceable(path):
         _Place(path).discard()
+
+
+def is_replaceable(path: Path) -> bool:
+    """Whether `replacing` writes to a temporary file, and not to a device or a pipe."""
+    return path.is_file() or not path.exists()
 
 
 def find_same_file(output: Path | int, inputs: Iterable[Path | int]) -> Path | int | None:

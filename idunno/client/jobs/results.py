@@ -12,8 +12,8 @@ import asyncio
 import logging
 import tempfile
 from collections import Counter, deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from contextlib import aclosing, asynccontextmanager, closing
 from dataclasses import dataclass, replace
 from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -30,6 +30,7 @@ from idunno.client.serving.failures import FinishedJob, by_reason, errors_in
 from idunno.client.serving.signatures import stored_signature
 from idunno.client.tables.formats import JSON_LINES, new_table
 from idunno.models import options, results
+from idunno.models.results import Block
 from idunno.scheduler.api.calls import (
     GET_JOB,
     OUTPUTS,
@@ -98,26 +99,53 @@ class JobResults:
     @asynccontextmanager
     async def table(self) -> AsyncIterator[ResultTable]:
         """The table has all rows when the block begins."""
-        deadline = self.client._deadline(JOB_S)
+        async with self._empty_table() as table:
+            await self._fill(table, table.extend)
+            yield table
+
+    @asynccontextmanager
+    async def _empty_table(self) -> AsyncIterator[ResultTable]:
         # While the job runs, since pyarrow takes a moment to import.
         with await asyncio.to_thread(new_table, self.keep) as table:
-            async with aclosing(self.parts(deadline)) as parts:
-                async for part, file in parts:
-                    await in_thread(table.extend, blocks_of(part, file))
-            last = await self.client._call(OUTPUTS, JobRequest(self.job, first=table.rows, columnar=True), deadline)
-            check_was_read(last.job)
-            signature = await stored_signature(self.client, last.job.model, last.model_version, deadline)
-            table.labels = () if signature is None else results.column_labels(signature)
-            chosen = options.decode(last.options)
-            table.wants_kept, table.keeps_all = chosen.keeps_columns, chosen.keep_all and not self.keep
             yield table
         for note in table.notes:
             self.warn(note)
 
-    async def write(self, file: IO[bytes], format: str, *, escape_formulas: bool) -> None:
-        if format != JSON_LINES:
-            async with self.table() as table:
+    async def _fill(self, table: ResultTable, extend: Callable[[Iterable[Block]], None]) -> None:
+        deadline = self.client._deadline(JOB_S)
+        async with aclosing(self.parts(deadline)) as parts:
+            async for part, file in parts:
+                await in_thread(extend, blocks_of(part, file))
+        await self._describe(table, deadline)
+
+    async def _describe(self, table: ResultTable, deadline: Deadline) -> JobInfo:
+        """Tell the table what the job and its model say about its columns."""
+        response = await self.client._call(OUTPUTS, JobRequest(self.job, first=table.rows, columnar=True), deadline)
+        check_was_read(response.job)
+        signature = await stored_signature(self.client, response.job.model, response.model_version, deadline)
+        table.labels = () if signature is None else results.column_labels(signature)
+        chosen = options.decode(response.options)
+        table.wants_kept, table.keeps_all = chosen.keeps_columns, chosen.keep_all and not self.keep
+        return response.job
+
+    async def _write_table(self, file: IO[bytes], format: str, escape_formulas: bool, *, is_temporary: bool) -> None:
+        async with self._empty_table() as table:
+            from idunno.client.tables.draft import Draft
+
+            may_draft = is_temporary and format != "xlsx"
+            if may_draft and (await self._describe(table, self.client._deadline(JOB_S))).state not in FINISHED:
+                with closing(Draft(table, file, format, escape_formulas=escape_formulas)) as draft:
+                    await self._fill(table, draft.extend)
+                    await in_thread(draft.finish)
+            else:
+                await self._fill(table, table.extend)
                 await in_thread(table.write, file, format, escape_formulas=escape_formulas)
+
+    async def write(self, file: IO[bytes], format: str, *, escape_formulas: bool, is_temporary: bool = False) -> None:
+        """`is_temporary`: the file is new and nobody reads it yet, so a table can be written while
+        the job runs, and again if its columns change."""
+        if format != JSON_LINES:
+            await self._write_table(file, format, escape_formulas, is_temporary=is_temporary)
             return
         async with aclosing(self.lines()) as batches:
             async for lines in batches:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import IO
 
 from idunno.client.connection.base import Base
-from idunno.client.files.local_files import replacing_aside
+from idunno.client.files.local_files import is_replaceable, replacing_aside
 from idunno.client.jobs.connectors import Source, Target
 from idunno.client.jobs.control import whole_id
 from idunno.client.jobs.results import JobResults
@@ -50,5 +50,6 @@ async def save(
         await to.write(results)
         return
     format = format_of(Path(to), format)
+    is_temporary = await asyncio.to_thread(is_replaceable, Path(to))
     async with replacing_aside(Path(to)) as file:
-        await results.write(file, format, escape_formulas=escape_formulas)
+        await results.write(file, format, escape_formulas=escape_formulas, is_temporary=is_temporary)

@@ -1,12 +1,15 @@
 # Converts columns between text and other types, without losing anything.
+#
+# Rule 1: pyarrow.compute is imported on demand. It takes 35 ms, and most tables do without it.
 from __future__ import annotations
 
 import base64
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
+from idunno.client.tables import arrow_arrays
 from idunno.client.tables.outputs import as_text
 
 DIGITS_EXACT: Final = 15
@@ -30,6 +33,8 @@ def to_text(column: Any) -> Any:
     if pa.types.is_dictionary(column.type):
         column = column.dictionary_decode()
     kind, types = column.type, pa.types
+    if types.is_string(kind):
+        return column
     if types.is_timestamp(kind):
         seconds = column.cast(pa.timestamp("s", kind.tz), safe=False)
         column = seconds if seconds.cast(kind, safe=False).equals(column) else column  # without .000000
@@ -47,7 +52,9 @@ def _cell_text(cell: object) -> str | None:
 
 def without_blanks(text: Any) -> Any:
     """An empty cell is a missing number."""
-    return pc.if_else(pc.equal(text, ""), pa.scalar(None, pa.string()), text)
+    import pyarrow.compute as pc
+
+    return pc.if_else(pc.equal(text, arrow_arrays.of_strings([""])[0]), pa.nulls(1, pa.string())[0], text)
 
 
 def numeric_types(text: Any, candidates: list[Any]) -> list[Any]:
@@ -57,10 +64,12 @@ def numeric_types(text: Any, candidates: list[Any]) -> list[Any]:
 
 
 def _holds(kind: Any, cells: Any) -> bool:
-    is_integer = pa.types.is_integer(kind)
+    import pyarrow.compute as pc
+
+    is_integer, digits = pa.types.is_integer(kind), arrow_arrays.of_numbers(np.array([DIGITS_EXACT]))[0]
     if not pc.all(pc.match_substring_regex(cells, _INTEGER if is_integer else _DECIMAL)).as_py():
         return False
-    long = cells.filter(pc.greater(pc.binary_length(cells), DIGITS_EXACT))
+    long = cells.filter(pc.greater(pc.binary_length(cells), digits))
     try:
         numbers = long.cast(kind)
     except pa.ArrowInvalid:  # out of range

@@ -14,6 +14,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from idunno.client.tables import arrow_arrays
 from idunno.models import results
 from idunno.models.results import WIDTH_MAX, Block
 from idunno.models.signature import JSON, TEXT, TensorSpec
@@ -182,6 +183,13 @@ def _type(form: Form) -> Any:
     return None if form == "mixed" else _TYPES[form]
 
 
+def types(form: Form) -> list[Any]:
+    """The Arrow types of the columns, in the order of `names`."""
+    if members := _members(form):
+        return [kind for part in members.values() for kind in types(part)]
+    return [pa.string() if (kind := _type(form)) is None else kind]
+
+
 def arrays(form: Form, values: Values) -> Iterator[Any]:
     """The columns of these values, in the order of `names`. NaN is a missing value."""
     if members := _members(form):
@@ -191,10 +199,11 @@ def arrays(form: Form, values: Values) -> Iterator[Any]:
         yield pa.array(map(as_text, as_list(values)), pa.string(), size=count_of(values))
     elif isinstance(values, np.ndarray):
         flat = values.reshape(-1)
-        array = pa.array(flat.astype(np.float32) if flat.dtype == np.float16 else flat, from_pandas=True)
+        array = arrow_arrays.of_numbers(flat.astype(np.float32) if flat.dtype == np.float16 else flat)
         for length in reversed(values.shape[1:]):
-            array = pa.ListArray.from_arrays(np.arange(0, len(array) + 1, length, dtype=np.int32), array)
-        yield array.cast(kind)
+            offsets = arrow_arrays.of_numbers(np.arange(0, len(array) + 1, length, dtype=np.int32))
+            array = pa.ListArray.from_arrays(offsets, array)
+        yield array if array.type == kind else array.cast(kind)
     else:
         yield pa.array(as_list(values), kind)
 

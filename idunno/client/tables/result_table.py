@@ -6,17 +6,18 @@
 # Rule 3: in `in_thread`, all work ends soon after a cancellation.
 from __future__ import annotations
 
+import os
 import tempfile
 from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import IO, Any, Final
+from typing import IO, Any, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import Corrupt, InvalidArgument
 from idunno.client.files.local_files import stop_if_cancelled
-from idunno.client.tables import cells, outputs, writers
+from idunno.client.tables import arrow_arrays, cells, outputs, writers
 from idunno.models import results
 from idunno.models.block_joiner import BlockJoiner
 from idunno.models.columns import listed
@@ -33,6 +34,14 @@ ERROR: Final = "error"
 PREFIX: Final = "prediction_"
 
 
+class Layout(NamedTuple):
+    """What decides how blocks become batches."""
+
+    schema: Any
+    kept: dict[str, Any]  # each column's type
+    form: outputs.Form
+
+
 class ResultTable:
     """Add all blocks in order, and then convert or write the table. Use it with `with`."""
 
@@ -41,6 +50,7 @@ class ResultTable:
         self.labels: Sequence[str] = ()
         self.wants_kept = self.keeps_all = False
         self.rows = self.rows_without_kept = 0
+        self.position = 0  # where the next block is stored
         self.has_outputs = False
         self.first_error = ""
         self.kept_metadata: dict[str, dict[bytes, bytes]] = {}  # of each column's Arrow field
@@ -52,6 +62,7 @@ class ResultTable:
         self._spool = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 - closed by __exit__
         self._spool.write(results.MAGIC)
         self._joiner = BlockJoiner()
+        self._texts = _TextColumns(())
         self._last_schema: Any = None  # of the kept columns
 
     def __enter__(self) -> ResultTable:
@@ -73,7 +84,7 @@ class ResultTable:
             self.first_error = self.first_error or next(iter(block.errors.values()), "")
             self._has_names |= any(isinstance(one, str) or not 0 <= one < 2**63 for one in block.ids)
             self.rows += block.count
-            self._spool.writelines(map(results.encode, self._joiner.add(block, kept)))
+            self._store(self._joiner.add(block, kept))
 
     def _note_kept(self, schema: Any) -> None:
         if self._last_schema is not None and schema.equals(self._last_schema, check_metadata=True):
@@ -84,9 +95,13 @@ class ResultTable:
             self._kept[name] = _common_type(self._kept.get(name, pa.null()), kind)
             self.kept_metadata[name] = field.metadata or {}
 
-    def _blocks(self) -> Iterator[Block]:
-        self._spool.writelines(map(results.encode, self._joiner.flush()))
-        for block in results.blocks(self._spool):
+    def _store(self, blocks: Iterable[Block]) -> None:
+        self._spool.seek(0, os.SEEK_END)
+        for block in blocks:
+            self.position += self._spool.write(results.encode(block))
+
+    def _blocks(self, position: int) -> Iterator[Block]:
+        for block in results.blocks(self._spool, position):
             stop_if_cancelled()
             yield block
 
@@ -142,53 +157,57 @@ class ResultTable:
     def write(self, file: IO[bytes], format: str, *, escape_formulas: bool = True) -> None:
         """Raises TooLarge for a sheet, InvalidArgument, OSError."""
         schema, batches = self.batches(typed=format != "csv")
-        file = writers.stoppable(file)
-        if format == "parquet":
-            writers.write_parquet(file, schema, batches)
-        elif format == "xlsx":
-            writers.write_xlsx(file, schema, batches, self.rows)
-        elif escaped := writers.write_csv(file, schema, batches, escape_formulas=escape_formulas):
-            self.notes.append(
-                f"{escaped:,} cells got a leading apostrophe, so that a spreadsheet does not run them as formulas; "
-                "`--no-escape-formulas` or `escape_formulas=False` leaves them as they are"
-            )
+        if format == "xlsx":
+            writers.write_xlsx(writers.stoppable(file), schema, batches, self.rows)
+        else:
+            self.notes += writers.write_all(writers.batch_writer(file, format, schema, escape_formulas), batches)
 
     def batches(self, *, typed: bool) -> tuple[Any, Iterator[Any]]:
         """The schema and the batches. `typed`: kept text becomes numbers if nothing is lost."""
+        self.finish()
+        layout = self.layout(typed=typed)
+        return layout.schema, self.batches_from(0, layout)
+
+    def finish(self) -> None:
+        """No more blocks follow. Raises InvalidArgument."""
+        self._store(self._joiner.flush())
         if (unknown := [name for name in self._keep if name not in self._kept]) and self.has_outputs:
             raise InvalidArgument(
                 f"the job has kept {listed(list(self._kept)) or 'no columns'}, not {listed(unknown)}: "
                 "name them in `idunno infer --keep`"
             )
+        note = (
+            f"{self.rows_without_kept:,} rows have no values in the kept columns, because their tasks failed or "
+            "never ran; all rows are in the input's order"
+        )
+        if self.wants_kept and self.rows_without_kept and note not in self.notes:
+            self.notes.append(note)
+
+    def layout(self, *, typed: bool) -> Layout:
+        """For the blocks so far."""
         kept = {name: self._kept[name] for name in self.kept}
         numbers = self._numbers([name for name, kind in kept.items() if kind is None]) if typed else {}
         kept = {name: numbers.get(name, pa.string()) if kind is None else kind for name, kind in kept.items()}
-        if self.wants_kept and self.rows_without_kept:
-            self.notes.append(
-                f"{self.rows_without_kept:,} rows have no values in the kept columns, because their tasks failed or "
-                "never ran; all rows are in the input's order"
-            )
         first = kept or {QUERY: pa.string() if self._has_names else pa.int64()}
         taken = {*first, self.error_column}  # even if no row failed, so that other names do not depend on that
         names = [unique(name, taken) for name in outputs.names(self._form, self.labels)] if self.has_outputs else []
-        types = [array.type for array in outputs.arrays(self._form, [])] if self.has_outputs else []
+        types = outputs.types(self._form) if self.has_outputs else []
         last = [(self.error_column, pa.string())] if self._has_errors else []
-        schema = pa.schema([*first.items(), *zip(names, types, strict=True), *last])
-        return schema, (self._batch(block, kept, schema) for block in self._blocks())
+        return Layout(pa.schema([*first.items(), *zip(names, types, strict=True), *last]), kept, self._form)
+
+    def batches_from(self, position: int, layout: Layout) -> Iterator[Any]:
+        """Those that were added since the table had this `position`. `layout`: its current one."""
+        return (self._batch(block, layout.kept, layout.schema) for block in self._blocks(position))
 
     def _numbers(self, names: list[str]) -> dict[str, Any]:
         """The numeric types of those text columns that have one."""
-        possible = {name: [pa.int64(), pa.float64()] for name in names}
-        has_values = set[str]()
-        for block in self._blocks() if names else ():
-            for name, (_, column) in kept_columns(block).items():
-                if possible.get(name):
-                    stop_if_cancelled()
-                    text = cells.to_text(column)
-                    possible[name] = cells.numeric_types(text, possible[name])
-                    if name not in has_values and cells.without_blanks(text).null_count < len(text):
-                        has_values.add(name)
-        return {name: kinds[0] for name, kinds in possible.items() if kinds and name in has_values}
+        if names != list(self._texts.possible):
+            self._texts = _TextColumns(names)
+        if any(self._texts.possible.values()):
+            for block in self._blocks(self._texts.position):
+                self._texts.add(block)
+            self._texts.position = self.position
+        return self._texts.numeric_types()
 
     def _batch(self, block: Block, kept: dict[str, Any], schema: Any) -> Any:
         if kept:
@@ -197,10 +216,11 @@ class ResultTable:
                 _converted(found[name][1], kind) if name in found else pa.nulls(block.count, kind)
                 for name, kind in kept.items()
             ]
-        elif block.ids:
-            columns = [pa.array(list(map(str, block.ids)) if self._has_names else block.ids)]
+        elif block.ids and self._has_names:
+            columns = [arrow_arrays.of_strings(list(map(str, block.ids)))]
         else:
-            columns = [pa.array(np.arange(block.first, block.first + block.count)).cast(schema.types[0])]
+            ids = np.array(block.ids, np.int64) if block.ids else np.arange(block.first, block.first + block.count)
+            columns = [_converted(arrow_arrays.of_numbers(ids), schema.types[0])]
         values = list(outputs.arrays(self._form, outputs.values_of(block))) if self.has_outputs else []
         errors = pa.nulls(block.count, pa.string())
         if block.errors:
@@ -210,6 +230,27 @@ class ResultTable:
             values = [array.take(places) for array in values]
             errors = pa.array([block.errors.get(at) for at in range(block.count)], pa.string())
         return pa.RecordBatch.from_arrays([*columns, *values, *[errors][: self._has_errors]], schema=schema)
+
+
+class _TextColumns:
+    """Finds the kept text columns that hold numbers."""
+
+    def __init__(self, names: Sequence[str]) -> None:
+        self.possible = {name: [pa.int64(), pa.float64()] for name in names}
+        self.position = 0  # in the table, up to which the blocks were added
+        self._has_values = set[str]()
+
+    def add(self, block: Block) -> None:
+        for name, (_, column) in kept_columns(block).items():
+            if self.possible.get(name):
+                stop_if_cancelled()
+                text = cells.to_text(column)
+                self.possible[name] = cells.numeric_types(text, self.possible[name])
+                if name not in self._has_values and cells.without_blanks(text).null_count < len(text):
+                    self._has_values.add(name)
+
+    def numeric_types(self) -> dict[str, Any]:
+        return {name: kinds[0] for name, kinds in self.possible.items() if kinds and name in self._has_values}
 
 
 def kept_columns(block: Block) -> dict[str, tuple[Any, Any]]:

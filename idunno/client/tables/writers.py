@@ -7,19 +7,22 @@ import math
 import tempfile
 import traceback
 from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
 from datetime import date, datetime
 from decimal import Decimal
-from typing import IO, Any, Final, cast
+from typing import IO, Any, Final, Protocol, cast
 
 import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import Cancelled, InvalidArgument, TooLarge
 from idunno.client.files.local_files import stop_if_cancelled
-from idunno.client.tables import cells
+from idunno.client.tables import arrow_arrays, cells
 
 GROUP_BYTES: Final = 16 * 1024 * 1024
 """Of a row group in Parquet, before compression."""
+GROUP_ROWS: Final = 131_072
+"""Of a row group of results. The last one is encoded after the job has ended, while the user waits."""
 SHEET_ROWS_MAX: Final = 1_048_576
 SHEET_COLUMNS_MAX: Final = 16_384
 SHEET_CELLS_AT_ONCE: Final = 500_000
@@ -34,15 +37,15 @@ class _Stoppable:
     rows, as Parquet's would."""
 
     def __init__(self, file: IO[bytes]) -> None:
-        self._file, self._is_stopped = file, False
+        self._file, self.is_stopped = file, False
 
     def write(self, content: bytes) -> int:
-        if self._is_stopped:
+        if self.is_stopped:
             return len(content)
         try:
             stop_if_cancelled()
         except Cancelled:
-            self._is_stopped = True
+            self.is_stopped = True
             raise
         return self._file.write(content)
 
@@ -55,13 +58,54 @@ def stoppable(file: IO[bytes]) -> IO[bytes]:
     return cast(IO[bytes], _Stoppable(file))
 
 
-def write_csv(file: IO[bytes], schema: Any, batches: Iterable[Any], *, escape_formulas: bool) -> int:
-    """Returns how many cells were escaped."""
-    header = pa.record_batch([pa.array([name]) for name in schema.names], names=schema.names)
-    return sum(_write_rows(file, batch, escape_formulas) for part in ([header], batches) for batch in part)
+class BatchWriter(Protocol):
+    """Its methods raise InvalidArgument and OSError. Call `close` in any case."""
+
+    def write(self, batch: Any) -> None: ...
+
+    def finish(self) -> list[str]:
+        """Complete the file. Returns notes for the user."""
+        ...
+
+    def close(self) -> None:
+        """Writes nothing more, and leaves the file open."""
+        ...
+
+
+def batch_writer(file: IO[bytes], format: str, schema: Any, escape_formulas: bool) -> BatchWriter:
+    """`format` is csv or parquet."""
+    return _ParquetWriter(file, schema, GROUP_ROWS) if format == "parquet" else _CsvWriter(file, schema, escape_formulas)
+
+
+def write_all(writer: BatchWriter, batches: Iterable[Any]) -> list[str]:
+    """Returns notes for the user."""
+    with closing(writer):
+        for batch in batches:
+            writer.write(batch)
+        return writer.finish()
+
+
+class _CsvWriter:
+    def __init__(self, file: IO[bytes], schema: Any, escape_formulas: bool) -> None:
+        self._file, self._escape_formulas, self._escaped = stoppable(file), escape_formulas, 0
+        self.write(pa.record_batch([arrow_arrays.of_strings([name]) for name in schema.names], names=schema.names))
+
+    def write(self, batch: Any) -> None:
+        self._escaped += _write_rows(self._file, batch, self._escape_formulas)
+
+    def finish(self) -> list[str]:
+        note = (
+            f"{self._escaped:,} cells got a leading apostrophe, so that a spreadsheet does not run them as formulas; "
+            "`--no-escape-formulas` or `escape_formulas=False` leaves them as they are"
+        )
+        return [note] if self._escaped else []
+
+    def close(self) -> None:
+        pass
 
 
 def _write_rows(file: IO[bytes], batch: Any, escape_formulas: bool) -> int:
+    """Returns how many cells were escaped."""
     import pyarrow.csv
 
     columns, escaped = list(batch.columns), 0
@@ -81,10 +125,10 @@ def _write_rows(file: IO[bytes], batch: Any, escape_formulas: bool) -> int:
 
 
 def _escaped(text: Any) -> tuple[Any, int]:
-    import pyarrow.compute as pc
-
     if _is_harmless(text):
         return text, 0
+    import pyarrow.compute as pc
+
     runs = pc.and_not(pc.match_substring_regex(text, _FORMULA), pc.match_substring_regex(text, _PLAIN_NUMBER))
     return pc.if_else(runs, pc.utf8_replace_slice(text, 0, 0, "'"), text), runs.true_count
 
@@ -113,14 +157,49 @@ def parquet_writer(file: IO[bytes], schema: Any) -> Any:
     return pyarrow.parquet.ParquetWriter(file, schema, use_dictionary=repeating)
 
 
-def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> None:
-    """Raises InvalidArgument."""
+class _ParquetWriter:
+    def __init__(self, file: IO[bytes], schema: Any, group_rows: float) -> None:
+        self._file, self._group_rows = _Stoppable(file), group_rows
+        self._group: list[Any] = []
+        self._bytes = self._rows = 0  # of the group
+        with _unsupported_columns():
+            self._writer = parquet_writer(cast(IO[bytes], self._file), schema)
+
+    def write(self, batch: Any) -> None:
+        self._group.append(batch)
+        self._bytes += batch.nbytes
+        self._rows += len(batch)
+        if self._bytes >= GROUP_BYTES or self._rows >= self._group_rows:
+            self._write_group()
+
+    def finish(self) -> list[str]:
+        if self._group:
+            self._write_group()
+        self._writer.close()
+        return []
+
+    def close(self) -> None:
+        self._file.is_stopped = True
+        self._writer.close()
+
+    def _write_group(self) -> None:
+        with _unsupported_columns():
+            self._writer.write_table(pa.Table.from_batches(self._group))
+        self._group = []
+        self._bytes = self._rows = 0
+
+
+@contextmanager
+def _unsupported_columns() -> Iterator[None]:
     try:
-        with parquet_writer(file, schema) as writer:
-            for group in in_groups(batches):
-                writer.write_table(pa.Table.from_batches(group))
+        yield
     except pa.ArrowNotImplementedError as error:
         raise InvalidArgument(f"a column cannot be written as Parquet: {error}; use CSV") from error
+
+
+def write_parquet(file: IO[bytes], schema: Any, batches: Iterable[Any]) -> None:
+    """Raises InvalidArgument."""
+    write_all(_ParquetWriter(file, schema, math.inf), batches)
 
 
 def in_groups(batches: Iterable[Any]) -> Iterator[list[Any]]:

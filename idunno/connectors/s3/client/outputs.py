@@ -79,7 +79,7 @@ async def _try_upload(bucket: Bucket) -> None:
 
 async def write_results(target: Target, results: JobResults, progress: Progress | None) -> None:
     with tempfile.TemporaryFile() as file:
-        await results.write(file, target.format, escape_formulas=target.escape_formulas)
+        await results.write(file, target.format, escape_formulas=target.escape_formulas, is_temporary=True)
         bucket = await asyncio.to_thread(open_bucket, target.url)
         if await _is_input(bucket, results):
             raise InvalidArgument(
