@@ -17,9 +17,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import Final
+from typing import Any, Final
 
 from idunno.base.errors import Exhausted, IdunnoError, NotReady
 from idunno.coordinator.state_machine.schema.records import ModelFile
@@ -96,6 +97,8 @@ class ModelHost:
             self._load_allowed.set()
         self._wake_task: asyncio.Task[None] | None = None
         self._grow_task: asyncio.Task[None] | None = None
+        self._extra_tasks: set[asyncio.Task[IdunnoError | None]] = set()  # they load processes for tasks
+        self._turns: deque[object] = deque()  # of the tasks that wait for a process
         self._preload_task: asyncio.Task[None] | None = None
         self._recovery_needed = asyncio.Event()
         self._reapers: set[asyncio.Task[None]] = set()
@@ -187,23 +190,17 @@ class ModelHost:
         """
         await self._refresh_signature()
         while True:
+            runner = await self._next_idle()
+            if runner.alive:
+                try:
+                    await self._processes.settle(runner, self.signature)
+                except BaseException:
+                    await self._reap(runner, crashed=not runner.alive)
+                    raise
+                return runner
+            await self._reap(runner, crashed=True)
             if self.state != "ready":
-                raise NotReady(f"model {self.assignment.model} is {self.state} here")
-            while self._processes.idle:
-                runner = self._processes.idle.pop()
-                if runner.alive:
-                    try:
-                        await self._processes.settle(runner, self.signature)
-                    except BaseException:
-                        await self._reap(runner, crashed=not runner.alive)
-                        raise
-                    return runner
-                await self._reap(runner, crashed=True)
-                if self.state != "ready":
-                    raise NotReady(f"model {self.assignment.model} died here and is restarting")
-            if self._processes.count < self.processes_max and self._loader.try_reserve(self.key):
-                return await self._load_extra()
-            await self._loader.wait_for_change()  # another task ends
+                raise NotReady(f"model {self.assignment.model} died here and is restarting")
 
     async def store_batching(self, signature: Signature, runner: Runner) -> bool:
         """Store the signature with a task's batching decision, and return whether its outputs are
@@ -281,7 +278,8 @@ class ModelHost:
     async def close(self) -> None:
         """End the model's processes and release its files. Tasks that run on it must have ended."""
         self._step("closed")
-        tasks = [task for task in (self._supervisor, self._preload_task, self._grow_task, self._wake_task) if task]
+        own = (self._supervisor, self._preload_task, self._grow_task, self._wake_task, *self._extra_tasks)
+        tasks = [task for task in own if task]
         for task in tasks:
             task.cancel()
         if tasks:
@@ -303,7 +301,7 @@ class ModelHost:
         if not (old in SERVING_STATES and new in SERVING_STATES):
             self._on_change(self)
 
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         error = task.exception() if not task.cancelled() else None
         if error is not None and not isinstance(error, NotReady):
             log.critical("model host failed", extra={"model": self.assignment.model}, exc_info=error)
@@ -410,6 +408,48 @@ class ModelHost:
             await self._loader.run_when_idle(self.key, load)
         except IdunnoError as error:  # the first task will retry
             log.info("model not prepared", extra={"model": self.assignment.model, "error": str(error)})
+
+    async def _next_idle(self) -> Runner:
+        """Tasks get processes in turn, so that an input is read front to back. One that waits
+        starts another process, but takes the first that is free: a load can outlast the job."""
+        turn, extra = object(), None
+        self._turns.append(turn)
+        try:
+            while self.state == "ready":
+                if self._processes.idle and self._turns[0] is turn:
+                    return self._processes.idle.pop()
+                if extra is not None and extra.done():
+                    if not extra.cancelled() and (error := extra.result()) is not None:
+                        raise error
+                    extra = None
+                is_lacking = len(self._turns) > len(self._processes.idle) + len(self._extra_tasks)
+                if extra is None and is_lacking and self._processes.count < self.processes_max:
+                    extra = asyncio.create_task(self._add_for_task(), name=f"grow model {self.assignment.model}")
+                    self._extra_tasks.add(extra)
+                    extra.add_done_callback(self._extra_tasks.discard)
+                    extra.add_done_callback(self._on_task_done)
+                await self._loader.wait_for_change()  # a task or a load ends
+            raise NotReady(f"model {self.assignment.model} is {self.state} here")
+        finally:
+            self._turns.remove(turn)
+            if self._turns:
+                self._loader.notify()
+
+    async def _add_for_task(self) -> IdunnoError | None:
+        """Returns why the process could not be started."""
+        if self.state != "ready" or self._loader.memory.models[self.key].draining:
+            return None
+        if self._processes.count >= self.processes_max or not self._loader.try_reserve(self.key):
+            return None
+        self._loader.begin(self.key)  # the model stays loaded, even if the task ends first
+        try:
+            await self.release(await self._load_extra(), done=False)
+        except IdunnoError as error:
+            log.warning("extra model process not started", extra={"model": self.key[0], "error": str(error)})
+            return error
+        finally:
+            self._loader.end(self.key)
+        return None
 
     async def _grow(self, count: int) -> None:
         async def add() -> None:
