@@ -102,6 +102,17 @@ def open_source(
         raise InvalidArgument(f"the input is gone from the worker's cache: {error.filename}") from error
 
 
+def has_index(path: str, edge_bytes: int) -> bool:
+    """Whether the input can be opened, counted and planned from so many bytes at each of its ends.
+    Raises OSError."""
+    with open(path, "rb") as file:
+        kind = kind_of_bytes(file.read(HEAD_BYTES))
+        if kind != "parquet":
+            return kind == "npy"  # numpy refuses a header of more than 10,000 bytes
+        file.seek(max(0, file.seek(0, os.SEEK_END) - 8))
+        return int.from_bytes(file.read(4), "little") + 8 <= edge_bytes
+
+
 def _open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec, plan: Plan) -> Reader:
     file: IO[bytes] = open(path, "rb")  # noqa: SIM115 - closed by the source
     kind, types = split_kind(kind)

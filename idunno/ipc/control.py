@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import struct
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
@@ -25,6 +25,10 @@ LENGTH: Final = struct.Struct("<I")
 SOURCES_MAX: Final = 2
 """Inputs that a child keeps open (this job's, and one more), so that no task reads a zip's index
 again."""
+EDGE_BYTES: Final = 4 * 1024 * 1024
+"""Enough for the footer of a Parquet file with 30,000 column chunks."""
+RANGES_MAX: Final = 64
+"""The head, the rows of a check and the ends of the file take about 20."""
 
 
 class Prepare(msgspec.Struct, frozen=True, tag="prepare"):
@@ -46,6 +50,15 @@ class Settle(msgspec.Struct, frozen=True, tag="settle"):
     """Adopt this signature, which another worker or process has settled."""
 
     signature: Signature = msgspec.field(name="contract")
+
+
+class Survey(msgspec.Struct, frozen=True, tag="survey"):
+    """Name the bytes of an input that Count will read. Only EDGE_BYTES at each end are there."""
+
+    path: str
+    kind: str
+    rules: str = ""  # as in Count
+    options: bytes = b""
 
 
 class Count(msgspec.Struct, frozen=True, tag="count"):
@@ -82,7 +95,7 @@ class Stop(msgspec.Struct, frozen=True, tag="stop"):
     with Refused. If the response is already sent, this has no effect."""
 
 
-Request: TypeAlias = Prepare | Load | Settle | Count | Run | Replay | Stop
+Request: TypeAlias = Prepare | Load | Settle | Survey | Count | Run | Replay | Stop
 
 
 class Ready(msgspec.Struct, frozen=True, tag="ready"):
@@ -94,6 +107,10 @@ class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
     signature: Signature | None = msgspec.field(default=None, name="contract")
     # How long the load would take after Prepare, with a core of its own; 0: unknown.
     took_ms: int = 0
+
+
+class Surveyed(msgspec.Struct, frozen=True, tag="surveyed"):
+    ranges: Annotated[list[tuple[int, int]], msgspec.Meta(max_length=RANGES_MAX)] | None = None  # None: all
 
 
 class Counted(msgspec.Struct, frozen=True, tag="counted"):
@@ -131,7 +148,7 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
     text: str
 
 
-Response: TypeAlias = Ready | Loaded | Counted | Ran | Replayed | Refused
+Response: TypeAlias = Ready | Loaded | Surveyed | Counted | Ran | Replayed | Refused
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)

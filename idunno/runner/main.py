@@ -47,6 +47,7 @@ from idunno.ipc.control import (
     Run,
     Settle,
     Stop,
+    Survey,
 )
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.replay_page import ReplayPage
@@ -58,7 +59,7 @@ from idunno.models.signature import Signature
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.interface.model import CallContext, Observer
-from idunno.runner.jobs.planning import plan_job
+from idunno.runner.jobs.planning import plan_job, survey
 from idunno.runner.jobs.sources import InThread
 from idunno.runner.jobs.tasks import Tasks
 from idunno.runner.jobs.time_slicer import TimeSlicer
@@ -105,6 +106,8 @@ class ModelRunner:
                 case Settle():
                     self._adopt(request.signature)
                     return Loaded(summary(self.model().signature), self.model().signature)
+                case Survey():
+                    return survey(self.model(), request, self._tasks.sources, self._tasks.in_thread)
                 case Count():
                     counted = plan_job(self.model(), request, self._tasks.sources, self._tasks.in_thread)
                     self._adopt(counted.signature)

@@ -22,7 +22,7 @@ from idunno.client.tables import arrow_arrays, cells
 GROUP_BYTES: Final = 16 * 1024 * 1024
 """Of a row group in Parquet, before compression."""
 GROUP_ROWS: Final = 131_072
-"""Of a row group of results. The last one is encoded after the job has ended, while the user waits."""
+"""Of a row group of results. The user waits while the last one is encoded."""
 SHEET_ROWS_MAX: Final = 1_048_576
 SHEET_COLUMNS_MAX: Final = 16_384
 SHEET_CELLS_AT_ONCE: Final = 500_000
@@ -74,7 +74,9 @@ class BatchWriter(Protocol):
 
 def batch_writer(file: IO[bytes], format: str, schema: Any, escape_formulas: bool) -> BatchWriter:
     """`format` is csv or parquet."""
-    return _ParquetWriter(file, schema, GROUP_ROWS) if format == "parquet" else _CsvWriter(file, schema, escape_formulas)
+    return (
+        _ParquetWriter(file, schema, GROUP_ROWS) if format == "parquet" else _CsvWriter(file, schema, escape_formulas)
+    )
 
 
 def write_all(writer: BatchWriter, batches: Iterable[Any]) -> list[str]:

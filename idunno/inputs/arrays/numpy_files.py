@@ -20,8 +20,13 @@ from idunno.inputs.common.rows import ROWS_MAX, Array, Budget, Chunk
 from idunno.inputs.common.shapes import fitted, is_one_row
 from idunno.inputs.tables.objects import Objects
 from idunno.models.columns import listed
+from idunno.models.plans import Index, Plan
 from idunno.models.signature import IMAGE, Signature, TensorSpec
 
+PART_BYTES: Final = 4 * 1024 * 1024
+"""Of a part in the index: half a block of the file store."""
+PARTS_MAX: Final = 1_000
+"""Their index takes less than half of a plan."""
 _DAMAGE_ERRORS: Final = (
     *(ValueError, OSError, EOFError, SyntaxError, TypeError, OverflowError, RecursionError, KeyError, MemoryError),
     *(TokenError, zipfile.BadZipFile, zlib.error, NotImplementedError),
@@ -79,8 +84,19 @@ class Arrays:
     def count(self) -> int:
         return self._count
 
+    def plan(self) -> Plan:
+        """An index, if the rows follow each other in a .npy file."""
+        rows, *others = self._arrays.values()
+        if others or not isinstance(rows, np.memmap) or not rows.flags.c_contiguous or not rows.nbytes:
+            return Plan()
+        row_bytes = rows.nbytes // self._count
+        step = -(-max(PART_BYTES, rows.nbytes // PARTS_MAX) // row_bytes)
+        firsts = [*range(0, self._count, step), self._count]
+        offsets = [rows.offset + first * row_bytes for first in firsts]
+        return Plan(index=Index(firsts, offsets, [(0, rows.offset + row_bytes)]))  # opening reads the first row
+
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
-        ids: list[int | str] = list(range(first, min(last, self._count)))
+        ids = range(first, min(last, self._count))
         parts = {name: np.asarray(array[first:last]) for name, array in self._arrays.items()}
         if any(not _is_text(part) for part in parts.values() if part.dtype.kind == "U"):
             raise InvalidArgument("the array holds characters that do not exist: it is damaged")

@@ -12,14 +12,15 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
 from idunno.inputs.common.rows import HEAD_ROWS, Budget, Chunk, Planned
+from idunno.inputs.formats import has_index
 from idunno.inputs.tensors.feeds import Group, feeds
-from idunno.ipc.control import Count, Counted
+from idunno.ipc.control import EDGE_BYTES, Count, Counted, Survey, Surveyed
 from idunno.models import options, parameters, plans
 from idunno.models.batching import Mode, Reason
 from idunno.models.kinds.interface import Truncation
 from idunno.models.openai import GENERATING
 from idunno.models.plans import Plan
-from idunno.models.signature import rules_of
+from idunno.models.signature import rules_of, takes_files, takes_frame
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.interface import stepwise
 from idunno.runner.interface.model import CallContext, handler_of
@@ -30,6 +31,30 @@ COUNT_S: Final = 3.0
 """How long the start of a job may wait for its truncated rows to be counted."""
 COUNT_ROWS: Final = 128
 """Requests are served after this many. Very long ones take a second."""
+
+
+def survey(model: BatchedModel, request: Survey, sources: Sources, in_thread: InThread) -> Surveyed:
+    """The bytes that `plan_job` will read. A file with an index of its rows need not be there as a
+    whole, unless its cells decide the types of a DataFrame, or truncated rows are counted."""
+    signature = model.signature
+    reads_all = takes_frame(signature) or takes_files(signature) or model.truncation is not None
+    if reads_all or not request.rules or options.decode(request.options).api or not has_index(request.path, EDGE_BYTES):
+        return Surveyed()
+    source = sources.open(request, signature, rules_of(signature), Plan())
+    index = in_thread(source.plan).index if isinstance(source, Planned) else None
+    if index is None:
+        return Surveyed()
+    ranges: set[tuple[int, int]] = set()
+    for rows in (_head(model, source.count()), *verdicts.checked_rows(model, source.count())):
+        if (some := index.ranges(rows.start, rows.stop)) is None:
+            return Surveyed()
+        ranges.update(some)
+    return Surveyed(sorted(ranges))
+
+
+def _head(model: BatchedModel, count: int) -> range:
+    """The rows that the model's warnings are about."""
+    return range(min(count, HEAD_ROWS, model.chunk_rows(model.policy)))
 
 
 def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: InThread) -> Counted:
@@ -53,8 +78,7 @@ def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: I
         return chunks
 
     def head() -> Iterator[Group]:
-        rows = min(count, HEAD_ROWS, model.chunk_rows(stored))
-        yield from feeds(in_thread(lambda: source.read(0, rows, Budget())), signature)[0]
+        yield from feeds(in_thread(lambda: source.read(0, _head(model, count).stop, Budget())), signature)[0]
 
     truncation = model.truncation
     warning = model.note(head(), context) if truncation is None else _truncation_note(truncation, context, count, read)

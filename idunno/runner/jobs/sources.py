@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.rows import Budget, Chunk, Reader
 from idunno.inputs.formats import open_source
-from idunno.ipc.control import SOURCES_MAX, Count, Run
+from idunno.ipc.control import SOURCES_MAX, Count, Run, Survey
 from idunno.models import options
 from idunno.models.plans import Plan
 from idunno.models.signature import Signature, row_size
@@ -22,7 +22,7 @@ class Sources:
         self._in_thread = in_thread
         self._open: dict[tuple[str, str, str, bytes], Reader] = {}  # least recently used first
 
-    def open(self, request: Count | Run, signature: Signature, rules: str, plan: Plan) -> Reader:
+    def open(self, request: Survey | Count | Run, signature: Signature, rules: str, plan: Plan) -> Reader:
         key = (request.path, request.kind, rules, request.options)
         source = self._open.pop(key, None)
         if source is None:

@@ -38,13 +38,31 @@ UNCHECKED_S: Final = 60.0
 Read: TypeAlias = Callable[[Sequence[range]], list[Chunk]]
 
 
+def checked_rows(model: BatchedModel, count: int) -> list[range]:
+    """All that `check_job` may read of `count` rows."""
+    if not _needs_check(model.policy, count):
+        return []
+    return [*_sample_rows(model, model.policy, count), range(min(count, SPLIT_ROWS[-1]))]
+
+
+def _is_provisional(policy: BatchPolicy) -> bool:
+    return policy.is_batched and not policy.merged and not policy.size
+
+
+def _needs_check(policy: BatchPolicy, count: int) -> bool:
+    return (count > 1 or policy.whole) and (not policy.is_decided or _is_provisional(policy))
+
+
+def _sample_rows(model: BatchedModel, policy: BatchPolicy, count: int) -> list[range]:
+    return [range(i, i + 1) for i in sample_indices(count)[: model.chunk_rows(policy)]]
+
+
 def check_job(model: BatchedModel, context: CallContext, count: int, read: Read) -> BatchPolicy:
     """The policy for a job of `count` rows."""
     stored, context = context.policy, replace(context, unit=Unit.ONE_CALL)
-    is_provisional = stored.is_batched and not stored.merged and not stored.size
-    if (count < 2 and not stored.whole) or (stored.is_decided and not is_provisional):
+    if not _needs_check(stored, count):
         return stored
-    sample = _group(read([range(i, i + 1) for i in sample_indices(count)[: model.chunk_rows(stored)]]), context)
+    sample = _group(read(_sample_rows(model, stored, count)), context)
     found, began_s = replace(stored, mode=Mode.UNDECIDED), time.perf_counter()
     if sample is not None:
         found = model.check(sample, context.with_policy(found), add_missing=not stored.is_decided)
@@ -55,7 +73,7 @@ def check_job(model: BatchedModel, context: CallContext, count: int, read: Read)
         head = _group(read([range(min(count, SPLIT_ROWS[-1]))]), context)
         if head is not None and _resizes(model, head, context):
             found = stored.interacting("the number of outputs")
-    if is_provisional and found.mode is not Mode.ALONE:
+    if _is_provisional(stored) and found.mode is not Mode.ALONE:
         return replace(stored, mode=found.mode) if found.mode is Mode.MISSING_ALONE else stored
     return found
 

@@ -41,6 +41,8 @@ from idunno.ipc.control import (
     Run,
     Settle,
     Stop,
+    Survey,
+    Surveyed,
 )
 from idunno.ipc.last_lines import LastLines
 from idunno.ipc.spawn import ending
@@ -86,7 +88,7 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "dead": {"died": "dead"},
 }
 
-A = TypeVar("A", Ready, Loaded, Counted, Ran, Replayed)
+A = TypeVar("A", Ready, Loaded, Surveyed, Counted, Ran, Replayed)
 
 
 class ModelDied(ModelFailed):
@@ -146,6 +148,10 @@ class Runner(Protocol):
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         """Give the process the signature that was decided elsewhere."""
+        ...
+
+    async def survey(self, path: str, kind: str, *, timeout_s: float, rules: str, options: bytes) -> Surveyed:
+        """Find the bytes that `count` needs, of an input of which only the ends are there."""
         ...
 
     async def count(
@@ -335,6 +341,10 @@ class ChildRunner:
         loaded = await self._call(Settle(signature), Loaded, "accept its signature", timeout_s)
         self._publish(loaded.signature)
         return loaded
+
+    async def survey(self, path: str, kind: str, *, timeout_s: float, rules: str, options: bytes) -> Surveyed:
+        path = await self._files.share_input(path) if self.alive else path
+        return await self._call(Survey(path, kind, rules, options), Surveyed, "count the rows", timeout_s)
 
     async def count(
         self, path: str, kind: str, *, timeout_s: float, rules: str = "", options: bytes = b"", may_plan: bool = False

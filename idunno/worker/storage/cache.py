@@ -9,7 +9,7 @@
 # Rule 4: an entry has a folder of its own. Folders are numbered and used again, because a Disk
 #         cannot remove directories.
 # Rule 5: a job's input is a sparse file, which gets the blocks that its tasks need. An input that
-#         does not fit has an entry for each stretch of it, and is whole only while it is planned.
+#         does not fit has an entry for each stretch of it, and a single one while it is planned.
 # Rule 6: an entry goes when it has not been pinned for UNUSED_S, unless it is wanted: it has the
 #         files of a model that the worker holds.
 from __future__ import annotations
@@ -143,7 +143,7 @@ class Cache:
             if ranges is None or any(start < starts[i + 1] and starts[i] < end + READ_AHEAD for start, end in ranges)
         ]
         key, size, stretch = _key([part]), part.size, self._bytes_max // 4
-        if size > self._bytes_max and ranges is not None:
+        if size > self._bytes_max and ranges is not None and not is_plan:
             key = f"{key} {ranges[0][0] // stretch}"
             size = stretch + sum(part.blocks[i].size for i in wanted)
         is_transient = is_plan and size > self._bytes_max

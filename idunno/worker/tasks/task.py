@@ -13,7 +13,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager
 from functools import cached_property
 from typing import Final, Protocol, TypeVar
 
@@ -26,7 +27,7 @@ from idunno.base.latency import Timing
 from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX
-from idunno.ipc.control import Counted, Ran
+from idunno.ipc.control import EDGE_BYTES, Counted, Ran
 from idunno.models import options, plans
 from idunno.models.openai import GENERATING
 from idunno.scheduler.core.common.messages import (
@@ -68,6 +69,10 @@ ERROR_CHARACTERS_MAX: Final = 1_000
 INLINE_BYTES_MAX: Final = 96 * 1024
 """An output up to this size is returned through the pipe, which saves a millisecond; from 250 KB a
 file is faster. The outputs of a full group of tasks fit into one frame."""
+INDEXED_KINDS: Final = ("parquet", "npy")
+"""Their headers or footers say where the rows are, so they can be planned without being fetched."""
+SURVEY_BYTES_MIN: Final = 4 * EDGE_BYTES
+"""The ends of a smaller input are in the same blocks as all the rest."""
 
 TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "fetching": {"fetched": "queued", "failed": "reporting", "ended": "over"},
@@ -197,14 +202,12 @@ class RunningTask:
         lease, context = self.lease, self._context
         if (host := self._host()) is None:
             raise NotReady(f"model {lease.model} version {lease.model_version} is not held here")
-        pin = await self._fetch()
+        pin = await self._fetch(host)
         try:
             self._input_path = pin.path
             self._step("fetched")
             path = context.disk.local_path(pin.path)
-            # First the model, then the slot: others may compute while the model is loaded.
-            slot = context.slots.acquire(self.model, is_plan=lease.task == PLAN, has_one_process=host.has_one_process)
-            async with self._held_host().awake(), slot:
+            async with self._slot(host):
                 self._step("slot")
                 outcome = await self._compute(path)
         finally:
@@ -256,13 +259,51 @@ class RunningTask:
             raise NotReady(f"model {self.lease.model} version {self.lease.model_version} is not held here any more")
         return host
 
-    async def _fetch(self) -> Pin:
+    async def _fetch(self, host: ModelHost) -> Pin:
+        lease = self.lease
+        if lease.task != PLAN:
+            return await self._pin_rows(self._plan, lease.first, lease.last)
+        if lease.input_kind not in INDEXED_KINDS or lease.input_size <= SURVEY_BYTES_MIN:
+            return await self._pin(None)
+        ends = await self._pin([(0, EDGE_BYTES), (lease.input_size - EDGE_BYTES, lease.input_size)])
+        try:
+            return await self._pin(await self._survey(host, self._context.disk.local_path(ends.path)))
+        finally:
+            ends.release()
+
+    async def _survey(self, host: ModelHost, path: str) -> list[tuple[int, int]] | None:
+        """The bytes that planning needs. Only the model's process may parse an input."""
+        lease = self.lease
+        async with self._slot(host):
+            runner, done = await host.acquire(), False
+            try:
+                surveyed = await runner.survey(
+                    path, lease.input_kind, timeout_s=self._limit_s(host), rules=lease.rules, options=lease.options
+                )
+                done = True
+            except asyncio.CancelledError:
+                done = True  # the model did not crash by itself
+                raise
+            finally:
+                await host.release(runner, done=done)
+        return surveyed.ranges
+
+    async def _pin_rows(self, plan: plans.Plan, first: int, last: int) -> Pin:
+        return await self._pin(None if plan.index is None else plan.index.ranges(first, last))
+
+    async def _pin(self, ranges: Sequence[tuple[int, int]] | None) -> Pin:
         lease = self.lease
         name = f"{lease.input_name} version {lease.input_version}"
         part = Part(f"input.{lease.input_kind}", name, lease.input_size, tuple(lease.input_blocks))
-        index = self._plan.index
-        ranges = None if index is None else index.ranges(lease.first, lease.last)
         return await self._context.cache.pin_input(part, ranges, is_plan=lease.task == PLAN)
+
+    @asynccontextmanager
+    async def _slot(self, host: ModelHost) -> AsyncIterator[None]:
+        """First the model, then the slot: others may compute while the model is loaded."""
+        is_plan = self.lease.task == PLAN
+        slot = self._context.slots.acquire(self.model, is_plan=is_plan, has_one_process=host.has_one_process)
+        async with self._held_host().awake(), slot:
+            yield
 
     async def _compute(self, path: str) -> Ran | Counted:
         """Return the child's row count for PLAN, otherwise its result for the task."""
@@ -339,6 +380,7 @@ class RunningTask:
         lease, out, limit_s = self.lease, self._context.disk.local_path(self._out_path), self._limit_s(host)
 
         async def run(queries: int, *, is_repeat: bool = False) -> Timing:
+            (await self._pin_rows(plans.decode(counted.plan), 0, queries)).release()  # the task's own pin keeps them
             ran = await runner.run(
                 path,
                 lease.input_kind,

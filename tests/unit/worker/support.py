@@ -13,7 +13,7 @@ from idunno.base.disk import Buffer
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
-from idunno.ipc.control import Counted, Loaded, Ran
+from idunno.ipc.control import Counted, Loaded, Ran, Surveyed
 from idunno.models.signature import Signature
 from idunno.node.system.disk import RealDisk, ThreadOffload
 from idunno.scheduler.core.common.messages import (
@@ -137,6 +137,7 @@ class FakeRunner:
         self.world.threads.append(more["threads"])
         self.world.idle = self
         self.ended: Callable[[bool], None] = more["on_exit"]
+        await self.world.may_load.wait()
         if more["check_batching"] and self.world.made_up_kills:
             self.alive = False
             raise ModelDied("model m died: signal 8 (floating point exception)", "signal 8", killed=False)
@@ -148,10 +149,13 @@ class FakeRunner:
         self.world.settled.append(signature)
         return Loaded("x -> y", signature)
 
+    async def survey(self, path: str, kind: str, **job: object) -> Surveyed:
+        return self.world.surveyed
+
     async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "", **job: object) -> Counted:
         if self.world.count_error is not None:
             raise self.world.count_error
-        return Counted(len(await asyncio.to_thread(Path(path).read_bytes)), rules and "2:digest")
+        return Counted(len(await asyncio.to_thread(Path(path).read_bytes)), rules and "2:digest", plan=self.world.plan)
 
     async def run(
         self,
@@ -199,6 +203,10 @@ class FakeRunner:
 class Processes:
     def __init__(self) -> None:
         self.loads: list[str] = []
+        self.may_load = asyncio.Event()
+        self.may_load.set()
+        self.surveyed = Surveyed()
+        self.plan = b""
         self.load_ms: dict[str, int] = {}  # by model
         self.prepared: list[str] = []
         self.threads: list[int] = []  # of each load

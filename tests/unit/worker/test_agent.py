@@ -11,6 +11,8 @@ import pytest
 
 from idunno.base.errors import DiskFailed, InvalidArgument, ModelFailed, NotFound, NotLeader
 from idunno.coordinator.state_machine.schema.records import Block
+from idunno.ipc.control import Surveyed
+from idunno.models import plans
 from idunno.models.signature import Signature
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import (
@@ -26,6 +28,7 @@ from idunno.worker import agent
 from idunno.worker.hosting import host
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.hosting.process import ChildFactory
+from idunno.worker.tasks import task
 from tests.support.worker import EXAMPLES, assigned_models, held_tasks, labels, until
 from tests.unit.worker.support import ME, Processes, world
 
@@ -238,6 +241,57 @@ async def test_two_slots_compute_two_tasks_of_one_model_in_two_processes(tmp_pat
         processes.finish(processes.runners[-1], 10)
         await until(lambda: len(w.scheduler.done) == 3)
         assert processes.spawned == 2
+
+
+async def test_tasks_run_in_order_in_the_first_process_while_a_second_one_loads(tmp_path: Path) -> None:
+    processes = Processes()
+    async with world(tmp_path, processes, slots=2) as w:
+        processes.automatic = False
+        processes.may_load.clear()
+        w.scheduler.lend(w.lease(0), w.lease(1), w.lease(2))
+        for first in (0, 10, 20):
+            await until(lambda: len(processes.loads) == 2 and processes.running == [(first, first + 10)])  # noqa: B023
+            processes.finish(processes.runners[-1], 10)
+        await until(lambda: len(w.scheduler.done) == 3)
+
+        processes.may_load.set()  # the next job finds both
+        w.scheduler.lend(w.lease(3), w.lease(4))
+        await until(lambda: len(processes.running) == 2)
+        for runner in processes.runners[-2:]:
+            processes.finish(runner, 10)
+    assert (processes.spawned, processes.closed) == (2, 2)
+
+
+async def test_a_process_that_still_loads_ends_with_the_worker(tmp_path: Path) -> None:
+    processes = Processes()
+    async with world(tmp_path, processes, slots=2) as w:
+        processes.automatic = False
+        processes.may_load.clear()
+        w.scheduler.lend(w.lease(0), w.lease(1))
+        await until(lambda: len(processes.loads) == 2 and bool(processes.running))
+        processes.automatic = True
+        processes.finish(processes.runners[-1], 10)
+        await until(lambda: len(w.scheduler.done) == 2)
+    assert processes.closed == 2
+
+
+@pytest.mark.parametrize("cache_bytes", [20 << 20, 1 << 30])
+async def test_planning_fetches_only_the_ends_the_surveyed_bytes_and_the_timed_rows(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cache_bytes: int
+) -> None:
+    monkeypatch.setattr(task, "EDGE_BYTES", 1)
+    monkeypatch.setattr(task, "SURVEY_BYTES_MIN", 1)
+    processes, mb = Processes(), 1 << 20
+    processes.surveyed = Surveyed([(9 * mb, 9 * mb + 1)])
+    processes.plan = plans.encode(plans.Plan(index=plans.Index([0, 10**6], [5 * mb, 5 * mb + 1], [])))
+    async with world(tmp_path, processes, cache_bytes=cache_bytes) as w:
+        lease = w.lease(-1, content=b"".join(bytes([at]) * mb for at in range(21)))
+        for at, block in enumerate(lease.input_blocks):
+            if at not in (0, 5, 9, 20):
+                del w.files.content[block.block]
+        w.scheduler.lend(lease)
+        await until(lambda: bool(w.scheduler.planned or w.scheduler.failed))
+        assert (w.scheduler.failed, w.files.fetches.count("in/job version 1")) == ([], 4)
 
 
 async def test_a_process_that_dies_while_it_has_no_task_is_replaced(tmp_path: Path) -> None:

@@ -52,6 +52,18 @@ def test_a_job_that_failed_still_leaves_what_it_has_and_ends_with_1(
     assert len((tmp_path / "o").read_text().splitlines()) == 5
 
 
+@pytest.mark.parametrize("name", ["o.csv", "o.parquet", "o.jsonl"])
+def test_what_was_written_during_a_job_that_is_cancelled_does_not_appear(
+    idunno: Terminal, images: Path, tmp_path: Path, name: str
+) -> None:
+    finishing(idunno, "cancelled", 5, 3)
+    idunno.fake.world.job_story[1:1] = [job_info("", "running", 5, done) for done in (1, 2, 3)]
+    (tmp_path / "out").mkdir()
+    (output := tmp_path / "out" / name).write_text("yesterday's")
+    assert idunno("infer", "digits", str(images), "--output", str(output)).status == 1
+    assert [(path, path.read_text()) for path in output.parent.iterdir()] == [(output, "yesterday's")]
+
+
 def test_a_job_that_stands_still_says_why(idunno: Terminal, images: Path) -> None:
     finishing(idunno, "success", 3, 3)
     stands = job_info("", "running", 3, 1, tasks=TaskCounts(ready=2), reason="model digits has failed: n1: no memory")
