@@ -3,6 +3,7 @@
 #
 # Rule 1: rows that do not convert as a whole are read again, cell by cell (feeds.py). Both paths
 #         give the same arrays.
+# Rule 2: a matrix is column-major. So each column is copied in one piece, and trees read it as is.
 from __future__ import annotations
 
 from collections.abc import Sequence
@@ -46,7 +47,7 @@ def _arrays(columns: Sequence[Any], signature: Signature) -> dict[str, Array] | 
             if spec.batch_axis is None or not cells or any(one is None for one in cells):
                 return None
             shape = values.fit(flat_shape(len(cells)), spec)
-            found[spec.name] = np.stack(cells, axis=1).reshape(len(columns[0]), *shape)  # type: ignore[arg-type]
+            found[spec.name] = np.stack(cells).T.reshape(len(columns[0]), *shape)  # type: ignore[arg-type]
     except values.RowError:
         return None
     return found

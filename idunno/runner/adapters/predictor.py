@@ -53,6 +53,8 @@ class PredictorModel(Model):
     def __init__(self, predictor: Predictor, folder: Path) -> None:
         self.predictor, self._folder = predictor, folder
         self._restore = predictor.restore if isinstance(predictor, RestoringPredictor) else None
+        # A compiled model reads columns in place. A library gets a C-contiguous copy (batch_of).
+        self.takes_any_strides = isinstance(predictor, RestoringPredictor)
         self._predict: Callable[[Group, CallContext], Any] = self._call_function
         if predictor.stream_only:
             self._predict = self._collect_streams

@@ -41,7 +41,7 @@ def call(model: Model, rows: Group, context: CallContext) -> Columns:
 def call_raw(model: Model, rows: Group, context: CallContext) -> Columns:
     """The outputs as the model returns them. Raises BatchRejected, Expired."""
     context.checkpoint()
-    given = _laid_out(rows, context.signature.inputs, context.policy.size)
+    given = _laid_out(rows, context.signature.inputs, context.policy.size, model.takes_any_strides)
     try:
         return model.run(given, context).columns
     except (BatchRejected, Expired):
@@ -61,7 +61,7 @@ def in_signature_order(columns: Columns, specs: Sequence[TensorSpec], count: int
     return [outputs.as_one(columns)]
 
 
-def _laid_out(rows: Group, specs: Sequence[TensorSpec], size: int) -> Group:
+def _laid_out(rows: Group, specs: Sequence[TensorSpec], size: int, any_strides: bool) -> Group:
     """With each input's own batch axis. A batch below a fixed size repeats its last row."""
     arrays, padding = {}, size - rows.count
     for spec in specs:
@@ -72,5 +72,5 @@ def _laid_out(rows: Group, specs: Sequence[TensorSpec], size: int) -> Group:
             array = np.concatenate([array, np.repeat(array[-1:], padding, axis=0)])
         if spec.batch_axis:
             array = np.moveaxis(array, 0, spec.batch_axis)
-        arrays[spec.name] = np.ascontiguousarray(array) if isinstance(array, np.ndarray) else array
+        arrays[spec.name] = array if any_strides or not isinstance(array, np.ndarray) else np.ascontiguousarray(array)
     return Group(range(size) if padding > 0 else rows.indices, arrays, rows.shared)

@@ -97,6 +97,8 @@ class Model(ABC):
     """For a model that reads only a part of a long input. Its `count` takes rows and a context."""
     unknown_axes: frozenset[str] = frozenset()
     """The outputs whose batch axis the check must measure."""
+    takes_any_strides: bool = False
+    """Otherwise `run` gets C-contiguous arrays. A table's columns are column-major."""
 
     @abstractmethod
     def run(self, rows: Group, context: CallContext) -> Results:
