@@ -128,6 +128,7 @@ nav:
       - internals/node.md
       - internals/gateway.md
       - internals/runner.md
+      - internals/tree-kernel.md
       - internals/worker.md
       - internals/scheduler.md
       - internals/features.md
