@@ -6,9 +6,7 @@ Both are whole commands, with their imports; the model is deployed before. Each 
 and times the two in turn. Their outputs are compared. Times are medians. It needs polars, pandas,
 scikit-learn, xgboost, lightgbm and catboost in this environment.
 
-On large batches of trees both sides call the same library. A job saves the import and the load of
-the model, and pays for upload, planning and download. A model's first large job also waits for a
-second process to start.
+A job saves the import and the load of the model, and pays for upload, planning and download.
 """
 
 from __future__ import annotations

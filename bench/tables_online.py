@@ -11,8 +11,8 @@ python       a model.py that takes a DataFrame, and calls lr
 It needs wrk, and fastapi, uvicorn[standard], orjson and the models' libraries in this environment.
 Before it is timed, each server's responses are compared with the library's.
 
-A request to idunno crosses two processes, so one client is slower where the library's call is
-cheap. Many clients gain from batching. CatBoost is not compiled: its rows pass through a DataFrame.
+A request to idunno crosses two processes, so one client gains little where the library's call is
+cheap. Many clients gain from batching.
 """
 
 from __future__ import annotations

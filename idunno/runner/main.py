@@ -65,6 +65,7 @@ from idunno.runner.jobs.tasks import Tasks
 from idunno.runner.jobs.time_slicer import TimeSlicer
 from idunno.runner.load import import_libraries, load_model
 from idunno.runner.requests import RequestHandler
+from idunno.runner.spinning import Spinner
 from idunno.runner.watchdog import Watchdog
 from idunno.sandbox.child.launcher import PACKAGES
 
@@ -197,9 +198,9 @@ class ServeLoop:
 
         Memory is freed after FREE_S without work. A busy model would have to fault it all in again.
         """
-        has_worked = False
+        has_worked, spinner = False, Spinner(self._poll.poll)
         while True:
-            arrived = self._poll.poll(FREE_S * 1000 if has_worked else None)
+            arrived = spinner.poll(FREE_S * 1000 if has_worked else None)
             has_worked = bool(arrived)
             if not arrived:
                 self._free_memory()
