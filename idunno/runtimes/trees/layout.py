@@ -1,4 +1,4 @@
-"""The arrays that the kernel reads (docs/internals/tree-kernel.md), and their validation.
+"""The arrays that the kernel reads (see `idunno docs tree-kernel`), and their validation.
 
 A model file may be damaged or crafted. `lay_out` accepts only trees, and a Layout cannot exist with
 an index that leads outside its arrays.

@@ -51,8 +51,11 @@ def _tree(fields: Mapping[str, str]) -> Tree:
     zero_turns = (missing == _ZERO_MISSING) & (missing_left != zero_left) & ~is_categorical
     edges = {node: np.append(_ZERO_EDGES, threshold[node]) for node in np.flatnonzero(zero_turns).tolist()}
     bounds, words = numbers("cat_boundaries"), numbers("cat_threshold")
+    words_left = len(words)
     for node in np.flatnonzero(is_categorical).tolist():
         first, end = bounds[int(stored[node]) :][:2]
+        if (words_left := words_left - len(words[first:end])) < 0:  # or a small file could fill the memory
+            raise UnusableTrees("its splits share their sets of categories")
         codes = members_of(words[first:end])
         edges[node] = edges_of(codes)
         if 0 in codes:  # it rounds towards zero

@@ -130,6 +130,19 @@ def test_damaged_xgboost_models(settings):
     try_all([lambda: Ensemble(xgboost.groups_of(damaged_text(random, text).encode(), start), start, 4, True)] * ROUNDS)
 
 
+def test_a_lightgbm_bitset_is_not_expanded_for_several_splits():
+    def model(sets):
+        tree = (
+            f"split_feature=0 0\nthreshold={sets}\ndecision_type=1 1\nleft_child=-1 -2\nright_child=1 -3\n"
+            "leaf_value=1 2 3\ncat_boundaries=0 2 3\ncat_threshold=5 5 2"
+        )
+        return f"num_tree_per_iteration=1\nmax_feature_idx=0\nTree=0\n{tree}"
+
+    assert len(lightgbm.read(model("0 1"))[1].groups[0][0].edges) == 2
+    with pytest.raises(UnusableTrees):
+        lightgbm.read(model("0 0"))
+
+
 def test_damaged_lightgbm_models():
     from lightgbm import LGBMRegressor
 
