@@ -422,7 +422,8 @@ class ModelHost:
                     if not extra.cancelled() and (error := extra.result()) is not None:
                         raise error
                     extra = None
-                is_lacking = len(self._turns) > len(self._processes.idle) + len(self._extra_tasks)
+                loading = sum(not task.done() for task in self._extra_tasks)
+                is_lacking = len(self._turns) > len(self._processes.idle) + loading
                 if extra is None and is_lacking and self._processes.count < self.processes_max:
                     extra = asyncio.create_task(self._add_for_task(), name=f"grow model {self.assignment.model}")
                     self._extra_tasks.add(extra)
