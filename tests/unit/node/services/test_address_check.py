@@ -63,7 +63,7 @@ async def test_the_direction_that_fails_is_named() -> None:
     port = free_port()
     # Somebody else's UDP socket is where the newcomer's should be seen: TCP passes, UDP does not.
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
-        other.bind(("127.0.0.1", 0))
+        other.bind(("127.0.0.1", free_port()))  # other tests hold many TCP ports, and few UDP ones
         seen = int(other.getsockname()[1])
         loop = asyncio.get_running_loop()
         tcp_only = await loop.create_server(lambda: address_check._Echo(NONCE, set()), "127.0.0.1", seen)
