@@ -12,8 +12,7 @@ photos    the same from JPEG files
 
 The CPU time is that of all nodes and their models together. `arrays` and `photos` run three times:
 the input is fetched first, it is already there, and tasks have 100 images. Such tasks are not the
-default, because other models would wait longer. `arrays` stays below the pool because the nodes
-store each task's output.
+default, because other models would wait longer.
 """
 
 from __future__ import annotations
