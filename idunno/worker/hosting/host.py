@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, Final
@@ -34,6 +33,7 @@ from idunno.worker.hosting.loads import Content, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.model_processes import MEASURE_MS, ModelProcesses
 from idunno.worker.hosting.process import Runner
+from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.query_cost import QueryCost
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
 from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS
@@ -80,6 +80,7 @@ class ModelHost:
         self._prepare_replay, self._is_replaying = prepare_replay, False
         self._files = ModelFiles(cache)
         self._processes = ModelProcesses(assignment, runners, cores, self._on_process_exit)
+        self._queue = ProcessQueue(self.key, self._processes, loads, lambda: self.state == "ready", self._load_extra)
         self._has_spares = runners.is_on
         self._local_path, self._files_of, self._on_change = local_path, files_of, on_change
         self._store, self._loader = store, loads
@@ -97,8 +98,6 @@ class ModelHost:
             self._load_allowed.set()
         self._wake_task: asyncio.Task[None] | None = None
         self._grow_task: asyncio.Task[None] | None = None
-        self._extra_tasks: set[asyncio.Task[IdunnoError | None]] = set()  # they load processes for tasks
-        self._turns: deque[object] = deque()  # of the tasks that wait for a process
         self._preload_task: asyncio.Task[None] | None = None
         self._recovery_needed = asyncio.Event()
         self._reapers: set[asyncio.Task[None]] = set()
@@ -183,14 +182,12 @@ class ModelHost:
 
     async def acquire(self) -> Runner:
         """A process with the model loaded, for one task that keeps the model `awake`. The caller
-        must `release` it.
-
-        Raises NotReady when there is none now, and ModelFailed when another one could not be
-        started.
-        """
+        must `release` it. Raises NotReady when there is none now."""
         await self._refresh_signature()
         while True:
-            runner = await self._next_idle()
+            runner = await self._queue.take()
+            if runner is None:
+                raise NotReady(f"model {self.assignment.model} is {self.state} here")
             if runner.alive:
                 try:
                     await self._processes.settle(runner, self.signature)
@@ -278,10 +275,11 @@ class ModelHost:
     async def close(self) -> None:
         """End the model's processes and release its files. Tasks that run on it must have ended."""
         self._step("closed")
-        own = (self._supervisor, self._preload_task, self._grow_task, self._wake_task, *self._extra_tasks)
+        own = (self._supervisor, self._preload_task, self._grow_task, self._wake_task)
         tasks = [task for task in own if task]
         for task in tasks:
             task.cancel()
+        await self._queue.close()
         if tasks:
             await asyncio.wait(tasks)
         if self._reapers:
@@ -409,65 +407,16 @@ class ModelHost:
         except IdunnoError as error:  # the first task will retry
             log.info("model not prepared", extra={"model": self.assignment.model, "error": str(error)})
 
-    async def _next_idle(self) -> Runner:
-        """Tasks get processes in turn, so that an input is read front to back. One that waits
-        starts another process, but takes the first that is free: a load can outlast the job."""
-        turn, extra = object(), None
-        self._turns.append(turn)
-        try:
-            while self.state == "ready":
-                if self._processes.idle and self._turns[0] is turn:
-                    return self._processes.idle.pop()
-                if extra is not None and extra.done():
-                    if not extra.cancelled() and (error := extra.result()) is not None:
-                        raise error
-                    extra = None
-                loading = sum(not task.done() for task in self._extra_tasks)
-                is_lacking = len(self._turns) > len(self._processes.idle) + loading
-                if extra is None and is_lacking and self._processes.count < self.processes_max:
-                    extra = asyncio.create_task(self._add_for_task(), name=f"grow model {self.assignment.model}")
-                    self._extra_tasks.add(extra)
-                    extra.add_done_callback(self._extra_tasks.discard)
-                    extra.add_done_callback(self._on_task_done)
-                await self._loader.wait_for_change()  # a task or a load ends
-            raise NotReady(f"model {self.assignment.model} is {self.state} here")
-        finally:
-            self._turns.remove(turn)
-            if self._turns:
-                self._loader.notify()
-
-    async def _add_for_task(self) -> IdunnoError | None:
-        """Returns why the process could not be started."""
-        if self.state != "ready" or self._loader.memory.models[self.key].draining:
-            return None
-        if self._processes.count >= self.processes_max or not self._loader.try_reserve(self.key):
-            return None
-        self._loader.begin(self.key)  # the model stays loaded, even if the task ends first
-        try:
-            await self.release(await self._load_extra(), done=False)
-        except IdunnoError as error:
-            log.warning("extra model process not started", extra={"model": self.key[0], "error": str(error)})
-            return error
-        finally:
-            self._loader.end(self.key)
-        return None
-
     async def _grow(self, count: int) -> None:
         async def add() -> None:
-            has_room = await self._loader.evict_idle_for(self.key)
-            if has_room and self._processes.count < self.processes_max and self._loader.try_reserve(self.key):
-                await self.release(await self._load_extra(), done=False)
+            if self._queue.may_grow and await self._loader.evict_idle_for(self.key):
+                await self._queue.grow()
 
         is_loaded = self.state != "asleep"
-        if is_loaded or await self._loader.evict_idle_for(self.key):
-            async with self.awake():
-                added = await asyncio.gather(*(add() for _ in range(count - (not is_loaded))), return_exceptions=True)
-            for error in filter(None, added):
-                if not isinstance(error, IdunnoError):
-                    raise error
-                log.warning("extra model process not started", extra={"model": self.key[0], "error": str(error)})
-            if any(added):
-                await asyncio.sleep(BACKOFF_MAX_S)
+        if self._queue.may_grow if is_loaded else await self._loader.evict_idle_for(self.key):
+            async with self.awake(), asyncio.TaskGroup() as group:
+                for _ in range(count - (not is_loaded)):
+                    group.create_task(add())
 
     async def _ensure_loaded(self) -> None:
         """Load the model again, or wait until that is done. Raises NotReady."""
@@ -546,13 +495,14 @@ class ModelHost:
         self._loader.idle_changed.set()
         self._step("loaded")
 
-    async def _load_extra(self) -> Runner:
+    async def _load_extra(self) -> None:
         """Load one more process, for which memory is reserved."""
         try:
-            return await self._load()
+            runner = await self._load()
         except BaseException:
             self._on_process_lost()
             raise
+        await self.release(runner, done=False)
 
     async def _release_all(self) -> None:
         """End the idle processes, and give back memory and files."""

@@ -25,7 +25,7 @@ from idunno.scheduler.core.common.messages import (
     WorkerReport,
 )
 from idunno.worker import agent
-from idunno.worker.hosting import host
+from idunno.worker.hosting import host, process_queue
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.hosting.process import ChildFactory
 from idunno.worker.tasks import task
@@ -260,6 +260,23 @@ async def test_tasks_run_in_order_in_the_first_process_while_a_second_one_loads(
         for runner in processes.runners[-2:]:
             processes.finish(runner, 10)
     assert (processes.spawned, processes.closed) == (2, 2)
+
+
+@pytest.mark.parametrize(("retry_ms", "loads", "at_once"), [(60_000, 2, 1), (0, 3, 2)])
+async def test_an_extra_process_that_fails_to_load_fails_no_task_and_is_retried_after_a_backoff(
+    tmp_path, monkeypatch, retry_ms, loads, at_once
+):
+    monkeypatch.setattr(process_queue, "RETRY_MS", retry_ms)
+    processes = Processes()
+    async with world(tmp_path, processes, slots=2) as w:
+        processes.automatic, processes.load_errors = False, [ModelFailed("its port is in use")]
+        w.scheduler.lend(*map(w.lease, range(6)))
+        await until(lambda: processes.closed == 1 and len(processes.running) == at_once)
+        processes.automatic = True
+        for runner in processes.runners[-at_once:]:
+            processes.finish(runner, 10)
+        await until(lambda: len(w.scheduler.done) == 6)
+        assert (len(processes.loads), w.scheduler.failed) == (loads, [])
 
 
 async def test_a_process_that_still_loads_ends_with_the_worker(tmp_path: Path) -> None:
