@@ -1,7 +1,11 @@
 # How many cores a model's process keeps busy while it computes.
+#
+# Rule 1: a thread that waits for a core counts as busy. Otherwise a model would get more processes
+#         just when the cores are full, such as while the node fetches the input of its first job.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -14,13 +18,23 @@ class CpuUse:
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
-        self._before_s = self._cpu_s()
+        self._before_s = self._cpu_s() + self._waited_s()
         self.tasks_s = 0.0  # time spent on the agent's tasks since then
 
     def cores(self, requests_s: float) -> float:
         """`requests_s`: time spent on online requests. Returns 0 if it has not worked enough."""
         worked_s = self.tasks_s + requests_s
-        return max(0.01, (self._cpu_s() - self._before_s) / worked_s) if worked_s >= MEASURE_MIN_S else 0.0
+        if worked_s < MEASURE_MIN_S:
+            return 0.0
+        return max(0.01, (self._cpu_s() + self._waited_s() - self._before_s) / worked_s)
+
+    def _waited_s(self) -> float:
+        waited_ns = 0
+        with suppress(OSError):  # the process has just ended
+            for thread in Path(f"/proc/{self._pid}/task").iterdir():
+                with suppress(OSError):  # the thread has, or the kernel does not count this
+                    waited_ns += int((thread / "schedstat").read_bytes().split()[1])
+        return waited_ns / 1e9
 
     def _cpu_s(self) -> float:
         try:
