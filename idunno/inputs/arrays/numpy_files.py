@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import io
+import mmap
 import sys
 import zipfile
 import zlib
@@ -40,6 +41,8 @@ class Arrays:
     def __init__(self, arrays: dict[str, Array], signature: Signature) -> None:
         self.note = ""
         self._objects: Objects | None = None
+        bases: list[object] = [array.base for array in arrays.values()]
+        self._maps = [base for base in bases if isinstance(base, mmap.mmap)]
         for name, array in arrays.items():
             _check_array(name, array)
         if len(signature.inputs) == len(arrays) > 1:
@@ -96,6 +99,8 @@ class Arrays:
         return Plan(index=Index(firsts, offsets, [(0, rows.offset + row_bytes)]))  # opening reads the first row
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        for mapped in self._maps:  # else every row that was read would stay in the resident memory
+            mapped.madvise(mmap.MADV_DONTNEED)
         ids = range(first, min(last, self._count))
         parts = {name: np.asarray(array[first:last]) for name, array in self._arrays.items()}
         if any(not _is_text(part) for part in parts.values() if part.dtype.kind == "U"):
@@ -109,6 +114,7 @@ class Arrays:
 
     def close(self) -> None:
         self._arrays = {}
+        self._maps = []
 
 
 def _lengths(arrays: Mapping[str, Array]) -> dict[str, int]:

@@ -39,7 +39,7 @@ from idunno.runner.jobs.chunks import run_chunk
 from idunno.runner.jobs.sources import InThread, Sources, read_chunk, read_chunks, row_width
 from idunno.runner.jobs.tally import Tally, with_advice
 from idunno.runner.jobs.task_output import TaskOutput
-from idunno.runner.jobs.time_slicer import TimeSlicer
+from idunno.runner.jobs.time_slicer import LAST_CHUNK_RATIO, TimeSlicer
 
 
 class Tasks:
@@ -130,19 +130,21 @@ class _Task:
         if (known_error := task.bad.get(first)) is not None:
             chunk = read_chunk(self._source, first, first + 1, self._budget)
             return 1, chunk, Results({}, {0: Rejected(known_error, known_error)})
-        last = min([first + self._chunk_rows(), task.last, *(i for i in task.bad if i > first)])
+        last = min([first + self._chunk_rows(task.last - first), task.last, *(i for i in task.bad if i > first)])
         chunk, began_s = read_chunk(self._source, first, last, self._budget), time.perf_counter()
         found = self._run_in_steps(chunk) if self._model.signature.stepwise else self._run_chunk(chunk)
         self._model_s = time.perf_counter() - began_s
         return len(chunk.ids), chunk, found
 
-    def _chunk_rows(self) -> int:
+    def _chunk_rows(self, left: int) -> int:
         policy = self._context.policy
         # More rows make the check more reliable, and a stepwise model pauses within a chunk.
         if self._task.only_timed or not policy.is_decided or self._model.signature.stepwise:
             return self._model.chunk_rows(policy)
         size, seconds = policy.size or 1, self._tasks.slicer.chunk_s(time.monotonic())
-        return min(self._model.chunk_rows(policy), -(-self._tasks.chunk_size.rows(seconds) // size) * size)
+        rows = self._tasks.chunk_size.rows
+        count = left if left <= rows(seconds * LAST_CHUNK_RATIO) else rows(seconds)
+        return min(self._model.chunk_rows(policy), -(-count // size) * size)
 
     def _run_chunk(self, chunk: Chunk) -> Results:
         found = run_chunk(self._model, chunk, self._task.rules, self._context)

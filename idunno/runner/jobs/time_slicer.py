@@ -13,6 +13,9 @@ REQUEST_RATIO: Final = 9.0
 CHUNK_S: Final = 0.25
 """About how long a chunk takes. A cancelled task ends after its current chunk."""
 SHORT_CHUNK_S: Final = 0.02
+LAST_CHUNK_RATIO: Final = 1.5
+"""A task's last chunk may take this much longer. Tasks are about as long as chunks, so half of them
+would end with a call of a few rows."""
 RECENT_S: Final = 10.0
 """More requests are expected for this long after a request."""
 
