@@ -7,12 +7,12 @@ first     the first job of a new model, with its answers read
 large     a million rows of a stored input
 calls     a model that takes 30 ms a call, and one of which only the first rows are slow
 deaths    how long a job is slow after a worker or the scheduler was killed
-arrays    a convolutional net on two workers, beside a pool of two processes
+arrays    a convolutional net on one node, beside a pool of two processes
 photos    the same from JPEG files
 
-The CPU time is that of all nodes and their models together. `arrays` and `photos` run three times:
-the input is fetched first, it is already there, and tasks have 100 images. Such tasks are not the
-default, because other models would wait longer.
+The CPU time is that of all nodes and their models together. In `arrays` and `photos` the jobs and
+the pool take turns, since a machine's speed drifts. Each round stores a new input, and runs two
+jobs on it: the worker has to fetch it for the first.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ from idunno.node.directory.identity import running_pid
 
 DIGITS = str(Path(__file__).parent.parent / "examples" / "digits" / "digits.onnx")
 TASKS, FIRST_ROWS, LARGE_ROWS, CALL_ROWS, IMAGES = 6_000, 20_000, 1_000_000, 200_000, 2_000
+ROUNDS = 8
 NORMAL = 0.8
 """Of the rate before a death."""
 QUIET_S = 2.5
@@ -173,13 +174,13 @@ def _answer(path: Path, begin: int) -> np.ndarray:
     return SESSION.run(None, {"x": batch})[0]
 
 
-def _save_arrays(folder: Path) -> Path:
-    np.save(folder / "images.npy", np.random.default_rng(3).integers(0, 256, (IMAGES, *SHAPE), np.uint8))
+def _save_arrays(folder: Path, seed: int) -> Path:
+    np.save(folder / "images.npy", np.random.default_rng(seed).integers(0, 256, (IMAGES, *SHAPE), np.uint8))
     return folder / "images.npy"
 
 
-def _save_photos(folder: Path) -> Path:
-    rng, files = np.random.default_rng(3), [io.BytesIO() for _ in range(20)]
+def _save_photos(folder: Path, seed: int) -> Path:
+    rng, files = np.random.default_rng(seed), [io.BytesIO() for _ in range(20)]
     for file in files:
         Image.fromarray(rng.integers(0, 256, (75, 100, 3), np.uint8)).resize((500, 375)).save(file, "JPEG")
     with zipfile.ZipFile(folder / "photos.zip", "w") as archive:
@@ -188,23 +189,31 @@ def _save_photos(folder: Path) -> Path:
     return folder / "photos.zip"
 
 
-def _beside_a_pool(port: int, save: Callable[[Path], Path]) -> None:
-    with cluster_of(2, port) as (cluster, directory):
-        model, path = save_net(directory.parent / "net.onnx"), save(directory.parent)
+def _beside_a_pool(port: int, save: Callable[[Path, int], Path]) -> None:
+    with cluster_of(1, port) as (cluster, directory):
+        model, rounds = save_net(directory.parent / "net.onnx"), []
         cluster.deploy("net", model)
-        cluster.put(path, path.name)
-        os.sync()  # or the system writes these files during the job
         with multiprocessing.get_context("spawn").Pool(2, _open_session, (model,)) as pool:
-            pool.starmap(_answer, [(path, 0)] * 4, chunksize=1)
-            began = time.monotonic()
-            pool.starmap(_answer, [(path, at) for at in range(0, IMAGES, 16)], chunksize=1)
-            pool_s = time.monotonic() - began
-        for which, size in (("the workers fetch it", 0), ("they have it", 0), ("tasks of 100", 100)):
-            began = time.monotonic()
-            info = cluster.infer("net", f"sdfs:{path.name}", batch_size=size).wait()
-            job_s = time.monotonic() - began
-            assert (info.done, info.errors) == (IMAGES, 0)
-            print(f"{path.name}, {which}: {IMAGES / job_s:.0f}/s, a pool {IMAGES / pool_s:.0f}/s: {pool_s / job_s:.2f}")
+            for seed in range(ROUNDS):
+                path = save(directory.parent, seed)
+                cluster.put(path, path.name)
+                os.sync()  # or the system writes these files during the job
+                pool.starmap(_answer, [(path, 0)] * 4, chunksize=1)
+                times = [time.monotonic()]
+                cluster.infer("net", f"sdfs:{path.name}").wait()
+                times.append(time.monotonic())
+                expected = pool.starmap(_answer, [(path, at) for at in range(0, IMAGES, 16)], chunksize=1)
+                times.append(time.monotonic())
+                (job := cluster.infer("net", f"sdfs:{path.name}")).wait()
+                rounds.append(np.diff([*times, time.monotonic()]))
+                found = [row["output"] for row in job.results()]
+                np.testing.assert_allclose(found, np.concatenate(expected), rtol=1e-4, atol=1e-4)
+    first_s, pool_s, second_s = np.transpose(rounds)
+    for which, job_s in (("a new input", first_s), ("a cached input", second_s)):
+        rates = f"{IMAGES / job_s.mean():.0f}/s, a pool {IMAGES / pool_s.mean():.0f}/s"
+        print(
+            f"{path.name}, {which}: {rates}: {pool_s.sum() / job_s.sum():.2f}; each round {(pool_s / job_s).round(2)}"
+        )
 
 
 def arrays(port: int) -> None:

@@ -1,7 +1,7 @@
 # Runs ONNX models on the CPU with onnxruntime.
 #
 # Rule 1: a chunk is one run of the session. If its rows have different shapes (an input with
-#         dynamic axes), each shape is one run.
+#         dynamic axes), each shape is one run. A long job divides it further (data_parallel.py).
 # Rule 2: external data is read only inside the model's folder: onnxruntime enforces that.
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import os
 import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import onnxruntime as ort
@@ -23,10 +24,11 @@ from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Signature
 from idunno.runner.batching import synthetic
 from idunno.runner.batching.invariance import Check
 from idunno.runner.batching.one_call import call_raw, in_signature_order
-from idunno.runner.interface.model import CallContext, Results, SelfDescribing
+from idunno.runner.interface.model import CallContext, Results, SelfDescribing, Unit
 from idunno.runner.interface.signature import TYPES, Argument, metadata_files, signature_of, validate_labels
 from idunno.runtimes.onnx import memory
 from idunno.runtimes.onnx.categories import categories_known
+from idunno.runtimes.onnx.data_parallel import DataParallel
 from idunno.runtimes.onnx.errors import reason
 from idunno.runtimes.onnx.files import description, map_file
 from idunno.runtimes.onnx.session import open_session
@@ -34,18 +36,23 @@ from idunno.runtimes.onnx.warnings import InputWarnings
 
 
 def load(setup: Setup) -> OnnxModel:
-    folder = str(setup.folder)
-    path = _model_file(folder)
+    path = _model_file(str(setup.folder))
+    return OnnxModel(_open(path, setup.threads), path, setup)
+
+
+def _open(path: str, threads: int, *, plans_memory: bool = True) -> ort.InferenceSession:
+    """`plans_memory`: one block for each batch size, which only a few sizes can afford."""
     options = memory.session_options()
-    options.intra_op_num_threads = setup.threads
+    options.intra_op_num_threads = threads
+    options.enable_mem_pattern = plans_memory
     options.log_severity_level = 3  # errors only: users need no warnings of the optimizer
     # Threads that spin after a run would take the cores from the other models of this machine.
     options.add_session_config_entry("session.intra_op.allow_spinning", "0")
     try:
-        session = open_session(path, options)
+        return open_session(path, options)
     except Exception as error:
-        raise ModelFailed(f"{os.path.basename(path)} cannot be loaded: {reason(error, folder)}") from error
-    return OnnxModel(session, path, setup)
+        folder, name = os.path.split(path)
+        raise ModelFailed(f"{name} cannot be loaded: {reason(error, folder)}") from error
 
 
 class OnnxModel(SelfDescribing):
@@ -60,12 +67,26 @@ class OnnxModel(SelfDescribing):
         # a batch may be tried a thousand times.
         self._options.log_severity_level = 4
         self._warnings: InputWarnings | None = None
+        self._returns_tensors = all(output.type.startswith("tensor(") for output in session.get_outputs())
+        weight_bytes = sum(file.stat().st_size for file in setup.folder.rglob("*") if file.is_file())
+        self._parallel = DataParallel(session, partial(_open, path, 1, plans_memory=False), setup.threads, weight_bytes)
         if setup.signature is None or not setup.signature.batching.is_decided:
             self.unknown_axes = self._declared()[1]
 
     def run(self, rows: Group, context: CallContext) -> Results:
-        outputs = self._session.run(self._names, rows.arrays(context.signature.inputs), self._options)
+        def run(session: ort.InferenceSession, some: Group) -> list[Any]:
+            return list(session.run(self._names, some.arrays(context.signature.inputs), self._options))
+
+        outputs = self._parallel.run(run, rows) if self._may_divide(context) else run(self._session, rows)
         return Results(dict(zip(self._columns, outputs, strict=True)))
+
+    def _may_divide(self, context: CallContext) -> bool:
+        """Whether these are independent rows of a job, on the first axis of each array."""
+        policy = context.policy
+        if context.unit is not Unit.CHUNK or policy.mode is not Mode.TOGETHER or policy.size:
+            return False
+        is_moved = any(spec.batch_axis for spec in context.signature.inputs)
+        return self._returns_tensors and set(policy.axes) == {0} and not is_moved
 
     def explain(self, error: BaseException, rows: Group, context: CallContext) -> str:
         return reason(error, str(self._setup.folder))
@@ -77,6 +98,7 @@ class OnnxModel(SelfDescribing):
         return self._warnings.about(context.signature, groups)
 
     def free_memory(self) -> None:
+        self._parallel.free_memory()
         memory.free_unused()
 
     def adopt(self, stored: Signature) -> Signature:
