@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.runtimes.common.tables import class_of, methods_of, predict_of
+from idunno.runtimes.common.tables import catboost_loss, class_of, methods_of, predict_of
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.tabular.boosters import Booster
 from idunno.runtimes.tabular.predictor import TablePredictor, of_model, walk_through
@@ -61,7 +61,7 @@ def load_catboost(setup: Setup) -> Predictor:
     import catboost
 
     model = catboost.CatBoost().load_model(str(setup.entry))
-    loss = str(model.get_all_params().get("loss_function", ""))
+    loss = catboost_loss(model)
     if loss.startswith(_CLASSIFIER_LOSSES):
         model = catboost.CatBoostClassifier().load_model(str(setup.entry))
     elif loss.startswith(("Poisson", "Tweedie", "RMSEWithUncertainty")):  # for others it returns the raw value too

@@ -63,6 +63,12 @@ def labels_of(model: Any) -> list[str]:
     return list(map(str, classes)) if getattr(classes, "ndim", 0) == 1 else []
 
 
+def catboost_loss(model: Any) -> str:
+    """The name of its loss function, or "". `get_all_params` fails for a result of `sum_models`."""
+    params, of_sum = (json.loads(model.get_metadata().get(key) or "{}") for key in ("params", "loss_function"))
+    return str(params.get("loss_function", of_sum).get("type", ""))
+
+
 def _classify_once(model: Any) -> Callable[[Any], Any]:
     """A classifier's default outputs, without running its transformers or its trees twice."""
     if class_of(model) == "sklearn.Pipeline":
@@ -93,7 +99,7 @@ def _predicts_most_probable(model: Any) -> bool:
             targets == "1" and model.objective == ("multi:softprob" if model.n_classes_ > 2 else "binary:logistic")
         )
     if class_of(model) == "catboost.CatBoostClassifier":  # its own labels are a column for more than two classes
-        loss = str(model.get_all_params().get("loss_function"))
+        loss = catboost_loss(model)
         is_binary = loss.startswith(("Logloss", "CrossEntropy")) and model.get_probability_threshold() == 0.5
         return is_binary or loss.startswith("MultiClass")
     return class_of(model) in _MOST_PROBABLE

@@ -16,6 +16,7 @@ import msgspec
 import numpy as np
 
 from idunno.inputs.common.rows import Array
+from idunno.runtimes.common.tables import catboost_loss
 from idunno.runtimes.compiled.parts import Estimator, Step, Transform, Unsupported, two_classes, unchanged
 from idunno.runtimes.compiled.trees import kernel_of
 from idunno.runtimes.trees import catboost, lightgbm, xgboost
@@ -173,12 +174,14 @@ def of_catboost(model: Any, given: Transform) -> Estimator:
     with TemporaryDirectory() as folder:
         model.save_model(str(path := Path(folder, "model.json")), format="json")
         ensemble, scale, bias = catboost.read(path.read_bytes(), len(model.feature_names_))
+    if catboost_loss(model).startswith("MultiClass") and len(model.classes_) > len(ensemble.start):
+        raise Unsupported("CatBoost has no compiled form with classes that its training data lacked")
     kernel = kernel_of(ensemble, given.features)
     return Estimator(lambda matrix: kernel(matrix) * scale + bias, _catboost_methods(model), allows_infinite=True)
 
 
 def _catboost_methods(model: Any) -> dict[str, Step]:
-    loss = str(model.get_all_params().get("loss_function", "")).partition(":")[0]
+    loss = catboost_loss(model)
     if hasattr(model, "predict_proba"):
         if loss in ("MultiLogloss", "MultiCrossEntropy"):
             return {"predict": lambda scores: (scores > 0).astype(np.int64), "predict_proba": _sigmoid}
@@ -186,8 +189,9 @@ def _catboost_methods(model: Any) -> dict[str, Step]:
         if not loss.startswith("MultiClass") and (threshold := model.get_probability_threshold()) != 0.5:
             methods["predict"] = lambda scores: model.classes_.take(_sigmoid(scores) > threshold)
         return methods
-    if type(model).__name__ == "CatBoostRegressor" and loss in ("Poisson", "Tweedie"):
+    has_link = type(model).__name__ == "CatBoostRegressor" and model.get_metadata().get("params")  # a sum has none
+    if has_link and loss in ("Poisson", "Tweedie"):
         return {"predict": exp}
-    if type(model).__name__ == "CatBoostRegressor" and loss == "RMSEWithUncertainty":  # a mean and a variance
+    if has_link and loss == "RMSEWithUncertainty":  # a mean and a variance
         return {"predict": lambda scores: np.column_stack((scores[:, 0], exp(2 * scores[:, 1])))}
     return {"predict": unchanged}

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
+import idunno
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
 from idunno.runner.load import load_model
@@ -166,6 +167,50 @@ def test_a_catboost_file_predicts_like_the_class_that_saved_it(tmp_path, serve, 
             np.testing.assert_allclose([row["probabilities"] for row in found], model.predict_proba(rows))
         else:
             assert found == pytest.approx(model.predict(rows))
+
+
+@pytest.mark.parametrize("losses", [["Logloss"] * 2, ["MultiClass"] * 2, ["Poisson"] * 2, ["RMSE", "MAE"]], ids=str)
+def test_a_sum_of_catboost_models_is_compiled(tmp_path, losses):
+    import catboost
+
+    rows = np.random.default_rng(0).normal(size=(50, 3))
+    target = np.digitize(rows[:, 0], [0] if "Logloss" in losses else [-0.5, 0.5])
+    is_classifier = losses[0] in ("Logloss", "MultiClass")
+    name = "CatBoostClassifier" if is_classifier else "CatBoostRegressor"
+    folds = [catboost_model(name, loss_function=loss).fit(rows[at::2], target[at::2]) for at, loss in enumerate(losses)]
+    model = catboost.sum_models(folds, [0.7, 0.3])
+    model.save_model(tmp_path / "m.cbm")
+    loaded = idunno.load(tmp_path / "m.cbm")
+    found = loaded.predict(rows)
+    assert loaded.execution.startswith("compiled")
+    if is_classifier:
+        assert found["label"].tolist() == model.predict(rows, "Class").reshape(-1).tolist()
+        np.testing.assert_allclose(found["probabilities"], model.predict(rows, "Probability"))
+    else:
+        np.testing.assert_array_equal(found, model.predict(rows))
+
+
+@pytest.mark.parametrize("classes", [{"classes_count": 5}, {"class_names": [4, 3, 2, 1, 0]}], ids=str)
+def test_catboost_with_classes_that_it_never_saw_stays_with_its_library(tmp_path, classes):
+    rows = np.random.default_rng(0).normal(size=(50, 3))
+    model = catboost_model("CatBoostClassifier", **classes).fit(rows, 2 * np.digitize(rows[:, 0], [-0.5, 0.5]))
+    model.save_model(tmp_path / "m.cbm")
+    loaded = idunno.load(tmp_path / "m.cbm")
+    assert re.match("by its library.*classes", loaded.execution)
+    assert loaded.predict(rows)["label"].tolist() == model.predict(rows).reshape(-1).tolist()
+
+
+@pytest.mark.parametrize("is_rounded", [False, True])
+def test_lightgbm_gets_large_integers_as_from_a_dataframe_unless_its_type_is_float32(tmp_path, is_rounded):
+    import lightgbm
+    import pandas as pd
+
+    rows = 2**30 + np.arange(400).reshape(-1, 2)
+    model = lightgbm.train({"verbose": -1}, lightgbm.Dataset(rows.astype(float), np.arange(200)), 3)
+    of_array, of_frame = model.predict(rows), model.predict(pd.DataFrame(rows))
+    assert (of_array != of_frame).any()
+    write(tmp_path / "m", {"m.txt": model.model_to_string(), "model.toml": 'type = "float32"' * is_rounded})
+    np.testing.assert_array_equal(idunno.load(tmp_path / "m").predict(rows), of_array if is_rounded else of_frame)
 
 
 @pytest.mark.parametrize("flags", [[True, False], ["True", "False"]])
