@@ -176,6 +176,8 @@ def _fold_case(name: str) -> str:
 def _match_names(header: Sequence[str], want: ColumnSpec) -> tuple[int, ...]:
     """Match exactly, then ignoring case and separators, then without a unit that one side lacks."""
     exact = _index_by(with_unnamed(header), str)
+    if all(len(exact.get(name, ())) == 1 for name in want.names):  # as usual; an engine asks for each batch
+        return tuple(exact[name][0] for name in want.names)
     exported, folded, bare = (_index_by(header, key) for key in (_onnx_name, fold_name, bare_name))
     required, required_bare = (Counter(map(key, want.names)) for key in (fold_name, bare_name))
     indices: list[int] = []
