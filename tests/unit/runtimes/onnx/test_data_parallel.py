@@ -59,15 +59,25 @@ def test_only_a_long_job_holds_a_second_session():
         {"row_s": 0.0002},
         {"threads": 1},
         {"threads": 32},
-        {"row_s": 0.002, "weight_bytes": 100 << 20},
+        {"row_s": 0.002, "weight_bytes": 60 << 20},
         {"row_s": 1.0, "weight_bytes": 1 << 30},
         {"open_single": lambda: bytearray(1 << 60)},
         {"compute": lambda x: np.zeros((len(x), x.max()))},
+        {"compute": np.squeeze},
     ],
-    ids=["cheap", "one core", "few rows", "bound by its weights", "large", "no memory", "padded outputs"],
+    ids=["cheap", "one core", "few rows", "bound by its weights", "large", "no memory", "padded", "squeezed"],
 )
 def test_other_batches_stay_whole(case):
     assert set(Sessions(**case).used(100)) == {"first"}
+
+
+def test_a_graph_whose_time_is_for_each_call_loses_little():
+    calls = []
+    parallel = DataParallel("first", lambda: "single", 2, 0, lambda: 0.1 * len(calls))
+    for _ in range(1_000):
+        parallel.run(lambda session, rows: calls.append(session) or [rows.rows["x"]], ROWS)
+    assert "single" in calls
+    assert len(calls) < 1_030
 
 
 @pytest.fixture
@@ -86,7 +96,7 @@ def test_a_graph_keeps_its_outputs_and_row_errors(tmp_path, divided):
     save_model(tmp_path, nodes, {"x": column}, {"y": column, "z": column}, [table])
     model, rows = load_model("onnx", str(tmp_path), 2, None), np.arange(50).reshape(-1, 1)
     expected = [{"y": [3 * row], "z": [-row]} for row in range(50)]
-    assert answers(model, rows) == answers(model, rows) == expected
+    assert [answers(model, rows) for _ in range(3)] == [expected] * 3
     model.run(Group(range(50), {"x": rows}, {}), model.context())  # a request
     assert divided == [50]
     rows[20] = 5000
@@ -103,5 +113,5 @@ def test_a_fixed_batch_or_another_batch_axis_stays_whole(tmp_path, divided):
     add_one(tmp_path / "fixed", batch=16)
     for name, expected in {"in": rows, "out": rows, "fixed": rows + 1}.items():
         model = load_model("onnx", str(tmp_path / name), 2, None)
-        assert answers(model, rows) == answers(model, rows) == expected.tolist()
+        assert [answers(model, rows) for _ in range(3)] == [expected.tolist()] * 3
     assert not divided
