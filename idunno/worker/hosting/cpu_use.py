@@ -18,7 +18,8 @@ class CpuUse:
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
-        self._before_s = self._cpu_s() + self._waited_s()
+        self._before_s = self._cpu_s()
+        self._waited_before_s = self._waited_s()
         self.tasks_s = 0.0  # time spent on the agent's tasks since then
 
     def cores(self, requests_s: float) -> float:
@@ -26,7 +27,8 @@ class CpuUse:
         worked_s = self.tasks_s + requests_s
         if worked_s < MEASURE_MIN_S:
             return 0.0
-        return max(0.01, (self._cpu_s() + self._waited_s() - self._before_s) / worked_s)
+        waited_s = max(0.0, self._waited_s() - self._waited_before_s)  # a thread that ends takes its count along
+        return max(0.01, (self._cpu_s() - self._before_s + waited_s) / worked_s)
 
     def _waited_s(self) -> float:
         waited_ns = 0

@@ -1,4 +1,5 @@
 import os
+import shutil
 
 import pytest
 
@@ -22,3 +23,5 @@ def test_threads_that_wait_for_a_core_count_as_busy(tmp_path, monkeypatch, waite
     assert use.cores(0.0) == 0
     after(5)
     assert use.cores(2.0) == pytest.approx(cores)
+    shutil.rmtree(tmp_path / "proc/7/task/8")
+    assert use.cores(2.0) >= 1
