@@ -62,7 +62,7 @@ def load_catboost(setup: Setup) -> Predictor:
 
     model = catboost.CatBoost().load_model(str(setup.entry))
     loss = catboost_loss(model)
-    if loss.startswith(_CLASSIFIER_LOSSES):
+    if loss.startswith(_CLASSIFIER_LOSSES) or (not loss and len(model.classes_)):
         model = catboost.CatBoostClassifier().load_model(str(setup.entry))
     elif loss.startswith(("Poisson", "Tweedie", "RMSEWithUncertainty")):  # for others it returns the raw value too
         model = catboost.CatBoostRegressor().load_model(str(setup.entry))
