@@ -15,6 +15,8 @@ import pytest
 from tests.cluster.harness import Cluster
 from tests.models import hub_table
 
+os.environ["MLFLOW_DISABLE_TELEMETRY"] = os.environ["HF_HUB_DISABLE_TELEMETRY"] = "true"
+
 CLOSE = 1e-4
 """The largest difference of any value."""
 TABLE_ROW = "hub model"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -49,6 +50,7 @@ def test_a_pipeline_of_transformers():
     assert outputs(shlex.join(["mood", *texts])) == [pytest.approx(one, abs=1e-4) for one in model(texts)]
 
 
+@pytest.mark.skipif(not shutil.which("espeak-ng"), reason="espeak-ng, which synthesises the speech, is not installed")
 def test_another_speech_model():
     shell("espeak-ng -s 140 -w talk.wav 'Good morning'")
     follow("guides/speech.md", "Other speech models")
