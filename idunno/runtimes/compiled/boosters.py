@@ -17,7 +17,15 @@ import numpy as np
 
 from idunno.inputs.common.rows import Array
 from idunno.runtimes.common.tables import catboost_loss
-from idunno.runtimes.compiled.parts import Estimator, Step, Transform, Unsupported, two_classes, unchanged
+from idunno.runtimes.compiled.parts import (
+    Estimator,
+    Step,
+    Transform,
+    Unsupported,
+    ordered_softmax,
+    two_classes,
+    unchanged,
+)
 from idunno.runtimes.compiled.trees import kernel_of
 from idunno.runtimes.trees import catboost, lightgbm, xgboost
 from idunno.runtimes.trees.ensemble import Ensemble
@@ -39,9 +47,7 @@ def _sigmoid(scores: Array) -> Array:
 
 
 def _softmax(scores: Array) -> Array:
-    powers = exp(scores - scores.max(axis=1, keepdims=True))
-    powers /= powers.cumsum(axis=1, dtype=float)[:, -1:].astype(powers.dtype)  # `sum` would add them in pairs
-    return powers
+    return ordered_softmax(scores, exp)
 
 
 def _of_probabilities(classes: Array, link: Step) -> dict[str, Step]:

@@ -13,6 +13,7 @@ from idunno.runtimes.compiled.parts import (
     Step,
     Transform,
     Unsupported,
+    ordered_softmax,
     precision_of,
     require_numbers,
     softmax,
@@ -141,6 +142,8 @@ def _histogram_boosting(model: Any, given: Transform) -> Estimator:
     groups = [list(map(_of_predictor, predictors)) for predictors in zip(*model._predictors, strict=True)]
     ensemble = Ensemble(groups, model._baseline_prediction.reshape(-1).astype(float), model.n_features_in_)
     methods = _of_boosting(model, np.greater, model._loss.link.inverse)
+    if len(groups) > 1:  # the library stores a batch's scores by column, so numpy adds them in order
+        methods["predict_proba"] = ordered_softmax
     return Estimator(kernel_of(ensemble, given.features), methods, allows_infinite=True)
 
 

@@ -136,3 +136,10 @@ def softmax(scores: Array) -> Array:
     powers: Array = np.exp(scores - scores.max(axis=-1, keepdims=True))
     powers /= powers.sum(axis=-1, keepdims=True)
     return powers
+
+
+def ordered_softmax(scores: Array, exp: Step = np.exp) -> Array:
+    """Adds the classes one by one, where `sum` would add them in pairs."""
+    powers = exp(scores - scores.max(axis=1, keepdims=True))
+    powers /= powers.cumsum(axis=1, dtype=float)[:, -1:].astype(powers.dtype)
+    return powers

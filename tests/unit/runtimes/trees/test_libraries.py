@@ -75,6 +75,7 @@ CASES = [
     *(("RandomForestClassifier", target, {}) for target in ("two", "labels")),
     *((f"{name}Regressor", target, {}) for name in ("ExtraTrees", "RandomForest") for target in ("value", "values")),
     *((f"{name}GradientBoostingClassifier", target, {}) for name in ("", "Hist") for target in ("two", "many")),
+    *((f"{name}Classifier", "nine", {}) for name in ("XGB", "LGBM", "GradientBoosting", "HistGradientBoosting")),
     *each("GradientBoostingRegressor", "loss", {"value": "squared_error absolute_error huber quantile"}),
     *each("HistGradientBoostingRegressor", "loss", {"value": "squared_error absolute_error", "positive": "gamma"}),
 ]
@@ -92,6 +93,7 @@ def fitted(name, target, settings, random):
     targets = {
         "two": (score > np.median(score)).astype(int),
         "many": score.argsort().argsort() * random.choice([3, 9]) // count,
+        "nine": score.argsort().argsort() * 9 // count,  # numpy adds eight or more values in another order
         "labels": np.column_stack((score > 0, score > 1, np.abs(score) < 1)).astype(int),
         "value": score,
         "positive": np.exp(score / 4),
