@@ -18,17 +18,17 @@ from msgspec.structs import replace
 from idunno.base.descriptors import write
 from idunno.base.errors import InvalidArgument
 from idunno.base.memory_files import memory_file
+from idunno.formats.archive_names import wanted as wanted_member
+from idunno.formats.detection import HEAD_BYTES, framing_fault, is_text, kind_of_bytes
+from idunno.formats.members import RECORDINGS
 from idunno.inputs.arrays import numpy_files
 from idunno.inputs.common import decompression
-from idunno.inputs.common.archive_names import wanted as wanted_member
 from idunno.inputs.common.column_matching import ColumnSpec, column_spec
-from idunno.inputs.common.detection import HEAD_BYTES, framing_fault, is_text, kind_of_bytes
 from idunno.inputs.common.origins import WithOrigin
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import Origin, Reader
 from idunno.inputs.common.values import as_read
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
-from idunno.inputs.images.members import RECORDINGS
 from idunno.inputs.legacy import readers
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
@@ -316,7 +316,7 @@ READERS: Final[dict[str, Callable[[_Input], Reader]]] = {
     "text": _open_text,
     "zip": _open_zip,
 }
-"""By format. A new format needs a line here, and its magic bytes in common/detection.py."""
+"""By format. A new format needs a line here, and its magic bytes in formats/detection.py."""
 
 
 @contextmanager

@@ -19,6 +19,10 @@ from idunno.base.errors import Corrupt, TooLarge
 from idunno.models.signature import JSON, Signature
 
 MAGIC: Final = b"\x89idunno1"
+OUTPUT: Final = "output"
+"""The name of an output that has none."""
+ESTIMATORS: Final = ("sklearn", "xgboost", "lightgbm", "catboost")
+"""The kinds that return a label with probabilities, or a number."""
 BLOCK_BYTES_MAX: Final = 1024**3
 BLOCK_ROWS_MAX: Final = 65_536
 UNTYPED: Final = b"untyped"

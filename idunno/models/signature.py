@@ -275,6 +275,10 @@ def takes_frame(signature: Signature) -> bool:
     return signature.inputs[0].type == JSON and signature.inputs[0].meaning == "columns"
 
 
+def takes_text(signature: Signature) -> bool:
+    return any(spec.type in (TEXT, JSON) for spec in signature.inputs)
+
+
 def takes_files(signature: Signature | None) -> bool:
     """Whether the model takes a file of any format as one row."""
     return signature is not None and signature.inputs[0].meaning == "file"

@@ -20,8 +20,8 @@ from idunno.sdfs.client.file_calls import FileCalls
 TOP = Path(__file__).parents[2] / "idunno"
 
 ORDER = [
-    *("base", "models", "wire", "membership", "consensus", "coordinator", "sdfs", "grep", "ipc", "sandbox", "inputs"),
-    *("runner", "runtimes", "scheduler", "worker", "client", "local", "gateway", "node", "fs", "cli"),
+    *("base", "models", "formats", "wire", "membership", "consensus", "coordinator", "sdfs", "grep", "ipc", "sandbox"),
+    *("inputs", "runner", "runtimes", "scheduler", "worker", "client", "local", "gateway", "node", "fs", "cli"),
 ]
 """A package imports only those before it."""
 NEVER = {

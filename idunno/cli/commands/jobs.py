@@ -147,7 +147,7 @@ def infer(
 def _input(data: tuple[str, ...]) -> str | list[Path]:
     """The input in the form that the client accepts. Of several files, each is one row."""
     from idunno.client.serving.job_input import stored_name
-    from idunno.inputs.common.detection import kind_of_name
+    from idunno.formats.detection import kind_of_name
 
     if len(data) == 1:
         return data[0]

@@ -104,7 +104,7 @@ def _write(found: Prediction, lines: str, output: Output) -> None:
 
 def _given(data: tuple[str, ...]) -> Any:
     """What the client gets: a file, a list of files, or a value."""
-    from idunno.inputs.common.detection import kind_of_name
+    from idunno.formats.detection import kind_of_name
 
     files = [one for one in data if os.path.exists(one)]
     if files and len(files) < len(data):

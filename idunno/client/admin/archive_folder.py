@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import IO
 
 from idunno.base.errors import Corrupt, NotFound
-from idunno.client.files.local_files import in_thread, replacing
+from idunno.base.threads import in_thread
+from idunno.client.files.local_files import replacing
 
 
 class Folder:

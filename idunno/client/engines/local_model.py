@@ -25,7 +25,7 @@ from idunno.models.kinds import find_model, upstream
 from idunno.models.signature import Signature
 
 if TYPE_CHECKING:
-    from idunno.client.tables.outputs import Form, Values
+    from idunno.formats.outputs import Form, Values
 
 
 class LocalModel(Predictor):
@@ -71,6 +71,7 @@ class LocalModel(Predictor):
 
     def _of_table(self, plan: Plan, table: Any) -> Any:
         from idunno.client.engines import columns, frames, scoring
+        from idunno.formats import forms
 
         partition, form = frames.partition_of(table), self._known_form()
         kept = scoring.kept_names(plan, partition.names)
@@ -83,7 +84,7 @@ class LocalModel(Predictor):
                 values, errors = scoring.Scoring(plan, self._backend).outputs(inputs)
             else:
                 values = self._outputs(plan, inputs, tensors=True)
-        outputs = columns.table_of(values, errors, self._given_form or columns.fitting(form, values), plan, kept)
+        outputs = columns.table_of(values, errors, self._given_form or forms.fitting(form, values), plan, kept)
         if kept and len(outputs) != len(partition):
             raise InvalidArgument(f"{plan.model} returned {len(outputs)} outputs for {len(partition)} rows: omit keep")
         return partition.joined(kept, outputs)

@@ -17,7 +17,7 @@ from idunno.client.engines.requests import Plan
 
 if TYPE_CHECKING:
     from idunno.client.sync import Cluster
-    from idunno.client.tables.outputs import Form, Values
+    from idunno.formats.outputs import Form, Values
 
 
 class Predictor:
@@ -40,27 +40,28 @@ class Predictor:
 
     @classmethod
     def _of(cls, backend: Backend, plan: Plan, sample: Any, schema: Any) -> Self:
-        from idunno.client.engines import columns, frames, scoring
+        from idunno.client.engines import frames, scoring
+        from idunno.formats import forms
 
         if sample is not None and schema is not None:
             raise InvalidArgument("give either a sample or a schema")
         if sample is None:
-            return cls(backend, plan, None if schema is None else columns.of_schema(schema))
+            return cls(backend, plan, None if schema is None else forms.of_schema(schema))
         partition = frames.partition_of(sample)
         if not len(partition):
             raise InvalidArgument("the sample is empty: give at least one row")
         values, errors = scoring.Scoring(plan, backend).outputs(scoring.inputs_of(plan, partition))
         if len(errors) == len(partition):
             raise InvalidArgument(f"{plan.model} rejects all rows of the sample: {errors[0]}")
-        return cls(backend, plan, columns.of_sample(values))
+        return cls(backend, plan, forms.of_sample(values))
 
     @cached_property
     def _form(self) -> Form:
         """Raises InvalidArgument if the model cannot score partitions."""
-        from idunno.client.engines import columns
+        from idunno.formats import forms
 
         self._plan.check_may_partition()
-        return columns.declared(self._plan.signature) if self._given_form is None else self._given_form
+        return forms.declared(self._plan.signature) if self._given_form is None else self._given_form
 
     @property
     def execution(self) -> str:

@@ -19,7 +19,7 @@ from idunno.client.serving.signatures import stored_signature
 from idunno.models import options, parameters
 from idunno.models.batching import Mode
 from idunno.models.options import Options
-from idunno.models.results import CODES
+from idunno.models.results import CODES, ESTIMATORS, OUTPUT
 from idunno.models.signature import JSON, TEXT, Signature, call_timeout_s, row_size
 from idunno.scheduler.api.calls import GET_MODEL, GetModel, PredictFile
 from idunno.wire.attempts import Attempts, may_pass
@@ -30,8 +30,6 @@ INTERACTING: Final = (
     "so its outputs would depend on how the data is partitioned: use `infer`, which gives it all rows together, or "
     "per_partition=True if each partition is a unit of its own"
 )
-OUTPUT: Final = "output"
-ESTIMATORS: Final = ("sklearn", "xgboost", "lightgbm", "catboost")
 TENSOR_VALUES_MAX: Final = 4_096
 """For a row. Only a response in JSON is refused as too large, so that fewer rows are sent."""
 

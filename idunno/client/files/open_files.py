@@ -13,7 +13,7 @@ from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument, TooLarge
 from idunno.client.files.sources import as_buffer
-from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
+from idunno.formats.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
 
 READ_BYTES: Final = 1024 * 1024
 GROUP_BYTES: Final = 16 * 1024 * 1024

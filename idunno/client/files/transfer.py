@@ -16,7 +16,8 @@ from typing import IO, Any, Final, Protocol, TypeVar
 
 from idunno.base.descriptors import set_direct, start_writing, write_direct
 from idunno.base.disk import Buffer
-from idunno.client.files.local_files import in_thread, unchanged_check
+from idunno.base.threads import in_thread
+from idunno.client.files.local_files import unchanged_check
 from idunno.client.files.sources import as_buffer
 from idunno.client.files.sparse import write_sparse
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 Progress: TypeAlias = Callable[[int, int], None]
 """Gets what is done and the total, which is 0 if it is not known. Call it on the event loop."""
 Input: TypeAlias = "tuple[IO[bytes], str] | TemporaryDirectory[str]"
-"""A temporary file at its beginning with its kind (inputs/common/detection.py), or a folder whose
+"""A temporary file at its beginning with its kind (formats/detection.py), or a folder whose
 files are the rows. The caller closes it."""
 
 

@@ -15,9 +15,10 @@ from typing import IO, Any, Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
+from idunno.base.threads import in_thread
 from idunno.client.connection.base import JOB_S, TRANSFER_S, Base, Deadline, new_request
 from idunno.client.files.files import discard, put_file
-from idunno.client.files.local_files import find_same_file, in_thread
+from idunno.client.files.local_files import find_same_file
 from idunno.client.files.open_files import is_file, path_of
 from idunno.client.files.remote import local_copy
 from idunno.client.files.sources import local_path

@@ -20,9 +20,9 @@ from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias
 import msgspec
 
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
+from idunno.base.threads import in_thread
 from idunno.client.connection.base import JOB_S, Base, Deadline
 from idunno.client.files.files import get_file
-from idunno.client.files.local_files import in_thread
 from idunno.client.files.transfer import sink_of
 from idunno.client.jobs.control import FINISHED, input_name, next_state
 from idunno.client.jobs.result_parts import blocks_of, in_batches, lines_of, run_from

@@ -22,11 +22,12 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.structs import AsDataclass
+from idunno.base.threads import in_thread
 from idunno.base.toml_writer import toml_value
 from idunno.client import compat
 from idunno.client.connection.base import log
 from idunno.client.files.files import read_file
-from idunno.client.files.local_files import in_thread, replacing_aside
+from idunno.client.files.local_files import replacing_aside
 from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
 from idunno.client.hub.downloads import STALL_S, pin
 from idunno.client.hub.sources import PREFIX, source_of

@@ -8,9 +8,8 @@ from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.serving.job_input import files_below, packed
-from idunno.client.serving.python_input import takes_text
 from idunno.client.serving.tables import write_line
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, takes_text
 
 FILE_COLUMN: Final = "file"
 TEXT_COLUMN: Final = "text"

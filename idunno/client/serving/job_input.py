@@ -19,8 +19,8 @@ from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.files.local_files import unchanged_check
-from idunno.inputs.common.archive_names import PATHS_IN_COMMENTS, wanted
-from idunno.inputs.common.detection import GZIP_SUFFIX, HEAD_BYTES, SUFFIXES, kind_of_bytes, kind_of_name
+from idunno.formats.archive_names import PATHS_IN_COMMENTS, wanted
+from idunno.formats.detection import GZIP_SUFFIX, HEAD_BYTES, SUFFIXES, kind_of_bytes, kind_of_name
 
 STORED: Final = ("sdfs:", "idunno://")
 

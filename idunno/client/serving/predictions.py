@@ -30,17 +30,17 @@ from idunno.client.serving.documents import documents_of, pack_documents
 from idunno.client.serving.failures import check_deployed
 from idunno.client.serving.job_input import stored_name
 from idunno.client.serving.pieces import may_split, row_count, rows_of
-from idunno.client.serving.python_input import index_of, open_path, open_value, takes_text
+from idunno.client.serving.python_input import index_of, open_path, open_value
 from idunno.client.serving.signatures import stored_signature
 from idunno.client.tables.formats import new_table
 from idunno.connectors.registry import scheme_of, without_secrets
 from idunno.features.tracing.core.propagation import from_environment
-from idunno.inputs.common.detection import kind_of_name
+from idunno.formats.detection import kind_of_name
 from idunno.models import options
 from idunno.models.openai import CHAT
 from idunno.models.options import Options
 from idunno.models.results import column_labels
-from idunno.models.signature import Signature, takes_files
+from idunno.models.signature import Signature, takes_files, takes_text
 from idunno.scheduler.api.applications import ListApplications
 from idunno.scheduler.api.calls import (
     CHUNK_NOTE,

@@ -31,11 +31,11 @@ from idunno.client.serving.tables import (
     write_arrow,
     write_line,
 )
-from idunno.inputs.common.archive_names import NUMBERED
-from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
+from idunno.formats.archive_names import NUMBERED
+from idunno.formats.detection import HEAD_BYTES, kind_of_bytes, kind_of_name
 from idunno.models.columns import by_position
 from idunno.models.options import NO_OPTIONS, Options
-from idunno.models.signature import IMAGE, JSON, TEXT, TOKENS, Signature, row_size, takes_files
+from idunno.models.signature import IMAGE, TOKENS, Signature, row_size, takes_files, takes_text
 
 ITEMS_MAX: Final = 1_000_000
 """The most that a generator may give. Image archives have the same limit."""
@@ -351,10 +351,6 @@ def write_lines(file: IO[bytes], rows: Sequence[Any]) -> None:
 
 
 # -- what the model takes --------------------------------------------------------------------------
-
-
-def takes_text(signature: Signature) -> bool:
-    return any(spec.type in (TEXT, JSON) for spec in signature.inputs)
 
 
 def values_wanted(signature: Signature) -> int | None:

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import IO
 
-from idunno.client.tables import writers
 from idunno.client.tables.result_table import Layout, ResultTable
+from idunno.formats import writers
 from idunno.models.results import Block
 
 

@@ -16,8 +16,8 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import Corrupt, InvalidArgument
-from idunno.client.files.local_files import stop_if_cancelled
-from idunno.client.tables import arrow_arrays, cells, outputs, writers
+from idunno.base.threads import stop_if_cancelled
+from idunno.formats import arrow_arrays, cells, outputs, writers
 from idunno.models import results
 from idunno.models.block_joiner import BlockJoiner
 from idunno.models.columns import listed

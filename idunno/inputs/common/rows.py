@@ -30,6 +30,10 @@ Array: TypeAlias = npt.NDArray[Any]
 RowId: TypeAlias = str | int
 
 
+class NoRows(InvalidArgument):
+    """The input is a valid table, but empty."""
+
+
 @dataclass(frozen=True, slots=True)
 class EncodedImage:
     """An image file's bytes, not yet decoded."""

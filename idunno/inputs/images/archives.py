@@ -16,9 +16,9 @@ from gzip import BadGzipFile, GzipFile
 from typing import IO, Final, cast
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.archive_names import NUMBERED, PATHS_IN_COMMENTS, wanted
+from idunno.formats.archive_names import NUMBERED, PATHS_IN_COMMENTS, wanted
+from idunno.formats.members import IMAGES, Media, choose, from_tar, from_zip, is_table, is_user_file, valid
 from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, RowId
-from idunno.inputs.images.members import IMAGES, Media, choose, from_tar, from_zip, is_table, is_user_file, valid
 
 MEMBERS_MAX: Final = 1_000_000
 """The limit of an archive's members. Their index takes about 150 MB in the model process."""

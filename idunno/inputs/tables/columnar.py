@@ -13,9 +13,9 @@ from itertools import accumulate, pairwise
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument, Unavailable
+from idunno.formats.detection import ARROW_STREAM, HEAD_BYTES
 from idunno.inputs.common.column_matching import ColumnSpec, match_columns
-from idunno.inputs.common.detection import ARROW_STREAM, HEAD_BYTES
-from idunno.inputs.common.rows import CELLS_AT_ONCE, EXPANSION_BYTES_MAX, ArrowRows, Budget, Chunk
+from idunno.inputs.common.rows import CELLS_AT_ONCE, EXPANSION_BYTES_MAX, ArrowRows, Budget, Chunk, NoRows
 from idunno.inputs.tables.objects import Objects
 from idunno.inputs.tables.row_groups import BUFFER_BYTES, batches_of_group
 from idunno.models.plans import Index, Plan
@@ -61,7 +61,7 @@ class Columnar:
             index, self._metadata = index_columns(schema), _without_index(schema)
         self._starts = [0, *accumulate(sizes)]
         if not self.count():
-            raise InvalidArgument("the input has no rows")
+            raise NoRows("the input has no rows")
         if len(set(schema.names)) < len(schema.names):
             raise InvalidArgument("several columns have the same name: give each a unique name")
         nested = {field.name: pyarrow.types.is_nested(field.type) for field in schema if field.name not in index}

@@ -13,7 +13,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.decompression import read_all
 from idunno.inputs.common.record_file import RecordFile
-from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk
+from idunno.inputs.common.rows import HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk, NoRows
 from idunno.inputs.tables import plain_text
 from idunno.inputs.tables.objects import Objects, rows
 from idunno.models.plans import Index
@@ -47,7 +47,7 @@ class JsonLines(RecordFile):
                 if len(head) == HEAD_ROWS or size > HEAD_BYTES:
                     break
         if not head:
-            raise InvalidArgument("the input has no rows")
+            raise NoRows("the input has no rows")
         self._objects = Objects(head, signature, want)
         self._arrow_types, self._fields = self._objects.arrow_types(head, want)
         self.note = self._objects.note
@@ -99,7 +99,7 @@ class JsonDocument:
         values = _values(content)
         found = rows(values[0], signature) if len(values) == 1 else values
         if not found:
-            raise InvalidArgument("the input has no rows")
+            raise NoRows("the input has no rows")
         objects = Objects(found[:HEAD_ROWS], signature, want)
         self.note = objects.note
         self._rows = [objects.to_row(value) for value in found]

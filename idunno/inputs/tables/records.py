@@ -17,7 +17,7 @@ from idunno.inputs.common.column_matching import (
     match_columns,
     with_unnamed,
 )
-from idunno.inputs.common.rows import HEAD_ROWS
+from idunno.inputs.common.rows import HEAD_ROWS, NoRows
 from idunno.inputs.tables.delimited import decode_sample
 from idunno.inputs.tables.layout import TITLES_MAX, Record, find_any_header, is_blank, names_of
 from idunno.inputs.tables.schemas import is_text
@@ -31,7 +31,7 @@ def infer_columns(records: Sequence[Record], want: ColumnSpec, signature: Signat
     """`want` with the columns in these first records. Raises InvalidArgument."""
     filled = [record for record in records if not is_blank(record)]
     if not filled:
-        raise InvalidArgument("the input has no rows")
+        raise NoRows("the input has no rows")
     width = max(map(len, filled[: HEAD_ROWS // 20]), key=[len(record) for record in filled].count)
     if want.names:
         named = (i for i, record in enumerate(records[:TITLES_MAX]) if len(record) in (width, width - 1))

@@ -18,9 +18,9 @@ from unicodedata import normalize
 import msgspec
 import numpy as np
 
+from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common import values
 from idunno.inputs.common.cells import BOOLEANS, map_distinct
-from idunno.inputs.common.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common.rows import Array, ArrowRows, Bad, Chunk, Converted, EncodedImage, Origin, Table
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.preprocessing import preprocess

@@ -11,7 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.inputs.common.detection import kind_of_name
+from idunno.formats.detection import kind_of_name
 from idunno.inputs.common.rows import Budget
 from idunno.inputs.formats import open_source
 from idunno.models import model_toml

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.archive_names import NUMBERED, PATHS_IN_COMMENTS
+from idunno.formats.archive_names import NUMBERED, PATHS_IN_COMMENTS
 from idunno.inputs.common.rows import Bad, Budget, EncodedImage
 from idunno.inputs.images.archives import TarArchive, ZipArchive, only_table, open_zip
 from tests.support.worker import zipped

@@ -16,10 +16,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from idunno.base.errors import InvalidArgument
+from idunno.formats.members import IMAGES
 from idunno.inputs.common.rows import Bad, Budget, EncodedImage
 from idunno.inputs.formats import KINDS, open_source
 from idunno.inputs.images import archives
-from idunno.inputs.images.members import IMAGES
 from idunno.inputs.legacy import readers
 from tests.support.seeds import examples
 from tests.support.worker import npy, png, zipped

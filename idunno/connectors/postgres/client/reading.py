@@ -10,10 +10,10 @@ from typing import IO, Any, Final
 import pyarrow as pa
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.tables.writers import write_parquet
 from idunno.connectors.postgres.client.session import Session
 from idunno.connectors.postgres.core.columns import SOURCE_TYPE, Column, select
 from idunno.connectors.postgres.core.sql import as_subquery, quoted
+from idunno.formats.writers import write_parquet
 from idunno.inputs.common.column_matching import bare_name, find_column
 from idunno.models.options import Options
 from idunno.models.signature import Signature

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from idunno.client.tables import cells
+from idunno.formats import cells
 
 _COPIED: Final = {
     pa.bool_(): "boolean",

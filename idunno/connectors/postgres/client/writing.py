@@ -18,14 +18,14 @@ from typing import Any, Final, NamedTuple
 import pyarrow as pa
 
 from idunno.base.errors import InvalidArgument, ModelFailed, TooLarge
-from idunno.client.tables import cells
 from idunno.client.tables.result_table import ResultTable
-from idunno.client.tables.writers import in_groups
 from idunno.connectors.postgres.client.catalog import ColumnType, Table, find_table, find_type
 from idunno.connectors.postgres.client.session import Session
 from idunno.connectors.postgres.client.values import Staged, staged, without_nul
 from idunno.connectors.postgres.core.columns import SOURCE_TYPE
 from idunno.connectors.postgres.core.sql import column_name, quoted, quoted_list
+from idunno.formats import cells
+from idunno.formats.writers import in_groups
 from idunno.inputs.common.column_matching import fold_name
 from idunno.models.columns import listed
 from idunno.models.results import UNTYPED

@@ -9,15 +9,15 @@ from pathlib import Path
 from typing import IO, Final
 
 from idunno.base.errors import PermissionDenied
-from idunno.client.files.local_files import in_thread
+from idunno.base.threads import in_thread
 from idunno.client.files.remote import local_copy
 from idunno.client.jobs.connectors import Input, Source
-from idunno.connectors.s3.client import datasets
 from idunno.connectors.s3.client.buckets import Bucket, open_bucket
 from idunno.connectors.s3.client.downloads import Download, Object, check_unchanged, find
 from idunno.connectors.s3.client.text_parts import merge_csv, merge_json_lines
-from idunno.inputs.common.archive_names import wanted
-from idunno.inputs.common.detection import kind_of_name
+from idunno.formats import table_parts
+from idunno.formats.archive_names import wanted
+from idunno.formats.detection import kind_of_name
 
 HEAD_BYTES: Final = 4096
 """Enough to recognise a format, also through gzip."""
@@ -37,12 +37,12 @@ async def open_input(source: Source, *, any_files: bool) -> Input:
             await check_unchanged(bucket, found)
             on_error.pop_all()
         return folder
-    names = datasets.part_names(bucket.url(), {name: one.size for name, one in found.items()})
+    names = table_parts.part_names(bucket.url(), {name: one.size for name, one in found.items()})
     await _check_no_log_above(bucket)
-    if len(names) == 1 and not datasets.partitions(bucket.url(), names)[0]:
+    if len(names) == 1 and not table_parts.partitions(bucket.url(), names)[0]:
         return await _one(bucket, download, found[names[0]], any_files)
     # Names are checked first, so that a wrong prefix is refused before it is downloaded.
-    datasets.common_kind(bucket.url(), {name: kind for name in names if (kind := kind_of_name(name))})
+    table_parts.common_kind(bucket.url(), {name: kind for name in names if (kind := kind_of_name(name))})
     with local_copy(bucket.url()) as copies:
         await download.to_folder({name: found[name] for name in names}, copies)
         await check_unchanged(bucket, found)
@@ -50,17 +50,17 @@ async def open_input(source: Source, *, any_files: bool) -> Input:
 
 
 async def _check_no_log_above(bucket: Bucket) -> None:
-    for prefix in datasets.logs_above(bucket.key):
+    for prefix in table_parts.logs_above(bucket.key):
         # A user may have the right to list only the input.
         with suppress(PermissionDenied):
             async for page in bucket.pages(prefix):
-                datasets.check_no_log(bucket.url(), [meta["path"] for meta in page])
+                table_parts.check_no_log(bucket.url(), [meta["path"] for meta in page])
 
 
 async def _one(bucket: Bucket, download: Download, one: Object, any_files: bool) -> tuple[IO[bytes], str]:
     kind = kind_of_name(one.key) or ("image" if any_files else await _kind_inside(download, one))
     if kind is None:
-        raise datasets.unknown_format(bucket.url(one.key))
+        raise table_parts.unknown_format(bucket.url(one.key))
     with ExitStack() as on_error:
         file = on_error.enter_context(tempfile.TemporaryFile())
         await download.to_file(one, file)
@@ -69,7 +69,7 @@ async def _one(bucket: Bucket, download: Download, one: Object, any_files: bool)
 
 
 async def _kind_inside(download: Download, one: Object) -> str | None:
-    return datasets.kind_of_head(bytes(await download.read(one, 0, min(one.size, HEAD_BYTES)))) if one.size else None
+    return table_parts.kind_of_head(bytes(await download.read(one, 0, min(one.size, HEAD_BYTES)))) if one.size else None
 
 
 async def _has_images(download: Download, files: dict[str, Object]) -> bool:
@@ -81,7 +81,7 @@ async def _has_images(download: Download, files: dict[str, Object]) -> bool:
 
 
 async def _merged(url: str, folder: Path, names: list[str]) -> tuple[IO[bytes], str]:
-    parts = await in_thread(datasets.parts_of, url, folder, names)
+    parts = await in_thread(table_parts.parts_of, url, folder, names)
     with ExitStack() as on_error:
         file = on_error.enter_context(tempfile.TemporaryFile())
         with closing(await asyncio.to_thread(_merger, parts, file)) as steps:
@@ -92,7 +92,7 @@ async def _merged(url: str, folder: Path, names: list[str]) -> tuple[IO[bytes], 
     return file, parts[0].kind
 
 
-def _merger(parts: list[datasets.Part], file: IO[bytes]) -> Generator[bool, None, None]:
+def _merger(parts: list[table_parts.Part], file: IO[bytes]) -> Generator[bool, None, None]:
     if parts[0].kind == "parquet":
         from idunno.connectors.s3.client.parquet_parts import merge_parquet  # pyarrow is slow to import
 

@@ -12,7 +12,7 @@ from idunno.base.ids import check_file_name
 from idunno.client.files.transfer import Progress
 from idunno.connectors.s3.client.buckets import Bucket, open_bucket
 from idunno.connectors.s3.client.downloads import Download, Object, check_unchanged, find, object_or_below
-from idunno.inputs.common.archive_names import wanted
+from idunno.formats.archive_names import wanted
 from idunno.models import configs, model_toml
 from idunno.models.kinds.files import REQUIREMENTS
 from idunno.models.kinds.folders import LISTED_MAX

@@ -22,7 +22,7 @@ from idunno.client.jobs.results import JobResults
 from idunno.connectors.registry import connector_of
 from idunno.connectors.s3.client.buckets import Bucket, open_bucket, split_url
 from idunno.connectors.s3.client.downloads import Download, object_at
-from idunno.inputs.common.detection import kind_of_name
+from idunno.formats.detection import kind_of_name
 from idunno.sdfs.core.block_id import block_id
 
 PART_BYTES: Final = 8 * 1024 * 1024

@@ -13,8 +13,9 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.tables.writers import in_groups, parquet_writer
-from idunno.connectors.s3.client.datasets import Part
+from idunno.formats.arrow_types import common_type
+from idunno.formats.table_parts import Part
+from idunno.formats.writers import in_groups, parquet_writer
 from idunno.inputs.tables.columnar import index_columns, overflowing_column
 from idunno.inputs.tables.row_groups import BUFFER_BYTES, batches_of_group
 from idunno.models.columns import listed
@@ -77,7 +78,7 @@ def _unified(schema: Any, first: Part, own: Any, part: Part) -> Any:
     fields = []
     for field in schema:
         other = own.field(field.name).type
-        if (kind := _common_type(field.type, other)) is None:
+        if (kind := common_type(field.type, other)) is None:
             raise InvalidArgument(
                 f"the column {field.name!r} is {other} in {part.path}, but {field.type} in earlier parts: write them with "
                 "one type"
@@ -85,36 +86,6 @@ def _unified(schema: Any, first: Part, own: Any, part: Part) -> Any:
         fields.append(field.with_type(kind))
     # pandas' metadata names the types that the columns had.
     return schema if fields == list(schema) else pa.schema(fields)
-
-
-def _common_type(one: Any, other: Any) -> Any:
-    if one == other:
-        return one
-    if pa.types.is_dictionary(one) != pa.types.is_dictionary(other):
-        one, other = (kind.value_type if pa.types.is_dictionary(kind) else kind for kind in (one, other))
-    if _is_list(one) and _is_list(other):
-        items = _common_type(one.value_type, other.value_type)
-        return None if items is None else pa.list_(items)
-    widens = _family(one) != "" and _family(one) == _family(other)
-    try:
-        schemas = [pa.schema([("x", kind)]) for kind in (one, other)]
-        return pa.unify_schemas(schemas, promote_options="permissive" if widens else "default").types[0]
-    except pa.ArrowException:
-        return None
-
-
-def _is_list(kind: Any) -> bool:
-    return bool(pa.types.is_list(kind) or pa.types.is_large_list(kind) or pa.types.is_fixed_size_list(kind))
-
-
-def _family(kind: Any) -> str:
-    if pa.types.is_dictionary(kind):
-        return _family(kind.value_type)
-    if pa.types.is_integer(kind) or pa.types.is_floating(kind):  # with a missing value, pandas has floats
-        return "number"
-    if pa.types.is_string(kind) or pa.types.is_large_string(kind):
-        return "text"
-    return "time" if pa.types.is_timestamp(kind) else "decimal" if pa.types.is_decimal(kind) else ""
 
 
 def _batches(part: Part, unit: str, stored: list[str], schema: Any) -> Iterator[Any]:

@@ -16,7 +16,7 @@ from itertools import chain
 from typing import IO, Final, cast
 
 from idunno.base.errors import InvalidArgument
-from idunno.connectors.s3.client.datasets import Part
+from idunno.formats.table_parts import Part
 from idunno.inputs.common import decompression
 from idunno.inputs.common.cells import is_missing, is_number
 from idunno.inputs.common.rows import MEMBER_BYTES_MAX

@@ -11,8 +11,8 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from idunno.base.errors import IdunnoError, InvalidArgument
+from idunno.base.threads import in_thread
 from idunno.client.connection.base import TRANSFER_S, Base, Deadline
-from idunno.client.files.local_files import in_thread
 from idunno.client.jobs.control import FINISHED, HasId, id_of
 from idunno.client.jobs.result_parts import blocks_of
 from idunno.client.jobs.results import JobResults, fetch_part

@@ -14,8 +14,8 @@ from typing import Any, Final, TypeAlias
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.serving.tables import EXACT_MAX, cells_of, table_of
+from idunno.formats.detection import kind_of_name
 from idunno.inputs.common.column_matching import find_column
-from idunno.inputs.common.detection import kind_of_name
 from idunno.models.columns import listed
 from idunno.models.options import Options
 from idunno.models.results import Block

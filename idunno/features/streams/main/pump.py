@@ -17,7 +17,7 @@ from idunno.base.errors import DecodeError, IdunnoError, ModelFailed, TooLarge, 
 from idunno.features.streams.api import BATCH_BYTES, BATCH_MESSAGES_MAX, Input, Outcome, Progress, StreamSpec
 from idunno.features.streams.core.brokers import Consumer, Message, Producer
 from idunno.features.streams.core.messages import ERROR, OWN_FAULTS, dead_letter_of, output_of, request_of, stub_of
-from idunno.inputs.common.detection import framing_fault
+from idunno.formats.detection import framing_fault
 
 T = TypeVar("T")
 

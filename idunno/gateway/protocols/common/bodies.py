@@ -13,13 +13,13 @@ from contextlib import suppress
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.formats.detection import HEAD_BYTES, SUFFIXES, is_text
 from idunno.gateway.http.forms import PLAIN_BYTES_MAX, Field, fields, plain_fields
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.request import Body, PackedRows
 from idunno.gateway.inference.parameters import attach, of_query
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.inputs.common.cells import number
-from idunno.inputs.common.detection import HEAD_BYTES, SUFFIXES, is_text
 from idunno.models.envelopes import check_once
 from idunno.models.signature import TEXT, Signature, row_size, takes_files
 

@@ -14,6 +14,7 @@ import pytest
 from idunno.base.errors import ConnectionLost, Exhausted, InvalidArgument, ModelFailed, NotFound, NotReady, TooLarge
 from idunno.client.engines import columns, pieces, requests, scoring
 from idunno.client.serving.predictions import Prediction, prediction_of
+from idunno.formats import forms
 from idunno.local.in_process import _as_sent
 from idunno.models.batching import Reason
 from idunno.models.options import NO_OPTIONS
@@ -51,7 +52,7 @@ def test_declared_columns_are_those_of_a_prediction(declared, output):
     labels = () if declared.top_k else declared.labels
     expected = Prediction("m", 1, [output])._with(labels=labels).to_arrow().drop_columns("query")
     for values in ([output], [], [None]):
-        found = columns.table_of(values, {}, columns.declared(declared), plan(declared), [])
+        found = columns.table_of(values, {}, forms.declared(declared), plan(declared), [])
         assert found.schema == expected.schema
         assert found == expected or values != [output]
 
@@ -59,7 +60,7 @@ def test_declared_columns_are_those_of_a_prediction(declared, output):
 def test_lists_stay_one_column_whatever_lengths_a_partition_has():
     schema = {"tags": pa.list_(pa.string()), "box": pa.list_(pa.float32(), 2)}
     sample = [{"tags": ["a"], "box": [1, 0.5]}, {"tags": [], "box": [0, 0]}]
-    for form in (columns.of_schema(schema), columns.of_sample(sample)):
+    for form in (forms.of_schema(schema), forms.of_sample(sample)):
         found = columns.table_of([{"tags": ["b", "c"], "box": [1, 2]}, {}], {}, form, plan(), ["tags"])
         assert found.to_pydict() == {"prediction_tags": [["b", "c"], None], "box_0": [1.0, None], "box_1": [2.0, None]}
 
@@ -76,17 +77,17 @@ def test_lists_stay_one_column_whatever_lengths_a_partition_has():
 )
 def test_an_output_is_never_changed_to_fit(schema, output, text):
     with pytest.raises(ModelFailed, match=text):
-        columns.table_of([output], {}, columns.of_schema(schema), plan(), [])
+        columns.table_of([output], {}, forms.of_schema(schema), plan(), [])
 
 
 def test_unknown_types_are_refused():
     with pytest.raises(InvalidArgument, match="sample=, or the types as schema="):
-        columns.declared(signature())
+        forms.declared(signature())
     with pytest.raises(InvalidArgument, match="the sample does not tell the type and size of 'why'"):
-        columns.of_sample([{"n": 1, "why": None}])
+        forms.of_sample([{"n": 1, "why": None}])
     for schema in ("label string", pa.date32(), [float], {"a": None}):
         with pytest.raises(InvalidArgument, match="is not a type of outputs"):
-            columns.of_schema(schema)
+            forms.of_schema(schema)
 
 
 def test_models_that_need_their_rows_together_are_told_from_those_run_row_by_row():
@@ -181,7 +182,7 @@ def test_tensors_json_and_a_mix_of_both_give_the_same_table(rows):
     new = pieces.values_of(prediction_of(Predicted("m", 1, 2, tensors=tensors), b"".join(parts)))
     old = pieces.values_of(prediction_of(Predicted("m", 1, 2), msgspec.json.Encoder().encode_lines(json_rows(outputs))))
     tables = [
-        columns.table_of(pieces.joined(pair), {}, columns.declared(declared), plan(declared), [])
+        columns.table_of(pieces.joined(pair), {}, forms.declared(declared), plan(declared), [])
         for pair in itertools.product((old, new), repeat=2)
     ]
     assert plan(declared).wants_tensors

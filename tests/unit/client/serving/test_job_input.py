@@ -12,7 +12,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.serving.job_input import kind_of_file, kind_of_stored, pack_array, pack_folder, pack_paths
-from idunno.inputs.common.detection import kind_of_name
+from idunno.formats.detection import kind_of_name
 from idunno.inputs.common.rows import Budget, EncodedImage
 from idunno.inputs.formats import open_source
 

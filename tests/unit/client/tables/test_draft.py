@@ -13,9 +13,9 @@ import pyarrow.parquet as pq
 import pytest
 from msgspec.structs import replace
 
-from idunno.client.tables import arrow_arrays, writers
 from idunno.client.tables.draft import Draft
 from idunno.client.tables.result_table import ResultTable
+from idunno.formats import arrow_arrays, writers
 from idunno.models import block_joiner, results
 from idunno.models.results import Block
 from tests.unit.client.tables.blocks import kept, of_arrays, of_json, written

@@ -17,8 +17,8 @@ import pytest
 from python_calamine import CalamineWorkbook
 
 from idunno.base.errors import Corrupt, InvalidArgument, TooLarge
-from idunno.client.tables import writers
 from idunno.client.tables.result_table import ResultTable
+from idunno.formats import writers
 from idunno.models import results
 from idunno.models.results import Block
 from tests.unit.client.tables.blocks import arrow, keeping, kept, of_arrays, of_json, written

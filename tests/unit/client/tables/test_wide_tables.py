@@ -12,9 +12,10 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from idunno.client.files.local_files import in_thread, replacing_aside
-from idunno.client.tables import writers
+from idunno.base.threads import in_thread
+from idunno.client.files.local_files import replacing_aside
 from idunno.client.tables.result_table import ResultTable
+from idunno.formats import writers
 from idunno.inputs.tables.kept import of_text
 from idunno.ipc.chunk_size import WIDE_ROWS, TaskChunkSize
 from idunno.models import block_joiner, results

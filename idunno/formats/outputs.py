@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from idunno.client.tables import arrow_arrays
+from idunno.formats import arrow_arrays
 from idunno.models import results
 from idunno.models.results import WIDTH_MAX, Block
 from idunno.models.signature import JSON, TEXT, TensorSpec

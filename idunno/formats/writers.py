@@ -16,8 +16,8 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import Cancelled, InvalidArgument, TooLarge
-from idunno.client.files.local_files import stop_if_cancelled
-from idunno.client.tables import arrow_arrays, cells
+from idunno.base.threads import stop_if_cancelled
+from idunno.formats import arrow_arrays, cells
 
 GROUP_BYTES: Final = 16 * 1024 * 1024
 """Of a row group in Parquet, before compression."""

@@ -10,9 +10,8 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from idunno.base.errors import InvalidArgument
-from idunno.inputs.common.archive_names import wanted
-from idunno.inputs.common.detection import GZIP_SUFFIX, kind_of_name
-from idunno.inputs.common.rows import MEMBER_BYTES_MAX
+from idunno.formats.archive_names import wanted
+from idunno.formats.detection import GZIP_SUFFIX, kind_of_name
 
 _SYSTEM_NAMES: Final = frozenset({"thumbs.db", "ehthumbs.db", "desktop.ini", "icon\r", "@eadir", "$recycle.bin"})
 """Files and folders that Windows, macOS and network disks add, in lower case."""
@@ -31,7 +30,7 @@ class Media(NamedTuple):
     bytes_max: int
 
 
-IMAGES: Final = Media("images", _SIDECARS, MEMBER_BYTES_MAX)
+IMAGES: Final = Media("images", _SIDECARS, 64 * 1024**2)  # a PNG of 24 Mpx fits
 RECORDINGS: Final = Media(
     "recordings",
     _SIDECARS | {"srt", "vtt", "lrc", "cue", "m3u", "m3u8", "pls", "jpg", "jpeg", "png", "pdf", "doc", "docx", "xlsx"},

@@ -9,8 +9,8 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from idunno.client.tables import arrow_arrays
-from idunno.client.tables.outputs import as_text
+from idunno.formats import arrow_arrays
+from idunno.formats.outputs import as_text
 
 DIGITS_EXACT: Final = 15
 """Every decimal number with this many digits survives as a float."""

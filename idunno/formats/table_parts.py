@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import unquote
 
 from idunno.base.errors import InvalidArgument, NotReady
-from idunno.inputs.common.detection import SUFFIXES, kind_of_bytes, kind_of_name
+from idunno.formats.detection import SUFFIXES, kind_of_bytes, kind_of_name
 from idunno.models.columns import listed
 
 Value: TypeAlias = int | float | str | None
