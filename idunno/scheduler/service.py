@@ -107,7 +107,7 @@ class SchedulerService:
                 case TaskCompleted(job, task, model, queries, at_ms, node, errors):
                     self._window.completed(model, queries, at_ms, clock_ms)
                     if leading is not None:
-                        leading.task_completed(job, task, node, errors)
+                        leading.task_completed(job, task, node, queries, errors)
                 case JobChanged(job, task):
                     self._job_changed(job)
                     if leading is not None:

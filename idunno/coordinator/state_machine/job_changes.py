@@ -7,6 +7,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.latency import check_timing
+from idunno.coordinator.state_machine.dataset_changes import give_up_split
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, stored_blocks
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
@@ -92,6 +93,8 @@ def _complete_task(machine: MachineState, command: c.CompleteTask, caller: Calle
 def _fail_attempt(machine: MachineState, command: c.FailAttempt, caller: Caller) -> msgspec.Struct:
     done = machine.ledger.fail_attempt(command, machine.now_ms)
     if done.counted:
+        if done.state == "failed" and not command.fatal:
+            give_up_split(machine, command.job, command.error)
         machine.emit(e.JobChanged(command.job) if command.ends_job else e.JobChanged(command.job, command.task))
     return done
 

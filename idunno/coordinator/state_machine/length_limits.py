@@ -12,11 +12,13 @@ from typing import Any, Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema import dataset_commands
 from idunno.coordinator.state_machine.schema.names import check_request
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
 JOB_BYTES_MAX: Final = 32 * 1024
 REPLAY_BYTES_MAX: Final = 4 * 1024
+VERSION_BYTES_MAX: Final = 256
 RULE_BYTES_MAX: Final = 1024
 EVIDENCE_BYTES_MAX: Final = 32 * 1024
 REFERENCE_BYTES_MAX: Final = 256 * 1024
@@ -62,6 +64,24 @@ def _job(command: c.SubmitJob | c.SubmitRequest | c.PlanJob) -> None:
         raise InvalidArgument(f"the options or the plan of a job have {size} bytes: at most {JOB_BYTES_MAX}")
 
 
+def _dataset(command: dataset_commands.SubmitDataset) -> None:
+    size = len(command.spec) + len(command.output) + len(command.schedule)
+    _check_size("the description of a dataset job", size, JOB_BYTES_MAX)
+
+
+def _dataset_plan(command: dataset_commands.PlanDataset) -> None:
+    _check_size("the plan of a dataset job", len(command.plan) + len(command.report), JOB_BYTES_MAX)
+
+
+def _split(command: dataset_commands.CompleteSplit) -> None:
+    check_request("node", command.node)
+    _check_size("the version of a part", len(command.receipt.version), VERSION_BYTES_MAX)
+
+
+def _dataset_commit(command: dataset_commands.CommitDataset) -> None:
+    _check_size("the report of a dataset job", len(command.report), JOB_BYTES_MAX)
+
+
 def _report(command: c.ReportWorker) -> None:
     _check_size("the result of a replay", len(command.replay), REPLAY_BYTES_MAX)
 
@@ -95,4 +115,8 @@ _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     c.SetRule: _rule,
     c.SubmitJob: _job,
     c.SubmitRequest: _job,
+    dataset_commands.SubmitDataset: _dataset,
+    dataset_commands.PlanDataset: _dataset_plan,
+    dataset_commands.CompleteSplit: _split,
+    dataset_commands.CommitDataset: _dataset_commit,
 }

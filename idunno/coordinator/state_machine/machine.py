@@ -22,7 +22,14 @@ from blake3 import blake3
 from idunno.base.errors import Conflict, DecodeError, IdunnoError, Incompatible
 from idunno.base.ids import Index
 from idunno.consensus.core.voters import decode_voters, names_voters
-from idunno.coordinator.state_machine import file_changes, job_changes, model_changes, permissions, roster_changes
+from idunno.coordinator.state_machine import (
+    dataset_changes,
+    file_changes,
+    job_changes,
+    model_changes,
+    permissions,
+    roster_changes,
+)
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.length_limits import check_lengths
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, only_reader, stored_blocks
@@ -208,4 +215,5 @@ _APPLY: Final[Handlers] = {
     **file_changes.HANDLERS,
     **model_changes.HANDLERS,
     **job_changes.HANDLERS,
+    **dataset_changes.HANDLERS,
 }

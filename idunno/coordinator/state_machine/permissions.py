@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import ENDPOINT, NodeId, check_file_name
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema import dataset_commands
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.names import ACCURACY, SYSTEM, input_name, input_of, job_of, model_of
 from idunno.coordinator.state_machine.schema.records import UPSTREAM
@@ -242,7 +243,9 @@ def _check_submit(command: c.SubmitJob, actor: Actor, machine: ClusterStateMachi
     _check_own_input(command, actor, machine)
 
 
-def _check_own_input(command: c.SubmitJob | c.SubmitRequest, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_own_input(
+    command: c.SubmitJob | c.SubmitRequest | dataset_commands.SubmitDataset, actor: Actor, machine: ClusterStateMachine
+) -> None:
     given = machine.namespace.find(input_name(command.job))
     # Forgetting a job removes its files. So they must not belong to another user that put them for
     # a job with the same id.
@@ -300,6 +303,10 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.CutJob: (Role.NODE, None),
     c.CompleteTask: (Role.NODE, None),
     c.FailAttempt: (Role.NODE, None),
+    dataset_commands.SubmitDataset: (Role.USER, _check_own_input),
+    dataset_commands.PlanDataset: (Role.NODE, None),
+    dataset_commands.CompleteSplit: (Role.NODE, None),
+    dataset_commands.CommitDataset: (Role.NODE, None),
     c.CancelJob: (Role.USER, _check_job),
     c.ForgetJob: (Role.USER, _check_job),
     c.ExpireJob: (Role.NODE, None),

@@ -8,6 +8,7 @@ import msgspec
 
 from idunno.base.structs import AsDataclass
 from idunno.features.canary.api import CanaryRule
+from idunno.features.datasets.api import DatasetInfo
 from idunno.features.replay.api import Replay
 from idunno.wire.calls import Empty, Method, Role
 
@@ -232,6 +233,7 @@ class JobInfo(msgspec.Struct, AsDataclass, frozen=True):
     # When the finished job is forgotten with its results; None: when a user forgets it.
     kept_until: str | None = None
     is_request: bool = False  # it is a durable request
+    dataset: DatasetInfo | None = None  # of a dataset job, whose `queries` is an estimate until it ends
 
 
 class GetJob(msgspec.Struct, frozen=True):

@@ -207,6 +207,8 @@ class JobCalls:
         request = call.request
         machine = await self._cluster.read(left_s(call))
         record = visible(machine, request.job, call.actor)
+        if record.dataset is not None:
+            raise InvalidArgument(f"job {record.job} writes its results to {record.dataset.output}: read them there")
         ended = machine.ledger.ended(record.job, machine.ledger.task_at(record.job, max(0, request.first)))
         found: list[OutputInfo] = []
         left_bytes, more = OUTPUTS_BYTES_MAX, False

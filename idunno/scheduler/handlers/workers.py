@@ -17,11 +17,13 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker
+from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.state.job_tasks import TASKS_MAX
 from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
 from idunno.models import plans
 from idunno.scheduler.core.common.messages import (
     ATTEMPT_FAILED,
+    DATASET_TASK_DONE,
     DEMAND,
     MODEL_FILES,
     PLAN_DONE,
@@ -30,6 +32,7 @@ from idunno.scheduler.core.common.messages import (
     WORKER_REPORT,
     AskFiles,
     AttemptFailed,
+    DatasetTaskDone,
     Demands,
     ModelFiles,
     PlanDone,
@@ -57,6 +60,7 @@ class WorkerCalls:
         registrar.register(MODEL_FILES, self.model_files)
         registrar.register(PLAN_DONE, self.plan_done)
         registrar.register(TASK_DONE, self.task_done)
+        registrar.register(DATASET_TASK_DONE, self.dataset_task_done)
         registrar.register(ATTEMPT_FAILED, self.attempt_failed)
         registrar.register(WORKER_REPORT, self.worker_report)
         registrar.register(DEMAND, self.demand)
@@ -127,21 +131,36 @@ class WorkerCalls:
             errors=request.errors,
             timing=request.timing,
         )
-        lease = leading.dispatch.leases.get((request.job, request.task))
-        attempt = lease.attempt if lease is not None and lease.node == request.node and not lease.ended else None
-        leading.dispatch.reporting(request.job, request.task, request.node)
+        await self._write_result(call, leading, command)
+        leading.cuts.record_timing(request.job, request.task, request.timing)
+        return Empty()
+
+    async def dataset_task_done(self, call: Call[DatasetTaskDone]) -> Empty:
+        command = call.request.command
+        await self._write_result(call, self._leader_for(call, command.node), command)
+        return Empty()
+
+    async def _write_result(
+        self,
+        call: Call[Any],
+        leading: SchedulerLeader,
+        command: CompleteTask | PlanDataset | CompleteSplit | CommitDataset,
+    ) -> None:
+        job, node = command.job, command.node
+        task = PLAN if isinstance(command, PlanDataset) else command.task
+        lease = leading.dispatch.leases.get((job, task))
+        attempt = lease.attempt if lease is not None and lease.node == node and not lease.ended else None
+        leading.dispatch.reporting(job, task, node)
         try:
             await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         except PERMANENT_ERRORS as error:
-            has_backup = leading.dispatch.leave(request.job, request.task, request.node)
+            has_backup = leading.dispatch.leave(job, task, node)
             if attempt is not None and not has_backup and self._leading() is leading:
                 why = f"its result was refused: {error}"
-                leading.end_attempt(EndAttempt(request.job, request.task, attempt, request.node, why))
+                leading.end_attempt(EndAttempt(job, task, attempt, node, why))
             raise
         finally:
-            self._after_report(leading, request.job, request.task, request.node)
-        leading.cuts.record_timing(request.job, request.task, request.timing)
-        return Empty()
+            self._after_report(leading, job, task, node)
 
     async def attempt_failed(self, call: Call[AttemptFailed]) -> Empty:
         request, leading = call.request, self._leader_for(call, call.request.node)

@@ -12,6 +12,8 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import NodeId, Term
 from idunno.base.tasks import until_beat_s
@@ -210,7 +212,7 @@ class SchedulerLeader:
         self._set_wall_time()
         self.dispatch.verdicts.record_attempt(record.model, record.job, task, None, attempts[-1].error, self._now())
 
-    def task_completed(self, job: str, task: int, node: NodeId, errors: int) -> None:
+    def task_completed(self, job: str, task: int, node: NodeId, rows: int, errors: int) -> None:
         """`node` has completed the task, `errors` of its rows with an error."""
         self._set_wall_time()
         if not errors:
@@ -218,7 +220,7 @@ class SchedulerLeader:
         model = self._cluster.machine.ledger.job(job).model
         self.dispatch.verdicts.record_attempt(model, job, task, node, "", self._now())
         self.dispatch.poison.drop(job, task)
-        self._execute(self.dispatch.completed(job, task, self._now()))
+        self._execute(self.dispatch.completed(job, task, self._now(), rows))
 
     def sync_task(self, job: str, task: int) -> None:
         """Tell the dispatcher the ledger's state of a task after a worker's report about it."""
@@ -328,6 +330,8 @@ class SchedulerLeader:
         head = JobHead(
             record.job, record.model, record.client, order, queries, record.model_version, planned, record.cuts
         )
+        if record.dataset is not None:
+            head = replace(head, task_queries=record.dataset.split_rows, is_dataset=True)
         self.dispatch.open(head, old=old)
 
     def _may_hold_tasks(self) -> set[NodeId]:

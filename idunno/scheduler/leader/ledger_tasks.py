@@ -43,7 +43,13 @@ class LedgerReady:
         return self._cluster.machine.ledger.next_ready(job, after) if self._is_running(job) else -1
 
     def count(self, job: str) -> int:
-        return self._cluster.machine.ledger.counts(job).ready if self._is_running(job) else 0
+        if not self._is_running(job):
+            return 0
+        ledger = self._cluster.machine.ledger
+        ready = ledger.counts(job).ready
+        # The last task of a dataset job waits for all others. New tasks go out in order, so it is
+        # enough not to count it.
+        return ready - 1 if ready > 1 and ledger.job(job).dataset is not None else ready
 
     def version(self, model: str, version: int) -> int:
         """Up to state machine version 4 a deploy removes the old version, and its jobs go on with

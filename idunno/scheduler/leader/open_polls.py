@@ -154,4 +154,5 @@ class OpenPolls:
             options=record.options,
             plan=record.plan,
             may_plan=machine.roster.machine_version >= 6,
+            is_dataset=record.dataset is not None,
         )

@@ -17,6 +17,7 @@ from idunno.base.times import iso_time
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
+    DatasetRun,
     JobRecord,
     ModelRecord,
     NodeRecord,
@@ -26,6 +27,7 @@ from idunno.coordinator.state_machine.schema.records import (
 from idunno.coordinator.state_machine.state.leaps import time_after
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.coordinator.views import paused
+from idunno.features.datasets.api import DatasetInfo, DatasetSpec
 from idunno.features.replay import api as replays
 from idunno.scheduler.api.calls import JobInfo, ModelInfo, ModelWorker, TaskCounts, outage_in_words
 from idunno.scheduler.core.dispatch.backup_tasks import SLOW_MS
@@ -169,14 +171,15 @@ def job_info(machine: ClusterStateMachine, record: JobRecord, work: Work | None,
     counts = machine.ledger.counts(record.job)
     finished = record.state in FINISHED
     waiting = min(counts.ready, work.leased[record.job]) if work is not None and not finished else 0
+    rows, done, errors = row_counts(machine, record)
     return JobInfo(
         job=record.job,
         client=record.client,
         model=record.model,
         state=record.state,
-        queries=record.queries,
-        done=counts.done + counts.errors,
-        errors=counts.errors,
+        queries=rows,
+        done=done,
+        errors=errors,
         tasks=TaskCounts(counts.ready - waiting, waiting, counts.success, counts.failed),
         submitted=iso_time(record.submitted_ms),
         finished=iso_time(record.finished_ms) if finished else None,
@@ -184,9 +187,30 @@ def job_info(machine: ClusterStateMachine, record: JobRecord, work: Work | None,
         reason=record.reason if finished else job_waits_for(machine, record, work),
         note=record.note,
         is_request=bool(record.digest),
+        dataset=None if record.dataset is None else dataset_info(record.dataset),
         kept_until=iso_time(time_after(machine.leaps, record.finished_ms, record.kept_ms))
         if finished and record.kept_ms
         else None,
+    )
+
+
+def row_counts(machine: ClusterStateMachine, record: JobRecord) -> tuple[int, int, int]:
+    """All rows of the job, the processed ones, and those of them with an error."""
+    if (run := record.dataset) is not None:
+        return run.rows, run.rows_done, run.row_errors
+    counts = machine.ledger.counts(record.job)
+    return record.queries, counts.done + counts.errors, counts.errors
+
+
+def dataset_info(run: DatasetRun) -> DatasetInfo:
+    spec = msgspec.json.decode(run.spec, type=DatasetSpec)
+    return DatasetInfo(
+        input=spec.input,
+        output=spec.output,
+        files=run.files,
+        files_done=run.files_done,
+        schedule=run.schedule,
+        dry_run=spec.dry_run,
     )
 
 
@@ -206,7 +230,10 @@ def job_waits_for(machine: ClusterStateMachine, record: JobRecord, work: Work | 
     dispatch, leased = work.dispatch, work.leased[record.job]
     task = dispatch.leases.get((record.job, PLAN))
     if task is not None:
-        return f"planning: {machine.roster.name(task.node)} is counting the input's rows"
+        step = "counting the input's rows" if record.dataset is None else "listing, sampling and splitting the input"
+        return f"planning: {machine.roster.name(task.node)} is {step}"
+    if record.dataset is not None and (task := dispatch.leases.get((record.job, record.queries - 1))) is not None:
+        return f"committing: {machine.roster.name(task.node)} is checking the parts and writing the manifest"
     ready = dispatch.queues.ready_of_job(record.job)
     if dispatch.recovering and ready:
         return f"recovering: the new scheduler is waiting for {work.awaited()} to report their tasks"

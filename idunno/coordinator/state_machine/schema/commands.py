@@ -16,6 +16,7 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.latency import Timing
+from idunno.coordinator.state_machine.schema import dataset_commands
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import (
     Block,
@@ -503,6 +504,10 @@ Command: TypeAlias = (
     | RestoreTrash
     | Purge
     | RemoveOrphan
+    | dataset_commands.SubmitDataset
+    | dataset_commands.PlanDataset
+    | dataset_commands.CompleteSplit
+    | dataset_commands.CommitDataset
 )
 
 
@@ -523,6 +528,10 @@ SINCE: Final[dict[type[Any], int]] = {
     SetRule: 6,
     JudgeRollout: 6,
     SetReference: 6,
+    dataset_commands.SubmitDataset: 7,
+    dataset_commands.PlanDataset: 7,
+    dataset_commands.CompleteSplit: 7,
+    dataset_commands.CommitDataset: 7,
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
 A machine that knows only older versions stops at such a command. Until the cluster's version is

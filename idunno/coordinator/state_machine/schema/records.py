@@ -27,6 +27,8 @@ SMALL_BYTES_MAX: Final = 4 * 1024
 and no block has to be placed."""
 UPSTREAM: Final = "upstream"
 """The kind of model that names servers, which only admins may deploy."""
+DATASET: Final = "dataset"
+"""The `input_kind` of a dataset job."""
 COPIES_WANTED: Final = 4
 """Three simultaneous losses leave one copy."""
 
@@ -238,6 +240,14 @@ class Attempt(Record, frozen=True):
     error: str
 
 
+class Receipt(Record, frozen=True):
+    """The part that a task of a dataset job has written."""
+
+    version: str
+    rows: int = 0
+    errors: int = 0  # of those rows
+
+
 class TaskRecord(Record, frozen=True):
     task: int
     first: int  # rows [first, last) of the job's input, in input order
@@ -249,6 +259,7 @@ class TaskRecord(Record, frozen=True):
     done: int = 0  # rows with an output
     errors: int = 0  # rows with a row error
     node: NodeId | None = None  # the node that completed it
+    receipt: Receipt | None = None  # until the manifest has it; written from state machine version 7 on
 
 
 class Cut(Record, frozen=True):
@@ -259,6 +270,25 @@ class Cut(Record, frozen=True):
     task: int
     first: int
     task_queries: int
+
+
+class DatasetRun(Record, frozen=True):
+    """What makes a job a dataset job. Its `queries` count tasks: one for each split, and a last one
+    that commits."""
+
+    output: str  # the URL of a folder, with its final slash
+    spec: bytes  # a DatasetSpec (features/datasets/api.py)
+    cluster: str  # the id of the one in which it may run
+    schedule: str = ""  # that started it
+    plan: str = ""  # names the stored plan
+    split_rows: int = 0  # the expected mean
+    files: int = 0  # to be scored
+    rows: int = 0  # an estimate, until all splits are done
+    files_done: int = 0
+    rows_done: int = 0
+    row_errors: int = 0
+    given_up: int = 0  # splits that have used up their attempts since the last success
+    report: bytes = b""  # a DatasetReport
 
 
 class JobRecord(Record, frozen=True):
@@ -297,3 +327,4 @@ class JobRecord(Record, frozen=True):
     plan: bytes = b""  # models/plans.py; only until the job has finished
     whole: bool = False  # the rows of a task belong together, so the job is never repartitioned
     discarded: bool = False  # it failed in a way that makes all its results wrong
+    dataset: DatasetRun | None = None  # written from state machine version 7 on

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import DecodeError
-from idunno.coordinator.state_machine.schema import commands
+from idunno.coordinator.state_machine.schema import commands, dataset_commands
 from idunno.coordinator.state_machine.schema.records import NodeRecord, UserRecord, VersionRecord
 
 
@@ -142,6 +142,10 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     commands.CutJob: Done,
     commands.CompleteTask: TaskResult,
     commands.FailAttempt: TaskResult,
+    dataset_commands.SubmitDataset: JobResult,
+    dataset_commands.PlanDataset: JobResult,
+    dataset_commands.CompleteSplit: TaskResult,
+    dataset_commands.CommitDataset: TaskResult,
     commands.CancelJob: JobResult,
     commands.ForgetJob: Done,
     commands.ExpireJob: Done,

@@ -78,6 +78,14 @@ class JobEntry:
     def ready(self) -> int:
         return self.tasks - self.success - self.failed
 
+    @property
+    def pending_rows(self) -> int:
+        """The rows of a failed task are not pending. The last task may be smaller."""
+        if (run := self.record.dataset) is not None:
+            return max(0, self.ready - 1) * run.split_rows
+        size = max(cut.task_queries for cut in self.cuts)
+        return min(self.record.queries - self.done - self.errors, self.ready * size)
+
     def plan(self, task_queries: int) -> None:
         """Make the tasks for the rows and cuts of the record."""
         self.cuts = (Cut(0, 0, 0, task_queries), *self.record.cuts)
@@ -130,12 +138,15 @@ class JobEntry:
         if not self.is_compact:
             self._put_record(task)
             return
-        if task.state == "success" and not task.errors and not task.attempts:
+        if task.state == "success" and not task.errors and not task.attempts and task.receipt is None:
             self.states[task.task] = SUCCESS
             self.success += 1
             self.done += task.done
         else:
             self._put_record(msgspec.structs.replace(task, output=None))
+
+    def drop_receipts(self) -> None:
+        self.parts = [{number: task for number, task in part.items() if task.receipt is None} for part in self.parts]
 
     def task_records(self) -> Iterator[TaskRecord]:
         """The tasks that have a record, in order. Each part is sorted separately, so that no step
@@ -175,6 +186,29 @@ class JobEntry:
         if self.states[-1] == SUCCESS:  # the last task may have fewer rows than the others
             queries -= (last.first - self.record.queries) % last.task_queries
         self.done = queries - self.errors
+
+
+class Totals:
+    """Running totals of the unfinished jobs, so that no caller iterates over 100,000 jobs."""
+
+    __slots__ = ("failed", "pending_rows", "ready", "success")
+
+    def __init__(self) -> None:
+        self.ready = self.success = self.failed = 0  # tasks
+        self.pending_rows: dict[str, int] = {}  # model -> rows; models with 0 rows are left out
+
+    def add(self, entry: JobEntry, sign: int) -> None:
+        """Add the job to the totals (1), or take it out (-1). Each change of a job has to be made
+        between the two: take it out, change it, add it again."""
+        if entry.record.digest:
+            return
+        self.ready += sign * entry.ready
+        self.success += sign * entry.success
+        self.failed += sign * entry.failed
+        model = entry.record.model
+        left = self.pending_rows.pop(model, 0) + sign * entry.pending_rows
+        if left:
+            self.pending_rows[model] = left
 
 
 def task_count(queries: int, task_queries: int) -> int:

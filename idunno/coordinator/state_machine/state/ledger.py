@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Set
+from contextlib import contextmanager
 from heapq import merge
 from itertools import count, islice
 from typing import Final
@@ -54,6 +55,7 @@ from idunno.coordinator.state_machine.state.job_tasks import (
     JobEntry,
     JobState,
     Remainder,
+    Totals,
     task_count,
 )
 
@@ -90,31 +92,6 @@ class LedgerState(Record, frozen=True):
     jobs: tuple[JobState, ...] = ()  # in the order in which they were submitted
 
 
-class _Totals:
-    """Running totals of the unfinished jobs, so that no caller iterates over 100,000 jobs."""
-
-    __slots__ = ("failed", "pending_rows", "ready", "success")
-
-    def __init__(self) -> None:
-        self.ready = self.success = self.failed = 0  # tasks
-        self.pending_rows: dict[str, int] = {}  # model -> rows; models with 0 rows are left out
-
-    def add(self, entry: JobEntry, sign: int) -> None:
-        """Add the job to the totals (1), or take it out (-1). Each change of a job has to be made
-        between the two: take it out, change it, add it again."""
-        if entry.record.digest:
-            return
-        ready, size = entry.ready, max(cut.task_queries for cut in entry.cuts)
-        self.ready += sign * ready
-        self.success += sign * entry.success
-        self.failed += sign * entry.failed
-        # The rows of a failed task are not pending. The last task may be smaller.
-        model, pending_rows = entry.record.model, entry.record.queries - entry.done - entry.errors
-        left = self.pending_rows.pop(model, 0) + sign * min(pending_rows, ready * size)
-        if left:
-            self.pending_rows[model] = left
-
-
 class Ledger:
     def __init__(self, state: LedgerState | None = None) -> None:
         jobs = state.jobs if state is not None else ()
@@ -132,7 +109,7 @@ class Ledger:
                 self._index_request(job.record)
             elif job.record.state not in FINISHED:
                 self._unfinished[name] = None
-        self._totals = _Totals()
+        self._totals = Totals()
         # How many unfinished jobs each version of a model has.
         self._jobs_per_version: Counter[tuple[str, int]] = Counter()
         for name in self._unfinished:
@@ -301,33 +278,41 @@ class Ledger:
             )
         if not 1 <= len(command.input_kind) <= KIND_CHARACTERS_MAX:
             raise InvalidArgument(f"{command.input_kind[:80]!r} is not a kind of input")
-        self._check_capacity()
-        self._jobs[command.job] = JobEntry(
-            JobState(
-                JobRecord(
-                    job=command.job,
-                    client=client,
-                    model=command.model,
-                    model_version=model.version,
-                    input_name=command.input_name,
-                    input_version=command.input_version,
-                    input_size=source.size,
-                    input_kind=command.input_kind,
-                    input_blocks=source.blocks,
-                    input_small=source.small,
-                    batch_size=command.batch_size or model.batch_size,
-                    state="planning",
-                    submitted_ms=now_ms,
-                    kept_ms=kept_ms,
-                    options=command.options,
-                )
-            ),
-            self._captures,
+        record = JobRecord(
+            job=command.job,
+            client=client,
+            model=command.model,
+            model_version=model.version,
+            input_name=command.input_name,
+            input_version=command.input_version,
+            input_size=source.size,
+            input_kind=command.input_kind,
+            input_blocks=source.blocks,
+            input_small=source.small,
+            batch_size=command.batch_size or model.batch_size,
+            state="planning",
+            submitted_ms=now_ms,
+            kept_ms=kept_ms,
+            options=command.options,
         )
-        self._unfinished[command.job] = None
-        self._jobs_per_version[command.model, model.version] += 1
-        self._by_client.setdefault(client, {})[command.job] = None
-        return JobResult(command.job, "planning")
+        return self.add(record)
+
+    def add(self, record: JobRecord) -> JobResult:
+        """Add a job that is to be planned. Raises Exhausted."""
+        self._check_capacity()
+        self._jobs[record.job] = JobEntry(JobState(record), self._captures)
+        self._unfinished[record.job] = None
+        self._jobs_per_version[_version(record)] += 1
+        self._by_client.setdefault(record.client, {})[record.job] = None
+        return JobResult(record.job, "planning")
+
+    @contextmanager
+    def changing(self, job: str) -> Iterator[JobEntry]:
+        """An unfinished job, for a change that cannot fail."""
+        entry = self._writable(job)
+        self._totals.add(entry, -1)
+        yield entry
+        self._totals.add(entry, 1)
 
     def retried_request(self, command: SubmitRequest, client: str) -> JobResult | None:
         """As `retried_submit`, for a durable request."""
@@ -432,10 +417,8 @@ class Ledger:
                 f"{rest.queries} queries of job {command.job} cannot be cut into tasks of {size}: a job has at most "
                 f"{TASKS_MAX} tasks and {CUTS_MAX} cuts"
             )
-        entry = self._writable(command.job)
-        self._totals.add(entry, -1)
-        entry.cut(rest, size)
-        self._totals.add(entry, 1)
+        with self.changing(command.job) as entry:
+            entry.cut(rest, size)
         return Done()
 
     def cancel(self, job: str, by: str, now_ms: int) -> JobResult:
@@ -443,7 +426,7 @@ class Ledger:
         entry = self._job(job)
         if entry.record.state in FINISHED:
             return JobResult(job, entry.record.state, changed=False)
-        self._finish(self._writable(job), "cancelled", f"cancelled by {by}", now_ms)
+        self.finish(self._writable(job), "cancelled", f"cancelled by {by}", now_ms)
         return JobResult(job, "cancelled")
 
     def forget(self, job: str) -> JobRecord:
@@ -469,7 +452,7 @@ class Ledger:
             return TaskResult(job, task, "", counted=False, why="the job was forgotten")
         if entry.record.state == "cancelled":
             return TaskResult(job, task, "", counted=False, why=f"the job was {entry.record.reason}")
-        if entry.record.discarded:
+        if entry.record.discarded or (entry.record.dataset is not None and entry.record.state == "failed"):
             return TaskResult(job, task, "", counted=False, why="the job has failed")
         if entry.record.state == "planning":
             return TaskResult(job, task, "", counted=False, why="the job is not planned yet")
@@ -528,7 +511,7 @@ class Ledger:
             return TaskResult(command.job, command.task, task.state, counted=False, why=why)
         if command.ends_job:
             entry.record = msgspec.structs.replace(entry.record, discarded=True)
-            self._finish(entry, "failed", command.error[:ERROR_MAX], now_ms)
+            self.finish(entry, "failed", command.error[:ERROR_MAX], now_ms)
             return TaskResult(command.job, command.task, "failed", counted=True)
         attempts = (*task.attempts, _attempt(command.node, command.error))
         is_final = command.fatal or len(attempts) >= ATTEMPTS_ALLOWED
@@ -550,7 +533,7 @@ class Ledger:
         entry.record = msgspec.structs.replace(entry.record, plan_attempts=attempts)
         if not command.fatal and len(attempts) < ATTEMPTS_ALLOWED:
             return TaskResult(command.job, PLANNING, "ready", counted=True)
-        self._finish(entry, "failed", f"its input could not be read: {attempts[-1].error}", now_ms)
+        self.finish(entry, "failed", f"its input could not be read: {attempts[-1].error}", now_ms)
         return TaskResult(command.job, PLANNING, "failed", counted=True)
 
     def _put(self, entry: JobEntry, task: TaskRecord, now_ms: int) -> None:
@@ -563,13 +546,13 @@ class Ledger:
         if entry.ready:
             return
         if not entry.failed:
-            self._finish(entry, "success", "", now_ms)
+            self.finish(entry, "success", "", now_ms)
             return
         first = entry.task(entry.states.find(FAILED))
         reason = f"{entry.failed} of {entry.tasks} tasks failed: {first.attempts[-1].error}"
-        self._finish(entry, "failed", reason, now_ms)
+        self.finish(entry, "failed", reason, now_ms)
 
-    def _finish(self, entry: JobEntry, state: str, reason: str, now_ms: int) -> None:
+    def finish(self, entry: JobEntry, state: str, reason: str, now_ms: int) -> None:
         entry.record = msgspec.structs.replace(entry.record, state=state, reason=reason, finished_ms=now_ms, plan=b"")
         if entry.record.digest:
             del self._open_requests[entry.record.model][entry.record.job]

@@ -7,6 +7,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
+from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.wire.calls import Empty, Method, Role
 
@@ -32,6 +33,7 @@ class Lease(msgspec.Struct, frozen=True):
     options: bytes = b""  # models/options.py
     plan: bytes = b""  # models/plans.py
     may_plan: bool = False  # the cluster can store the `plan` and `whole_rows` of a PlanDone
+    is_dataset: bool = False  # the worker finds all else in the ledger
 
 
 class Assignment(msgspec.Struct, frozen=True):
@@ -144,6 +146,10 @@ class TaskDone(msgspec.Struct, frozen=True):
     timing: Timing
 
 
+class DatasetTaskDone(msgspec.Struct, frozen=True):
+    command: PlanDataset | CompleteSplit | CommitDataset
+
+
 class AttemptFailed(msgspec.Struct, frozen=True):
     node: NodeId
     job: str
@@ -188,6 +194,7 @@ POLL: Final = Method("worker.poll", Poll, PollResponse, Role.NODE)
 MODEL_FILES: Final = Method("worker.model-files", AskFiles, ModelFiles, Role.NODE)
 PLAN_DONE: Final = Method("worker.plan-done", PlanDone, Empty, Role.NODE)
 TASK_DONE: Final = Method("worker.task-done", TaskDone, Empty, Role.NODE)
+DATASET_TASK_DONE: Final = Method("worker.dataset-task-done", DatasetTaskDone, Empty, Role.NODE)
 ATTEMPT_FAILED: Final = Method("worker.attempt-failed", AttemptFailed, Empty, Role.NODE)
 WORKER_REPORT: Final = Method("worker.report", WorkerReport, Empty, Role.NODE)
 DEMAND: Final = Method("worker.demand", Demands, Empty, Role.NODE)

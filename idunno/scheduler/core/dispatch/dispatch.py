@@ -95,12 +95,15 @@ class Dispatch:
             self.queues.refund(lease.head, lease.queries)
         return self._revoke_tasks(job, void)
 
-    def completed(self, job: str, task: int, now_ms: int) -> list[Output]:
-        """The task has a result, whichever worker made it."""
+    def completed(self, job: str, task: int, now_ms: int, rows: int | None = None) -> list[Output]:
+        """The task has a result for so many rows, whichever worker made it."""
         self.queues.take(job, task)
         lease = self.leases.get((job, task))
         if lease is None:
             return []
+        if lease.head.is_dataset and rows is not None:
+            self.queues.refund(lease.head, lease.queries)
+            self.queues.charge(Pick(lease.head, task, lease.attempt, rows))
         copy = self._end_backup(job, task)
         node, revoked = lease.node, [] if lease.reporting else self._revoke(lease)
         self._end_lease(lease)
@@ -376,7 +379,7 @@ class Dispatch:
         lease = Lease(head, pick.task, pick.attempt, worker.node, now_ms, pick.queries)
         self.leases[head.job, pick.task] = worker.leases[head.job, pick.task] = lease
         self.queues.charge(pick)
-        if pick.task == PLAN:
+        if pick.task == PLAN and not head.is_dataset:
             self._planning[head.client] = self._planning.get(head.client, 0) + 1
         return lease
 
@@ -386,7 +389,7 @@ class Dispatch:
         worker = self.workers.get(lease.node)
         if worker is not None and worker.leases.get(key) is lease:
             del worker.leases[key]
-        if lease.task == PLAN:
+        if lease.task == PLAN and not lease.head.is_dataset:
             left = self._planning[lease.head.client] - 1
             if left:
                 self._planning[lease.head.client] = left

@@ -60,6 +60,7 @@ class JobHead(msgspec.Struct, frozen=True):
     version: int = 0  # of the model, to which the job belongs
     planned: bool = True  # False: the job has no tasks yet, and only its planning can be handed out
     cuts: tuple[Cut, ...] = ()
+    is_dataset: bool = False  # then `task_queries` is an estimate, and planning may take minutes
 
     def queries(self, task: int) -> int:
         """The rows that the task counts as in fair queueing."""

@@ -1,0 +1,84 @@
+"""What a dataset job needs of the places that hold its files: S3, shared folders and SDFS.
+
+URLs are canonical (urls.py), and that of a folder ends in a slash. Local paths are relative to the
+node's Disk.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+import msgspec
+
+FILES_MAX: Final = 1_000_000
+"""In one listing."""
+ABSENT: Final = ""
+"""The version of a file that does not exist."""
+SPECIAL: Final = "special"
+"""The version of what is neither a file nor a folder, such as a symbolic link. It is never read."""
+STAGED: Final = re.compile(r"\.idunno-[0-9a-f]+\.tmp")
+"""The name of a staged file, in the folder of its target."""
+
+
+class Entry(msgspec.Struct, frozen=True, gc=False):
+    name: str  # relative to the folder
+    size: int
+    version: str  # the same from `list`, `stat` and `publish`
+
+
+class Copy(msgspec.Struct, frozen=True, gc=False):
+    """The bytes [start, end) of a file, which go to `offset` of a local one."""
+
+    file: Entry
+    start: int
+    end: int
+    offset: int
+
+
+class Store(Protocol):
+    """Each call has the rights that one user has at that moment, and a deadline. All raise
+    PermissionDenied, InvalidArgument, and Unavailable or DiskFailed for what another attempt or
+    another node may get past, such as a location's folder that is not there."""
+
+    async def list(self, folder: str) -> Sequence[Entry]:
+        """All files below it, hidden ones too, sorted by name. None if there is no such folder.
+        Raises TooLarge above FILES_MAX."""
+        ...
+
+    async def stat(self, folder: str, name: str) -> Entry | None:
+        """None: there is no such file, or it is a folder."""
+        ...
+
+    async def fetch(self, folder: str, copies: Sequence[Copy], path: str) -> None:
+        """Write into the file at `path`, which exists. Raises Conflict if a file has another
+        version before or after it is read, and NotFound if it is gone; both name it."""
+        ...
+
+    async def stage(self, folder: str, name: str, path: str) -> str:
+        """Do as much of a write as readers cannot see. Returns a handle for `publish` or `discard`,
+        until which the file at `path` stays."""
+        ...
+
+    async def publish(self, folder: str, name: str, staged: str, replaces: str) -> str:
+        """Let the file appear, whole and durable, and return its version. Raises Conflict unless
+        the present version is `replaces`, and NotFound if the staged file was deleted."""
+        ...
+
+    async def discard(self, folder: str, name: str, staged: str) -> None:
+        """After a `publish` that has failed, or instead of one."""
+        ...
+
+    async def delete(self, folder: str, files: Sequence[Entry]) -> None:
+        """Skips those that are gone or have another version. Removes folders that become empty."""
+        ...
+
+
+class Stores(Protocol):
+    def of(self, user: str) -> Store: ...
+
+    async def check(self, user: str, source: str, output: str, *, share_results: bool) -> None:
+        """Raises PermissionDenied unless the user may read `source`, a file or folder without a
+        final slash, and write `output`, and no more users can read that than the source."""
+        ...
