@@ -1,17 +1,24 @@
-# Background tasks that are kept, ended, and whose failure is never
-# overlooked.
+# Background tasks and threads that are kept, ended, and whose failure is never overlooked.
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import logging
+import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, ParamSpec, TypeVar
+
+from idunno.base.errors import Cancelled
 
 log = logging.getLogger("idunno.node")
 
 EARLY_S: Final = 0.002
 """How early a timer may fire: uvloop rounds to milliseconds."""
 
+P = ParamSpec("P")
+T = TypeVar("T")
+_stop: Final = contextvars.ContextVar[threading.Event]("stop")
 Failed = Callable[[str, BaseException], None]
 """Gets the name of a task, and the error that ended it."""
 
@@ -84,3 +91,34 @@ def until_beat_s(period_s: float) -> float:
     this long share their wake-ups.
     """
     return period_s + EARLY_S - (asyncio.get_running_loop().time() + EARLY_S) % period_s
+
+
+async def in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Run `work` in a thread, and wait until it ends, even if the caller is cancelled meanwhile.
+
+    The cancellation is raised after that. This is for work on an open file. A thread cannot be
+    stopped. A caller that went on without it would close the file while the thread still uses it.
+    The next file that the program opens would get the same descriptor number, and with it the
+    bytes. So long work calls `stop_if_cancelled` between its steps.
+    """
+    context, stop = contextvars.Context(), threading.Event()
+    context.run(_stop.set, stop)
+    # This is not a task: at the end of the program all tasks are cancelled, and it would look done.
+    working = asyncio.get_running_loop().run_in_executor(None, context.run, partial(work, *args, **kwargs))
+    cancelled: asyncio.CancelledError | None = None
+    while not working.done():
+        try:
+            await asyncio.wait([working])
+        except asyncio.CancelledError as error:
+            cancelled = error
+            stop.set()
+    if cancelled is not None:
+        working.exception()  # marks an error as seen, because no caller is left to handle it
+        raise cancelled
+    return working.result()
+
+
+def stop_if_cancelled() -> None:
+    """Raises Cancelled in the work of an `in_thread` whose caller was cancelled."""
+    if (stop := _stop.get(None)) is not None and stop.is_set():
+        raise Cancelled("the work was cancelled")

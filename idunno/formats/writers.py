@@ -16,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import Cancelled, InvalidArgument, TooLarge
-from idunno.base.threads import stop_if_cancelled
+from idunno.base.tasks import stop_if_cancelled
 from idunno.formats import arrow_arrays, cells
 
 GROUP_BYTES: Final = 16 * 1024 * 1024

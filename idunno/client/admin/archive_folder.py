@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import IO
 
 from idunno.base.errors import Corrupt, NotFound
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 from idunno.client.files.local_files import replacing
 
 

@@ -23,7 +23,7 @@ from idunno.base.errors import Corrupt, DecodeError, IdunnoError, InvalidArgumen
 from idunno.base.ids import BlockId
 from idunno.base.os_errors import naming
 from idunno.base.structs import AsDataclass
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 from idunno.client.connection.base import TRANSFER_S, Base, Deadline
 from idunno.client.files.local_files import replacing
 from idunno.client.files.transfer import Progress

@@ -22,7 +22,7 @@ from typing import IO, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.os_errors import naming
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 
 
 def target_path(name: str, local: str | os.PathLike[str]) -> Path:

@@ -16,7 +16,7 @@ from typing import IO, Any, Final, Protocol, TypeVar
 
 from idunno.base.descriptors import set_direct, start_writing, write_direct
 from idunno.base.disk import Buffer
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 from idunno.client.files.local_files import unchanged_check
 from idunno.client.files.sources import as_buffer
 from idunno.client.files.sparse import write_sparse

@@ -15,7 +15,7 @@ from typing import IO, Any, Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 from idunno.client.connection.base import JOB_S, TRANSFER_S, Base, Deadline, new_request
 from idunno.client.files.files import discard, put_file
 from idunno.client.files.local_files import find_same_file

@@ -20,7 +20,7 @@ from typing import IO, TYPE_CHECKING, Any, Final, TypeAlias
 import msgspec
 
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 from idunno.client.connection.base import JOB_S, Base, Deadline
 from idunno.client.files.files import get_file
 from idunno.client.files.transfer import sink_of

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.structs import AsDataclass
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 from idunno.base.toml_writer import toml_value
 from idunno.client import compat
 from idunno.client.connection.base import log

@@ -16,7 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import Corrupt, InvalidArgument
-from idunno.base.threads import stop_if_cancelled
+from idunno.base.tasks import stop_if_cancelled
 from idunno.formats import arrow_arrays, cells, outputs, writers
 from idunno.models import results
 from idunno.models.block_joiner import BlockJoiner

@@ -19,7 +19,7 @@ from obstore.store import S3Store
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, PermissionDenied, TooLarge, Unavailable
 from idunno.base.ids import check_file_name
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 from idunno.client.files.transfer import Progress
 from idunno.connectors.s3.client.buckets import Bucket
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from idunno.base.errors import PermissionDenied
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 from idunno.client.files.remote import local_copy
 from idunno.client.jobs.connectors import Input, Source
 from idunno.connectors.s3.client.buckets import Bucket, open_bucket

@@ -11,7 +11,7 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from idunno.base.errors import IdunnoError, InvalidArgument
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 from idunno.client.connection.base import TRANSFER_S, Base, Deadline
 from idunno.client.jobs.control import FINISHED, HasId, id_of
 from idunno.client.jobs.result_parts import blocks_of

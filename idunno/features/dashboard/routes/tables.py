@@ -63,7 +63,7 @@ class Tables:
 
     async def _job(self, request: Request, job: str) -> None:
         """The job after a short wait for its end, and then with its first results."""
-        from idunno.base.threads import in_thread
+        from idunno.base.tasks import in_thread
 
         user, finished = await self._viewers.user(request), None
         async with self._clients.cluster_of(user.name) as cluster:
@@ -126,7 +126,7 @@ async def _bounded_results(cluster: Cluster, job: str) -> JobResults:
 
 
 async def _write(cluster: Cluster, job: str, format: str, file: IO[bytes]) -> None:
-    from idunno.base.threads import in_thread
+    from idunno.base.tasks import in_thread
 
     info = await cluster.job(job)
     if info.finished is None:
@@ -142,7 +142,7 @@ async def _write(cluster: Cluster, job: str, format: str, file: IO[bytes]) -> No
 
 
 async def _send(request: Request, file: IO[bytes], format: str) -> None:
-    from idunno.base.threads import in_thread
+    from idunno.base.tasks import in_thread
 
     if request.is_over:
         return

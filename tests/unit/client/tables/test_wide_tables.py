@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from idunno.base.threads import in_thread
+from idunno.base.tasks import in_thread
 from idunno.client.files.local_files import replacing_aside
 from idunno.client.tables.result_table import ResultTable
 from idunno.formats import writers
