@@ -1,0 +1,72 @@
+"""The client RPCs for schedules, and their types. They are stable: fields may only be added.
+
+Users see and change their own schedules, and admins all."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.base.structs import AsDataclass
+from idunno.features.datasets.api import DatasetSpec
+from idunno.wire.calls import Empty, Method, Role
+
+
+class ScheduleSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
+    """What a user has asked for."""
+
+    name: str
+    dataset: DatasetSpec  # stored and listed with canonical URLs
+    cron: str  # five fields, as in "0 2 * * *", or a name such as "@daily"
+    time_zone: str = "UTC"  # as in "Europe/Berlin"
+
+
+class ScheduleInfo(ScheduleSpec, frozen=True, kw_only=True):
+    """A schedule's settings and its state. Times are ISO 8601, in UTC."""
+
+    owner: str
+    state: str  # idle | running | paused
+    reason: str = ""  # why the cluster has paused it
+    next_run: str | None = None  # None: it is paused
+    job: str = ""  # of the run in progress, or else of the last one; "": none, or it could not start
+    last_run: str | None = None  # when the last run ended
+    last_state: str = ""  # of that run: success | failed | cancelled
+    last_error: str = ""
+    last_success: str | None = None
+
+    @property
+    def spec(self) -> ScheduleSpec:
+        return ScheduleSpec(**{name: getattr(self, name) for name in ScheduleSpec.__struct_fields__})
+
+
+class AddSchedule(msgspec.Struct, frozen=True):
+    """Adds a schedule, or changes the one of this name, which keeps its owner and stays paused if it is."""
+
+    spec: ScheduleSpec
+
+
+class ByName(msgspec.Struct, frozen=True):
+    name: str
+
+
+class RunSchedule(msgspec.Struct, frozen=True):
+    """Starts a run now, also while a user has paused the schedule. Conflict: a run is in progress,
+    or the cluster has paused the schedule."""
+
+    name: str
+    job: str  # the new job's id, which is the request id: a retry finds the job
+
+
+class ScheduleList(msgspec.Struct, frozen=True):
+    schedules: list[ScheduleInfo]
+    own: list[str] = []  # the names of the caller's
+
+
+ADD_SCHEDULE: Final = Method("schedule.add", AddSchedule, ScheduleInfo, Role.USER, known_by="spec")
+SCHEDULES: Final = Method("schedule.ls", Empty, ScheduleList, Role.READER)
+RUN_SCHEDULE: Final = Method("schedule.run", RunSchedule, Empty, Role.USER, known_by="job")
+# A run in progress goes on when its schedule is paused or removed.
+PAUSE_SCHEDULE: Final = Method("schedule.pause", ByName, ScheduleInfo, Role.USER, known_by="name")
+RESUME_SCHEDULE: Final = Method("schedule.resume", ByName, ScheduleInfo, Role.USER, known_by="name")
+REMOVE_SCHEDULE: Final = Method("schedule.remove", ByName, Empty, Role.USER)
