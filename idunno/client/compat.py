@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -76,3 +77,17 @@ def lacks_kind(error: str, kind: str) -> str:
     if kind not in BUILT_IN or "cannot serve models of kind" not in error:
         return ""
     return f"runs an earlier release, which lacks the kind {kind}: see `idunno docs upgrade`"
+
+
+@contextmanager
+def needs_version_7(what: str) -> Iterator[None]:
+    """Around a call that such a node does not know."""
+    try:
+        yield
+    except Incompatible as error:
+        if "has no method" not in str(error):
+            raise
+        raise Incompatible(
+            f"{what} need state machine version 7, but a node runs an earlier release: upgrade all nodes, then run "
+            "`idunno upgrade`"
+        ) from error

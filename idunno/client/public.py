@@ -64,6 +64,7 @@ from idunno.coordinator.api import (
 from idunno.features.accuracy.api import Accuracy, AccuracyDay, Feedback, Tracking
 from idunno.features.canary.api import CanaryCheck, CanaryReport, CanaryRule
 from idunno.features.dashboard.api import DashboardLink
+from idunno.features.datasets.api import DatasetInfo, DatasetReport, FailedFile
 from idunno.features.doctor.api import Finding
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay, DriftReference
 from idunno.features.replay.api import Replay
@@ -163,6 +164,8 @@ __all__ = [
     "CopyUsed",
     "Corrupt",
     "DashboardLink",
+    "DatasetInfo",
+    "DatasetReport",
     "DeadlineExceeded",
     "Decision",
     "DecodeError",
@@ -177,6 +180,7 @@ __all__ = [
     "EmptyTrashResponse",
     "Exhausted",
     "Explanation",
+    "FailedFile",
     "Failure",
     "Feedback",
     "FileInfo",

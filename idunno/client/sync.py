@@ -143,6 +143,7 @@ class Job(_Mirror[api.Job]):
     to_arrow = _waits(api.Job.to_arrow)
     to_pandas = _waits(api.Job.to_pandas)
     save = _waits(api.Job.save)
+    report = _waits(api.Job.report)
     cancel = _waits(api.Job.cancel)
     forget = _waits(api.Job.forget)
 
@@ -254,6 +255,7 @@ class Cluster(_Mirror[api.Cluster]):
     wait = _finishes(api.Cluster.wait, lambda cluster, job: cluster.results(job))
     results = _iterates(api.Cluster.results, api.Cluster._result_batches)
     save_results = _waits(api.Cluster.save_results)
+    report = _waits(api.Cluster.report)
     outputs = _waits(api.Cluster.outputs)
     cancel = _waits(api.Cluster.cancel)
     forget = _waits(api.Cluster.forget)

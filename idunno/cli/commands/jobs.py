@@ -17,6 +17,7 @@ import click
 from idunno.base.errors import IdunnoError, ModelFailed, TooLarge
 from idunno.base.os_errors import naming
 from idunno.cli.common import render
+from idunno.cli.common.job_summary import job_result, keeps_running, show_submitted
 from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, Section, command, settings
 from idunno.cli.common.running import note, result, seconds_since, usage, work
 from idunno.cli.common.table_options import (
@@ -36,6 +37,7 @@ from idunno.cli.common.wait_reason import WaitReason
 from idunno.client.jobs.connectors import Target, source_of
 from idunno.client.tables.formats import JSON_LINES
 from idunno.connectors.registry import scheme_of, without_secrets
+from idunno.features.datasets import cli as datasets
 from idunno.features.training.cli import cancel_training, refuse_training, trainings_as_jobs
 
 if TYPE_CHECKING:
@@ -64,6 +66,8 @@ if TYPE_CHECKING:
 @param_option
 @formulas_option
 @click.option("--no-wait", is_flag=True, help="Submit the job, and do not wait for it.")
+@datasets.dataset_options
+@click.option("--dry-run", is_flag=True, help="Dataset: only show what would be scored and deleted.")
 def infer(
     model: str,
     data: tuple[str, ...],
@@ -78,19 +82,45 @@ def infer(
     params: dict[str, Any],
     no_escape_formulas: bool,
     no_wait: bool,
+    **dataset: Any,
 ) -> None:
     """Run a batch job that passes INPUT through MODEL. The result of a single row is printed.
 
     INPUT is a table, an array, a folder, an archive, several files that are one row each, or
     sdfs:NAME for a file that is already stored. INPUT and --output may also be s3://BUCKET/KEY or
     postgresql://HOST/DATABASE, which this machine reads and writes with its own credentials.
+
+    An --output that begins with sdfs:, s3:// or file:// and ends in / makes a dataset job: the
+    workers read INPUT, a folder or file in one of these, and write the results themselves, by
+    default as Parquet. The same command again scores only what has changed. See `idunno docs
+    datasets`.
     """
+    from idunno.features.locations.core.urls import is_dataset_output
+
+    if keep and keep_all:
+        raise usage("give either --keep or --keep-all")
+    chosen: dict[str, Any] = {
+        "batch_size": batch_size or 0,
+        "keep": keep,
+        "keep_all": keep_all,
+        "column": column,
+        "params": params,
+    }
+    if output is not None and is_dataset_output(output):
+        if len(data) > 1 or query or table:
+            raise usage("a dataset job takes one folder or file as INPUT, and neither --query nor --table")
+        chosen |= dataset | {"output": output, "format": format or "", "escape_formulas": not no_escape_formulas}
+
+        async def start(cluster: Cluster) -> JobInfo:
+            return await (await cluster.infer(model, data[0], **chosen)).info()
+
+        datasets.run(start, no_wait=no_wait)
+        return
+    datasets.refuse_options(dataset)
     if no_wait and (output or format):
         raise usage("--output needs the results: leave out --no-wait, or fetch them later with `idunno results`")
     if (output == STREAM or (format and output is None)) and settings().json:
         raise usage("--output - and --json both write to standard output: `idunno results JOB --json` prints an array")
-    if keep and keep_all:
-        raise usage("give either --keep or --keep-all")
     target = chosen_target(output, format, no_escape_formulas, table, data)
     if keep or keep_all:
         check_keeps(target)
@@ -106,15 +136,11 @@ def infer(
             return await cluster.infer(
                 model,
                 given,
-                batch_size=batch_size or 0,
                 sent=bar.phase(f"{name}: sending") if bar else None,
                 query=query,
                 received=bar,
-                keep=keep,
-                keep_all=keep_all,
-                column=column,
-                params=params,
                 columnar=target is not None and target.is_table,
+                **chosen,
             )
 
     async def submitted(cluster: Cluster) -> JobInfo:
@@ -127,7 +153,7 @@ def infer(
 
     if no_wait:
         new = work(submitted)
-        result(_job_result(new, None, seconds_since(began)), lambda: _show_submitted(new))
+        result(job_result(new, None, seconds_since(began)), lambda: show_submitted(new))
         return
     info, only_line = work(finished)
     output = target.name if target is not None else None
@@ -177,7 +203,7 @@ async def _finished(cluster: Cluster, job: str, output: Output | Target | None) 
             elif info.queries == 1:
                 await _copy_results(cluster, job, only_line)
     except CancelledError:
-        note(f"job {job} keeps running: `idunno results {job}` waits for it, `idunno cancel {job}` stops it")
+        note(keeps_running(job))
         raise
     except (OSError, TooLarge) as error:
         # Only if the error is about FILE, not about a connection.
@@ -273,32 +299,8 @@ async def _copy_results(cluster: Cluster, job: str, file: IO[bytes]) -> None:
             file.write(line)
 
 
-def _job_result(info: JobInfo, output: str | None, seconds: float) -> dict[str, Any]:
-    """The fields for --json. A row has failed if it has an error, or no output in a finished
-    job."""
-    tasks = info.tasks
-    succeeded = info.done - info.errors
-    finished = info.state in ("success", "failed", "cancelled")
-    return {
-        "job": info.job,
-        "model": info.model,
-        "queries": info.queries,
-        "tasks": tasks.ready + tasks.waiting + tasks.success + tasks.failed,
-        "succeeded": succeeded,
-        "failed": info.queries - succeeded if finished else info.errors,
-        "seconds": seconds,
-        "output": output,
-        "state": info.state,
-    }
-
-
 def _finished_result(job: FinishedJob, output: str | None, seconds: float) -> dict[str, Any]:
-    return _job_result(job, output, seconds) | {"failures": job.failures, "note": job.note}
-
-
-def _show_submitted(info: JobInfo) -> None:
-    click.echo(info.job)
-    note(f"job {info.job} is {info.state}: `idunno results {info.job}` waits for its results")
+    return job_result(job, output, seconds) | {"failures": job.failures, "note": job.note}
 
 
 def _show_job(info: FinishedJob, output: str | None, table: str, only_line: bytes = b"") -> None:
@@ -395,7 +397,7 @@ def cancel(job: str) -> None:
 )
 @click.argument("job", type=JOB)
 def forget(job: str) -> None:
-    """Remove the finished JOB and its outputs."""
+    """Remove the finished JOB and its outputs. The output folder of a dataset job stays."""
     refuse_training(job)
     whole = work(lambda cluster: cluster.forget(job))
     result({"job": whole}, lambda: click.echo(f"job {whole} forgotten"))
@@ -426,7 +428,8 @@ def results(
     """Print the results of JOB, one JSON line per row, in input order. Waits for rows that are not
     finished.
 
-    A table has the columns that `idunno infer` was told to keep; --keep selects among them.
+    A table has the columns that `idunno infer` was told to keep; --keep selects among them. Of a
+    dataset job, this names the output folder and the failed files.
     """
     refuse_training(job)
     if listed:
@@ -437,21 +440,27 @@ def results(
     target = None if is_printed else chosen_target(output, format, no_escape_formulas, table)
     if keep:
         check_keeps(target or Output(STREAM, JSON_LINES))
+    began = time.monotonic()
     if target is None:
         with naming("standard output"):
-            _check(work(lambda cluster: _print_results(cluster, job, as_array=settings().json)), whole=False)
+            finished = work(lambda cluster: _print_results(cluster, job, as_array=settings().json))
+        if isinstance(finished, datasets.FinishedRun):
+            datasets.conclude(finished, began)
+        else:
+            _check(finished, whole=False)
         return
-    began = time.monotonic()
 
     async def body(cluster: Cluster) -> FinishedJob:
-        from idunno.client.jobs.control import whole_id
         from idunno.client.jobs.saving import is_input_of
 
+        known = await cluster.job(job)
+        if known.dataset is not None:
+            raise usage(f"job {known.job} writes its results to {known.dataset.output}: read them there")
         if isinstance(target, Target):
             await target.check(keep=keep or None)
         elif target.name != STREAM and await is_input_of(cluster, job, Path(target.name)):
             raise usage(f"writing to {output} would overwrite the input of job {job}: name another file")
-        async with _writing(cluster, await whole_id(cluster, job), target, keep) as write:
+        async with _writing(cluster, known.job, target, keep) as write:
             info = await _wait(cluster, job)
             if _has_results(info):
                 await write()
@@ -463,7 +472,9 @@ def results(
     _check(info, whole=False)
 
 
-async def _print_results(cluster: Cluster, job: str, *, as_array: bool) -> FinishedJob:
+async def _print_results(cluster: Cluster, job: str, *, as_array: bool) -> FinishedJob | datasets.FinishedRun:
+    if (known := await cluster.job(job)).dataset is not None:
+        return await datasets.follow(cluster, known.job)
     stdout = sys.stdout.buffer
     if not as_array:
         await _copy_results(cluster, job, stdout)

@@ -43,11 +43,12 @@ class _Bar(Progress):
 
 
 @contextlib.contextmanager
-def drawn(what: str, *, in_bytes: bool) -> Iterator[_Bar]:
+def drawn(what: str, *, in_bytes: bool, with_counts: bool = True) -> Iterator[_Bar]:
     """Show a progress bar on standard error while the block runs."""
     counts: list[ProgressColumn] = [DownloadColumn(), TransferSpeedColumn()] if in_bytes else [MofNCompleteColumn()]
     times: list[ProgressColumn] = [TimeElapsedColumn(), TimeRemainingColumn()]
-    columns = [TextColumn("{task.description}", markup=False), BarColumn(), *counts, *times]
+    figures = [*counts, *times] if with_counts else [TimeElapsedColumn()]
+    columns = [TextColumn("{task.description}", markup=False), BarColumn(), *figures]
     with _Bar(*columns, console=Console(stderr=True), transient=True) as bar:
         bar.add_task(what, total=None)
         yield bar

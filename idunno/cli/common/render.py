@@ -210,12 +210,12 @@ class Bar(Protocol):
 
 
 @contextlib.contextmanager
-def bar(what: str, *, in_bytes: bool = False) -> Iterator[Bar | None]:
+def bar(what: str, *, in_bytes: bool = False, with_counts: bool = True) -> Iterator[Bar | None]:
     """Show a progress bar while the block runs. Gives None if there is no terminal for it."""
     if not sys.stderr.isatty():
         yield None
         return
     from idunno.cli.common.bar import drawn
 
-    with drawn(printable(what)[:60], in_bytes=in_bytes) as shown:
+    with drawn(printable(what)[:60], in_bytes=in_bytes, with_counts=with_counts) as shown:
         yield shown

@@ -57,9 +57,14 @@ class Deadline:
         if self._is_default:
             self._end_s = self._loop.time() + self.total_s
 
+    @property
+    def remaining_s(self) -> float:
+        """Negative once it has passed."""
+        return self._end_s - self._loop.time()
+
     def left_s(self, what: str = "the request") -> float:
         """The seconds that are left. If none are, raises DeadlineExceeded, which names `what`."""
-        left_s = self._end_s - self._loop.time()
+        left_s = self.remaining_s
         if left_s <= 0:
             raise DeadlineExceeded(f"{what} took more than {self.total_s:g} s: give a longer timeout")
         return max(0.001, round(left_s, 3))  # rounded, because users see it

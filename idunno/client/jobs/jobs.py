@@ -16,6 +16,7 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
 from idunno.base.tasks import in_thread
+from idunno.client import compat
 from idunno.client.connection.base import JOB_S, TRANSFER_S, Base, Deadline, new_request
 from idunno.client.files.files import discard, put_file
 from idunno.client.files.local_files import find_same_file
@@ -31,6 +32,8 @@ from idunno.client.serving.failures import FinishedJob, check_deployed
 from idunno.client.serving.job_input import kind_of_stored, stored_name
 from idunno.client.serving.python_input import index_of, open_path, open_value
 from idunno.client.serving.signatures import stored_signature, takes_any_file
+from idunno.features.datasets import client as datasets
+from idunno.features.datasets.api import DATASET_REPORT, DatasetReport, GetReport
 from idunno.features.tracing.client import join_trace
 from idunno.models import options, parameters
 from idunno.models.options import Options
@@ -157,6 +160,13 @@ class Job:
         source = self._source if isinstance(self._source, Source) else None
         await save(self._results(), target or path, format, escape_formulas, source)
 
+    async def report(self) -> DatasetReport:
+        """Return what a dataset job has done with its files, like `cluster.report`.
+
+        >>> (await job.report()).failed_files
+        """
+        return await self._cluster.report(self.id)
+
     async def cancel(self) -> JobInfo:
         """Cancel the job. Existing results are kept.
 
@@ -187,6 +197,16 @@ class Jobs(Base):
         columnar: bool = False,
         query: str = "",
         received: Callable[[int, int], None] | None = None,
+        output: str | None = None,
+        format: str = "",
+        escape_formulas: bool = True,
+        schema: Mapping[str, str] | None = None,
+        per_file: bool = False,
+        all: bool = False,
+        retry_errors: bool = False,
+        dry_run: bool = False,
+        delete: bool = True,
+        share_results: bool = False,
     ) -> Job:
         """Upload `data` and submit a batch job that runs `model` on each row.
 
@@ -205,14 +225,46 @@ class Jobs(Base):
         `keep` names the input columns that `to_pandas`, `to_arrow` and `save` repeat; `keep_all`
         keeps all. `column` is the one that a text model gets. `params` are passed to the model.
         `columnar` stores the results as columns, from which a table is made several times faster;
-        keeping columns implies it. Raises NotFound, NotReady (the model is not deployed, with the
-        reason), InvalidArgument, OSError.
+        keeping columns implies it.
+
+        `output` makes it a dataset job (see `idunno docs datasets`). It begins with "sdfs:",
+        "s3://" or "file://" and ends in "/", and `data` is a folder or file in one of these. The
+        workers read and write them, and score only what has changed since the last run. The
+        arguments after `output` need it. `format` is parquet (the default), csv or jsonl, and
+        `escape_formulas` is as in `save_results`. `schema` has the types of input columns and
+        outputs: bool, int64, float64, string, TYPE[] or TYPE[N]. `per_file` gives the model each
+        file as a whole. `all` scores every file again, and `retry_errors` the parts with row
+        errors. A `dry_run` only makes the job's `report`. `delete=False` keeps parts whose inputs
+        are gone. `share_results` allows an output that more users can read than the input.
+
+        Raises NotFound, NotReady (the model is not deployed, with the reason), InvalidArgument,
+        OSError, and with `output` also PermissionDenied and Conflict.
 
         >>> job = await cluster.infer("digits", "digits.zip")
         >>> job = await cluster.infer("digits", ["a.png", "b.png"], batch_size=64)
         >>> job = await cluster.infer("iris", [{"petal_length": 1.4, "petal_width": 0.2}])
         >>> job = await cluster.infer("churn", "customers.csv", keep="customer_id")
+        >>> job = await cluster.infer("churn", "sdfs:customers/", output="sdfs:scores/")
         """
+        dataset: dict[str, Any] = {
+            "format": format,
+            "escape_formulas": escape_formulas,
+            "schema": schema,
+            "per_file": per_file,
+            "all": all,
+            "retry_errors": retry_errors,
+            "dry_run": dry_run,
+            "delete": delete,
+            "share_results": share_results,
+        }
+        if output is not None:
+            if query:
+                raise InvalidArgument("a dataset job reads files, and no database: leave out `query` or `output`")
+            dataset |= {"batch_size": batch_size, "keep": keep, "keep_all": keep_all, "column": column}
+            spec = datasets.spec_of(model, data, output, params=params, **dataset)
+            await _serving(self, model, self._deadline())
+            return Job(self, await datasets.start(self, spec))
+        datasets.refuse_options(dataset)
         deadline = self._deadline(TRANSFER_S)
         kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
         if kept and keep_all:
@@ -243,10 +295,13 @@ class Jobs(Base):
             kind = kind_of_stored(stored)
             found = await self._call(STAT, Stat(stored), deadline)
             name, version = stored, found.versions[0].version
+            datasets.suggest_if_large(found.versions[0].size, kind)
         else:
             file, kind, chosen = await _open_input(self, serving, data, chosen, deadline)
             name = input_name(job)
             with file:
+                if source is not None and not query and not is_file(data):
+                    datasets.suggest_if_large(os.fstat(file.fileno()).st_size, kind)
                 put = await put_file(self, file, name, deadline=deadline, system=True, progress=sent)
             version = put.version
         try:
@@ -277,6 +332,17 @@ class Jobs(Base):
         >>> (await cluster.job(job.id)).state
         """
         return await self._call(GET_JOB, GetJob(id_of(job)))
+
+    async def report(self, job: str | HasId) -> DatasetReport:
+        """Return which files a dataset job has scored, left unchanged, or failed on.
+
+        Until the run has committed, and for a dry run, it says what the run would do. Only the
+        job's owner and admins may ask. Raises NotFound, InvalidArgument, PermissionDenied.
+
+        >>> (await cluster.report(job.id)).unchanged
+        """
+        with compat.needs_version_7("dataset jobs"):
+            return await self._call(DATASET_REPORT, GetReport(await whole_id(self, job)))
 
     async def cancel(self, job: str | HasId) -> JobInfo:
         """Cancel a job. Existing results are kept. Raises NotFound.
@@ -313,19 +379,25 @@ class Jobs(Base):
     async def wait(self, job: str | HasId, progress: Callable[[JobInfo], None] | None = None) -> FinishedJob:
         """Wait until a job succeeds, fails or is cancelled.
 
-        `progress` is called on every change, including the reason why the job waits. Raises
+        `progress` is called on every change, including the reason why the job waits. For a
+        dataset job it is called every second at first, and then at 2 % of the time waited. Raises
         NotFound, DeadlineExceeded; the job keeps running.
 
         >>> (await cluster.wait(job.id)).errors
         """
         deadline = self._deadline(JOB_S)
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
         info = await self._call(GET_JOB, GetJob(id_of(job)), deadline)
         while True:
             if progress is not None:
                 progress(info)
             if info.state in FINISHED:
                 break
-            info = await next_state(self, info, deadline)
+            if info.dataset is None:
+                info = await next_state(self, info, deadline)
+            else:
+                info = await datasets.next_state(self, info, deadline, loop.time() - began_s)
         return (await with_failures(self, info, deadline)).with_results(lambda: self.results(info.job))
 
     async def results(

@@ -229,7 +229,7 @@ async def fetch_part(client: Base, part: OutputInfo, deadline: Deadline) -> IO[b
 
 async def with_failures(client: Base, info: JobInfo, deadline: Deadline) -> FinishedJob:
     errors: Counter[str] = Counter()
-    if info.errors or info.tasks.failed:
+    if info.dataset is None and (info.errors or info.tasks.failed):
         try:
             await _count_errors(client, info.job, errors, deadline)
         except IdunnoError as error:  # the job is finished in any case

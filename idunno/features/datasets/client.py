@@ -1,0 +1,123 @@
+"""The client's share of a dataset job: it names the folders, and watches."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from idunno.base.errors import DeadlineExceeded, InvalidArgument
+from idunno.client import compat
+from idunno.client.connection.base import POLL_MARGIN_S, POLL_PAUSE_S, Base, Deadline, log, new_request
+from idunno.connectors.registry import scheme_of, without_secrets
+from idunno.features.datasets.api import START_DATASET, DatasetSpec, StartDataset
+from idunno.features.locations.core.urls import canonical, is_dataset_output
+from idunno.features.tracing.client import join_trace
+from idunno.models import options
+from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
+
+FOLDERS: Final = "sdfs:FOLDER/, s3://BUCKET/FOLDER/ or file:///FOLDER/"
+LARGE_BYTES: Final = 256 * 10**6
+"""From here on, one client and one planner cost a job several seconds."""
+INTERVAL_MIN_S: Final = 1.0
+INTERVAL_SHARE: Final = 0.02
+"""Of the time waited so far. That makes 260 polls in an hour, and 420 in a day."""
+HELD_S: Final = 300.0
+"""For so long a poll is always open, and the end is noticed at once. Later the client sleeps,
+because it greets the node every second while a request is open (client/connection/watch.py)."""
+
+
+def spec_of(
+    model: str,
+    data: object,
+    output: object,
+    *,
+    keep: str | Sequence[str] = (),
+    params: Mapping[str, Any] | None = None,
+    schema: Mapping[str, str] | None = None,
+    format: str = "",
+    **fields: Any,
+) -> DatasetSpec:
+    """With canonical URLs. Raises InvalidArgument, TooLarge."""
+    if not isinstance(output, str) or not is_dataset_output(output):
+        raise InvalidArgument(f"the output of a dataset job is a folder, with its final slash: give {FOLDERS}")
+    if format not in ("", "parquet", "csv", "jsonl"):
+        raise InvalidArgument(f"a dataset job cannot write {format}: choose parquet, csv or jsonl")
+    if unknown := sorted(fields.keys() - set(DatasetSpec.__struct_fields__)):
+        raise InvalidArgument(f"a dataset job has no option {unknown[0]}: see `idunno docs datasets`")
+    fields |= {
+        "model": model,
+        "input": _input_url(data),
+        "output": canonical(output),
+        "keep": (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep)),
+        "params": options.decode(options.encode(options.Options(dict(params or {})))).params,
+        "schema": schema or {},
+        "format": format or "parquet",
+    }
+    try:
+        spec = msgspec.convert(fields, DatasetSpec)
+    except msgspec.ValidationError as error:
+        raise InvalidArgument(f"an option is not valid: {str(error).replace('$.', '')}") from None
+    if spec.keep and spec.keep_all:
+        raise InvalidArgument("give either the columns to keep, or keep all")
+    return spec
+
+
+def _input_url(data: object) -> str:
+    shown = "local data"
+    if isinstance(data, str):
+        if data.startswith("sdfs:") or scheme_of(data) in ("idunno", "s3", "s3a", "file"):
+            return canonical(data)
+        shown = without_secrets(data) if scheme_of(data) else f"the local path {data}"
+    raise InvalidArgument(
+        f"the workers read a dataset job's input themselves, and cannot reach {shown}: give a folder or file in "
+        "sdfs: (`idunno put` stores it), s3:// or file://; or write the results to one file"
+    )
+
+
+def refuse_options(given: Mapping[str, object]) -> None:
+    """For an ordinary job. Raises InvalidArgument if one of these differs from its default."""
+    for name, value in given.items():
+        if bool(value) != (name in ("delete", "escape_formulas")):
+            raise InvalidArgument(f"`{name}` is only for dataset jobs: give `output` as {FOLDERS}")
+
+
+async def start(client: Base, spec: DatasetSpec) -> JobInfo:
+    job = new_request()
+    with compat.needs_version_7("dataset jobs"):
+        await client._call(START_DATASET, StartDataset(job, spec))
+    await join_trace(client.session, job)
+    return await client._call(GET_JOB, GetJob(job))
+
+
+async def next_state(client: Base, info: JobInfo, deadline: Deadline, waited_s: float) -> JobInfo:
+    """The run's state after an interval that grows with `waited_s`. Raises DeadlineExceeded."""
+    interval_s = max(INTERVAL_MIN_S, INTERVAL_SHARE * waited_s)
+    held_s = interval_s
+    if waited_s > HELD_S:
+        held_s = 0.0
+        await asyncio.sleep(min(interval_s, deadline.remaining_s - POLL_MARGIN_S))
+    new = await client._poll(GET_JOB, lambda wait_s: GetJob(info.job, min(wait_s, held_s), end_only=True), deadline)
+    if new is None:
+        raise DeadlineExceeded(
+            f"job {info.job} is {info.state} after {deadline.total_s:g} s, {info.done} rows processed; it keeps "
+            f"running: see `idunno results {info.job}`"
+        )
+    if new.done > info.done:
+        deadline.renew_default()  # a run may take days
+    elif new.finished is None:
+        await asyncio.sleep(POLL_PAUSE_S)  # near the deadline, polls return at once
+    return new
+
+
+def suggest_if_large(size: int, kind: str) -> None:
+    """For the input of an ordinary job."""
+    if size > LARGE_BYTES and kind in ("parquet", "csv", "jsonl", "zip", "tar"):
+        log.warning(
+            "note: this input has %d MB. A dataset job is faster, because the workers read and write the files "
+            "themselves: give input and output as %s; see `idunno docs datasets`",
+            size // 10**6,
+            FOLDERS,
+        )
