@@ -206,6 +206,7 @@ class Attention(msgspec.Struct, AsDataclass, frozen=True):
     since: float = 0.0  # seconds since 1970; 0: not known
     stream: str = ""
     application: str = ""
+    schedule: str = ""
 
 
 class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):

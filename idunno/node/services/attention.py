@@ -8,11 +8,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
 from typing import Final, NamedTuple
 
 from idunno.base.text import some_of
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
 from idunno.features.canary.api import CanaryReport
+from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 
 OF_A_KIND_MAX: Final = 5
@@ -51,6 +53,7 @@ def attention(
     now: float,
     rolled_back: Sequence[tuple[CanaryReport, float]] = (),
     applications: Sequence[BrokenApplication] = (),
+    schedules: Sequence[ScheduleInfo] = (),
 ) -> list[Attention]:
     """The urgent entries come first. `since`: when each member entered its state, by name.
     `shortage`: the limit that this node has nearly reached. `rolled_back`: each with its time."""
@@ -70,6 +73,7 @@ def attention(
             "idunno models",
         ),
         *_few([_halted(one) for one in status.streams if one.reason], "streams have problems", "idunno stream ls"),
+        *_few(list(_schedule_problems(schedules)), "schedules have problems", "idunno schedule ls"),
         *_few(
             [_stopped(member, since.get(member.name, 0.0)) for member in members if member.state == "stopped"],
             "machines are stopped",
@@ -151,6 +155,19 @@ def _halted(stream: StreamInfo) -> Attention:
     return Attention(level, title, _sentence(stream.reason), "idunno stream ls", stream=stream.name)
 
 
+def _schedule_problems(schedules: Sequence[ScheduleInfo]) -> Iterator[Attention]:
+    """A schedule that a user has paused is not listed."""
+    command = "idunno schedule ls"
+    for schedule in schedules:
+        name = schedule.name
+        if schedule.reason:
+            yield Attention("soon", f"Schedule {name} is paused", _sentence(schedule.reason), command, schedule=name)
+        elif schedule.state != "paused" and schedule.last_run and schedule.last_state == "failed":
+            why = _sentence(schedule.last_error or f"its owner, {schedule.owner}, and admins can see why")
+            since = datetime.fromisoformat(schedule.last_run).timestamp()
+            yield Attention("soon", f"The last run of schedule {name} failed", why, command, since=since, schedule=name)
+
+
 def _machine_problems(status: StatusResponse, members: Sequence[Member], shortage: str) -> Iterator[Attention]:
     """What is wrong with machines that respond."""
     for node, problem in sorted(status.disk_problems.items()):
@@ -174,7 +191,8 @@ def _machine_problems(status: StatusResponse, members: Sequence[Member], shortag
 def _few(entries: list[Attention], what: str, command: str) -> list[Attention]:
     if len(entries) <= OF_A_KIND_MAX:
         return entries
-    names = list(dict.fromkeys(entry.node or entry.model or entry.stream or entry.application for entry in entries))
+    subjects = (entry.node or entry.model or entry.stream or entry.application or entry.schedule for entry in entries)
+    names = list(dict.fromkeys(subjects))
     why = f"Affected: {some_of(names, OF_A_KIND_MAX)}. {entries[0].title}: {entries[0].why}"
     level = "now" if any(entry.level == "now" for entry in entries) else "soon"
     return [Attention(level, f"{len(entries)} {what}", why, command, since=min(entry.since for entry in entries))]

@@ -29,6 +29,8 @@ from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.canary.service import rolled_back
+from idunno.features.schedules.api import ScheduleInfo
+from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.streams.api import StreamInfo
 from idunno.features.streams.service.handlers import StreamService
 from idunno.membership.detector import Membership
@@ -77,8 +79,10 @@ class StatusService:
         loop_late: Callable[[], dict[str, int]],
         http: Callable[[Sequence[Member]], Awaitable[list[Member]]] | None = None,
         streams: StreamService | None = None,
+        schedules: ScheduleService | None = None,
     ) -> None:
         self._http, self._streams = http, streams
+        self._schedules = schedules
         self._name, self._machine, self._driver, self._membership = name, machine, driver, membership
         self._known, self._peers, self._files, self._scheduler = known, peers, files, scheduler
         self._now_ms, self._releases = now_ms, NodeReleases(machine, peers)
@@ -138,8 +142,9 @@ class StatusService:
 
     async def _status(self, call: Call[Status]) -> StatusResponse:
         if self._streams is None or call.request.own:
-            return status(self._seen(await self._view_for(call), []))
-        return status(self._seen(*await asyncio.gather(self._view_for(call), self._streams.overview())))
+            return status(self._seen(await self._view_for(call), [], call.actor))
+        leader_view, streams = await asyncio.gather(self._view_for(call), self._streams.overview())
+        return status(self._seen(leader_view, streams, call.actor))
 
     async def _view_for(self, call: Call[Status]) -> LeaderView | None:
         if self._driver.is_leader:
@@ -193,7 +198,15 @@ class StatusService:
             self._scheduler.mismatched(),
         )
 
-    def _seen(self, leader_view: LeaderView | None, streams: list[StreamInfo]) -> StatusInputs:
+    def _schedules_for(self, actor: Actor | None) -> Iterator[ScheduleInfo]:
+        """The error of a run may quote its owner's data."""
+        for schedule in self._schedules.overview() if self._schedules else ():
+            may_see = actor is not None and actor.may(Role.USER if actor.name == schedule.owner else Role.ADMIN)
+            yield schedule if may_see else replace(schedule, last_error="")
+
+    def _seen(
+        self, leader_view: LeaderView | None, streams: list[StreamInfo], actor: Actor | None = None
+    ) -> StatusInputs:
         machine = self._machine
         tasks = machine.ledger.unfinished_tasks()
         return StatusInputs(
@@ -221,6 +234,7 @@ class StatusService:
             rolled_back=rolled_back(machine.registry),
             streams=streams,
             broken=list(broken_applications(machine)),
+            schedules=list(self._schedules_for(actor)),
         )
 
 

@@ -19,6 +19,7 @@ from idunno.coordinator.api import Member, StatusResponse
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord
 from idunno.coordinator.views import paused
 from idunno.features.canary.api import CanaryReport
+from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.membership.core.messages import MemberView
 from idunno.node.services.attention import BrokenApplication, UnreadyModel, attention
@@ -69,6 +70,7 @@ class StatusInputs(msgspec.Struct, frozen=True):
     models_loading: int = 0
     streams: Sequence[StreamInfo] = ()
     broken: Sequence[BrokenApplication] = ()
+    schedules: Sequence[ScheduleInfo] = ()
 
 
 def members(
@@ -193,6 +195,7 @@ def status(seen: StatusInputs) -> StatusResponse:
         now=seen.now_ms / 1000,
         rolled_back=seen.rolled_back,
         applications=seen.broken,
+        schedules=seen.schedules,
     )
     return msgspec.structs.replace(response, attention=entries)
 

@@ -16,6 +16,7 @@ from idunno.features.dashboard.service.sign_in import SignInService
 from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.features.dashboard.service.vitals import VitalsService
 from idunno.features.drift.service import DriftService
+from idunno.features.schedules.service.service import ScheduleService
 from idunno.node.gateway.serving import Serving
 from idunno.node.services.status import StatusService
 from idunno.sdfs.client.file_client import FileClient
@@ -44,6 +45,7 @@ class DashboardService:
         task_times: Callable[[float], Iterable[TaskTimes]],
         blocks: Callable[[], int],
         gossip: Callable[[], Mapping[str, int]],
+        schedules: ScheduleService | None = None,
     ) -> None:
         def now_s() -> float:
             return now_ms() / 1000

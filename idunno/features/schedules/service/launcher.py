@@ -1,0 +1,163 @@
+"""The leader's part: starts the runs of schedules, and records how they end.
+
+A run has three steps, and a new leader goes on after any of them:
+
+1. *Claim*: store the id of its job. This covers all due times so far, so missed ones are made up once.
+2. *Submit* the job, which is idempotent by that id.
+3. *Record* its end. Only then can another run be claimed."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+from collections.abc import Callable
+from typing import Final, Protocol
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Conflict, IdunnoError
+from idunno.base.ids import NodeId
+from idunno.coordinator.ports import Log
+from idunno.coordinator.read_rounds import TRANSIENT_ERRORS
+from idunno.coordinator.state_machine.schema.commands import ExpireJob
+from idunno.features.datasets.api import DatasetSpec
+from idunno.features.schedules.service import views
+from idunno.features.schedules.service.records import Outcome, Schedule, ScheduleRecords
+from idunno.wire.calls import Actor, Role
+
+log = logging.getLogger("idunno.node")
+
+CALL_S: Final = 10.0
+SUBMIT_MS: Final = 600_000
+"""How long a run tries to start, if its errors may pass."""
+JOBS_KEPT: Final = 30
+"""Of each schedule. One that fires every minute would otherwise take almost half of the ledger."""
+JOB_FILES_MAX: Final = 1_000
+"""Removed with a job. Any others are removed later, as orphans."""
+
+
+class Datasets(Protocol):
+    async def check(self, actor: Actor, spec: DatasetSpec) -> DatasetSpec:
+        """The spec with canonical URLs. Raises IdunnoError unless `actor` may run it in this cluster."""
+        ...
+
+    async def start(self, actor: Actor, job: str, spec: DatasetSpec, *, schedule: str = "", timeout_s: float) -> None:
+        """Checks again, and is idempotent by `job`. Raises Conflict if another run writes the folder."""
+        ...
+
+
+class Launcher:
+    """All methods raise IdunnoError."""
+
+    def __init__(
+        self, me: NodeId, cluster: Log, records: ScheduleRecords, datasets: Datasets, now_ms: Callable[[], int]
+    ) -> None:
+        self._node = Actor(me, Role.NODE)
+        self._cluster = cluster
+        self._machine = cluster.machine
+        self._records = records
+        self._datasets = datasets
+        self._now_ms = now_ms
+        self._writing = asyncio.Lock()
+
+    def has_work(self, schedule: Schedule) -> bool:
+        """Whether a step can be taken now."""
+        if schedule.runs.claimed:
+            job = views.job_of(self._machine, schedule, schedule.runs.claimed)
+            return job is None or bool(job.finished_ms)
+        due_ms = views.due_ms(self._machine, schedule)
+        return due_ms is not None and due_ms <= self._now_ms() and not views.writer_of(self._machine, schedule)
+
+    async def advance(self, name: str) -> None:
+        """Take the schedule's next step, if there is one."""
+        async with self._writing:
+            schedule = await self._read(name)
+            if not self.has_work(schedule):
+                return
+            if (outcome := views.outcome_of(self._machine, schedule)) is not None:
+                await self._record(schedule, outcome)
+                return
+            if not schedule.runs.claimed:
+                schedule = await self._claim(schedule, _next_job(schedule))
+            await self._submit(schedule)
+
+    async def run_now(self, name: str, job: str, check: Callable[[Schedule], None]) -> None:
+        """`check` raises unless the caller may run it."""
+        async with self._writing:
+            schedule = await self._read(name)
+            if (outcome := views.outcome_of(self._machine, schedule)) is not None:
+                await self._record(schedule, outcome)
+                schedule = await self._read(name)
+            check(schedule)
+            if views.job_of(self._machine, schedule, job) is not None:  # a retry
+                return
+            if schedule.runs.claimed != job:
+                self._check_not_paused(schedule)
+                if other := schedule.runs.claimed or views.writer_of(self._machine, schedule):
+                    raise Conflict(
+                        f"job {other} is still writing the output of schedule {name}: wait for it, or "
+                        f"`idunno cancel {other}`"
+                    )
+                schedule = await self._claim(schedule, job)
+            if (refusal := await self._submit(schedule)) is not None:
+                raise refusal
+
+    async def remove_orphans(self) -> None:
+        async with self._writing:
+            await self._records.remove_orphans()
+
+    async def _read(self, name: str) -> Schedule:
+        await self._cluster.read(CALL_S)
+        return await self._records.get(name)
+
+    def _check_not_paused(self, schedule: Schedule) -> None:
+        if reason := views.why_paused(self._machine, schedule.settings):
+            raise Conflict(f"schedule {schedule.name} is paused, because {reason}")
+
+    async def _claim(self, schedule: Schedule, job: str) -> Schedule:
+        # A new leader's time may be a little behind that of the last claim.
+        after_ms = max(self._now_ms(), schedule.runs.after_ms)
+        await self._records.put_runs(schedule.name, replace(schedule.runs, claimed=job, after_ms=after_ms))
+        schedule = await self._read(schedule.name)
+        if schedule.runs.claimed != job:
+            raise Conflict(f"schedule {schedule.name} has changed meanwhile: see `idunno schedule ls`")
+        return schedule
+
+    async def _submit(self, schedule: Schedule) -> IdunnoError | None:
+        """Returns why the run cannot start, after recording it as failed."""
+        settings, job = schedule.settings, schedule.runs.claimed
+        refusal = None
+        try:
+            self._check_not_paused(schedule)
+            owner = views.owner_of(self._machine, settings)
+            await self._datasets.start(owner, job, settings.spec.dataset, schedule=schedule.name, timeout_s=CALL_S)
+        except IdunnoError as error:
+            if isinstance(error, TRANSIENT_ERRORS) and self._now_ms() < schedule.runs.after_ms + SUBMIT_MS:
+                raise
+            refusal = error
+        await self._cluster.read(CALL_S)
+        if views.job_of(self._machine, schedule, job) is not None:
+            log.info("scheduled run started", extra={"schedule": schedule.name, "job": job})
+            return None
+        if refusal is None:  # it had run already, and how it ended is unknown
+            await self._record(schedule, Outcome("", "cancelled", f"job {job} was forgotten", self._now_ms()))
+        else:
+            await self._record(schedule, Outcome("", "failed", f"it could not start: {refusal}", self._now_ms()))
+        return refusal
+
+    async def _record(self, schedule: Schedule, outcome: Outcome) -> None:
+        runs = views.ended(schedule.runs, outcome)
+        for job in runs.jobs[:-JOBS_KEPT]:
+            if views.job_of(self._machine, schedule, job) is not None:
+                expire = ExpireJob(job, JOB_FILES_MAX, self._now_ms())
+                await self._cluster.propose(expire, actor=self._node, timeout_s=CALL_S)
+        await self._records.put_runs(schedule.name, replace(runs, jobs=runs.jobs[-JOBS_KEPT:]))
+        # Without the error, which may quote a user's data.
+        log.info("scheduled run ended", extra={"schedule": schedule.name, "job": outcome.job, "state": outcome.state})
+
+
+def _next_job(schedule: Schedule) -> str:
+    """The same on every leader that has read these records."""
+    key = f"{schedule.settings.cluster} {schedule.name} {schedule.settings.created_ms} {schedule.runs.serial}"
+    return hashlib.sha256(key.encode()).hexdigest()[:32]

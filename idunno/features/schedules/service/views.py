@@ -1,0 +1,107 @@
+"""What follows from a schedule's records and the state machine."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import asdict, replace
+
+from idunno.base.errors import InvalidArgument, PermissionDenied
+from idunno.base.times import iso_time
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.schema.records import JobRecord
+from idunno.features.schedules.api import ScheduleInfo
+from idunno.features.schedules.core.cron import next_due_ms
+from idunno.features.schedules.service.records import Outcome, Runs, Schedule, Settings
+from idunno.wire.calls import Actor, Role
+
+ERROR_MAX: Final = 400
+"""The characters kept of an error, so that the state of the runs stays a small file."""
+
+
+def why_paused(machine: ClusterStateMachine, settings: Settings) -> str:
+    """Why the cluster does not run the schedule; "" if it does."""
+    spec = settings.spec
+    resume = f"`idunno schedule resume {spec.name}`"
+    if settings.cluster != machine.roster.cluster:
+        return f"the cluster was restored or recovered: if the old one runs it no more, {resume}"
+    model = machine.registry.find(spec.dataset.model)
+    if model is not None and model.owner != settings.model_owner:
+        return f"model {model.model} now belongs to {model.owner}: if that user's code may read the input, {resume}"
+    try:
+        next_due_ms(spec.cron, spec.time_zone, settings.after_ms)
+    except InvalidArgument as error:  # this node's list of time zones is older
+        return str(error)
+    return ""
+
+
+def due_ms(machine: ClusterStateMachine, schedule: Schedule) -> int | None:
+    """The first due time that no run has covered, which may have passed. None: it is paused."""
+    settings = schedule.settings
+    if settings.paused or why_paused(machine, settings):
+        return None
+    return next_due_ms(settings.spec.cron, settings.spec.time_zone, max(settings.after_ms, schedule.runs.after_ms))
+
+
+def owner_of(machine: ClusterStateMachine, settings: Settings) -> Actor:
+    """With the present role. Raises PermissionDenied."""
+    owner = present_actor(machine.roster, settings.owner)
+    if not owner.may(Role.USER):
+        raise PermissionDenied(
+            f"{owner.name}, the owner of schedule {settings.spec.name}, may no longer start jobs: remove it, and add "
+            "it as another user"
+        )
+    return owner
+
+
+def job_of(machine: ClusterStateMachine, schedule: Schedule, job: str) -> JobRecord | None:
+    """The job, if this schedule has started it. Clients choose ids, so the id alone proves nothing."""
+    record = machine.ledger.find(job)
+    if record is None or record.dataset is None:
+        return None
+    return record if (record.client, record.dataset.schedule) == (schedule.settings.owner, schedule.name) else None
+
+
+def outcome_of(machine: ClusterStateMachine, schedule: Schedule) -> Outcome | None:
+    """Of the claimed run, if its job has ended."""
+    record = job_of(machine, schedule, schedule.runs.claimed)
+    if record is None or not record.finished_ms:
+        return None
+    return Outcome(record.job, record.state, record.reason, record.finished_ms)
+
+
+def ended(runs: Runs, outcome: Outcome) -> Runs:
+    return replace(
+        runs,
+        claimed="",
+        last=replace(outcome, error=outcome.error[:ERROR_MAX]),
+        success_ms=outcome.ended_ms if outcome.state == "success" else runs.success_ms,
+        jobs=(*runs.jobs, outcome.job) if outcome.job else runs.jobs,
+    )
+
+
+def writer_of(machine: ClusterStateMachine, schedule: Schedule) -> str:
+    """The job that writes the schedule's output now, whoever has started it; "" if none does."""
+    output = schedule.settings.spec.dataset.output
+    return next((job.job for job in machine.ledger.unfinished() if job.dataset and job.dataset.output == output), "")
+
+
+def info_of(machine: ClusterStateMachine, schedule: Schedule) -> ScheduleInfo:
+    settings, runs = schedule.settings, schedule.runs
+    if (outcome := outcome_of(machine, schedule)) is not None:  # the leader is about to record it
+        runs = ended(runs, outcome)
+    next_ms = due_ms(machine, schedule)
+    last = runs.last or Outcome("", "", "", 0)
+    return ScheduleInfo(
+        **asdict(settings.spec),
+        owner=settings.owner,
+        state="paused" if next_ms is None else "running" if runs.claimed else "idle",
+        reason="" if settings.paused else why_paused(machine, settings),
+        next_run=iso_time(next_ms) if next_ms else None,
+        job=runs.claimed or last.job,
+        last_run=iso_time(last.ended_ms) if last.ended_ms else None,
+        last_state=last.state,
+        last_error=last.error,
+        last_success=iso_time(runs.success_ms) if runs.success_ms else None,
+    )
