@@ -45,12 +45,15 @@ _ERRORS: Final = (exceptions.BaseError, FileNotFoundError)
 
 
 class Bucket:
-    def __init__(self, name: str, key: str, settings: Settings, *, reads_only: bool) -> None:
-        """Raises InvalidArgument."""
+    def __init__(
+        self, name: str, key: str, settings: Settings, *, reads_only: bool, write_s: float | None = None
+    ) -> None:
+        """`write_s` replaces REQUEST_S. Raises InvalidArgument."""
         self.name = name
         self.key = key
         """The URL's path, a key or a prefix, with no slash at either end. It may be empty."""
         self._settings, self._reads_only = settings, reads_only
+        self._write_s = write_s or REQUEST_S
         self._demands: dict[str, str] = {}  # the server's, as obstore's settings
         self._store = self._open_store()
 
@@ -63,7 +66,7 @@ class Bucket:
 
     async def request(self, verb: str, key: str, send: Callable[[S3Store], Awaitable[T]]) -> T:
         """`send` may be called again. It gets a store of the whole bucket, whose paths are full
-        keys. `verb` is "read", "write" or "list".
+        keys. `verb` is "read", "write", "list" or "delete".
 
         Raises NotFound, PermissionDenied, Conflict (a condition failed), InvalidArgument,
         Unavailable.
@@ -115,7 +118,7 @@ class Bucket:
         options: Any = {
             "allow_http": settings.endpoint.startswith("http://"),
             "connect_timeout": timedelta(seconds=CONNECT_S),
-            "timeout": timedelta(seconds=READ_S if self._reads_only else REQUEST_S),
+            "timeout": timedelta(seconds=READ_S if self._reads_only else self._write_s),
         }
         if self._reads_only:
             options["read_timeout"] = timedelta(seconds=SILENCE_S)

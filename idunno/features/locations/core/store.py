@@ -12,6 +12,8 @@ from typing import Final, Protocol
 
 import msgspec
 
+from idunno.base.errors import Conflict, NotFound, TooLarge
+
 FILES_MAX: Final = 1_000_000
 """In one listing."""
 ABSENT: Final = ""
@@ -82,3 +84,44 @@ class Stores(Protocol):
         """Raises PermissionDenied unless the user may read `source`, a file or folder without a
         final slash, and write `output`, and no more users can read that than the source."""
         ...
+
+
+class External(Protocol):
+    """S3 and shared folders, with the node's own rights. `root` is the URL of a location."""
+
+    def at(self, root: str) -> Store:
+        """The caller has checked that all folders and names are inside `root`."""
+        ...
+
+    async def sample(self, root: str) -> Sequence[Entry]:
+        """A few of its files, by which nodes compare what they see. Raises if it cannot be used."""
+        ...
+
+    async def stop(self) -> None: ...
+
+
+def staged_name(number: int) -> str:
+    return f".idunno-{number:016x}.tmp"
+
+
+def check_read(folder: str, listed: Entry, present: Entry | None) -> None:
+    """Raises NotFound or Conflict unless the file is as it was listed."""
+    if present is None:
+        raise NotFound(f"{folder}{listed.name} was deleted after it was listed: run the job again")
+    if present.version != listed.version:
+        raise Conflict(f"{folder}{listed.name} has changed since it was listed: run the job again")
+
+
+def check_replaces(url: str, replaces: str, present: Entry | None) -> None:
+    """Raises Conflict unless the file has that version."""
+    if (ABSENT if present is None else present.version) != replaces:
+        raise written_meanwhile(url)
+
+
+def written_meanwhile(url: str) -> Conflict:
+    return Conflict(f"{url} was written or deleted meanwhile: run the job again")
+
+
+def check_count(folder: str, files: int) -> None:
+    if files > FILES_MAX:
+        raise TooLarge(f"{folder} has more than {FILES_MAX:,} files: run a job for each of its folders")

@@ -1,0 +1,137 @@
+"""Tries a location from every node, and proves that all see the same folder.
+
+The node that is asked writes a marker into each writable folder, and picks a few existing files. Every
+node must see these with the same versions, and write a marker of its own. So a read-only location is
+only compared, and a copy with equal versions passes. Markers are named as staged files are, so that
+no run takes one for a foreign file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Final
+
+import msgspec
+
+from idunno.base.disk import Disk
+from idunno.base.errors import IdunnoError, Unavailable
+from idunno.base.ids import NodeId
+from idunno.coordinator.ports import Log
+from idunno.features.locations.api import Location, LocationCheck
+from idunno.features.locations.core.store import ABSENT, Entry, External, Store, staged_name
+from idunno.wire.calls import Call, Method, Peers, Registrar, Role
+from idunno.wire.fan_out import ask_all
+
+STEP_S: Final = 25.0
+"""S3's own error comes after 20 s. Two steps fit into CHECK_S."""
+CLEAN_UP_S: Final = 5.0
+
+
+class Probe(msgspec.Struct, frozen=True):
+    location: Location
+    files: list[Entry]
+
+
+class Probed(msgspec.Struct, frozen=True):
+    unseen: list[Entry]
+
+
+PROBE: Final = Method("location.probe", Probe, Probed, Role.NODE)
+
+
+class Probes:
+    def __init__(
+        self,
+        me: NodeId,
+        cluster: Log,
+        peers: Peers,
+        server: Registrar,
+        disk: Disk,
+        rng: random.Random,
+        external: External,
+    ) -> None:
+        self._me, self._cluster, self._peers = me, cluster, peers
+        self._disk, self._rng, self._external = disk, rng, external
+        server.register(PROBE, self._probe)
+
+    async def check(self, location: Location) -> LocationCheck:
+        try:
+            async with AsyncExitStack() as markers:
+                async with _step(location.url):
+                    files = await self._try(location, markers)
+                return await self._compare(location, files)
+        except IdunnoError as error:
+            return LocationCheck(url=location.url, problems={self._cluster.machine.roster.name(self._me): str(error)})
+
+    async def _compare(self, location: Location, files: list[Entry]) -> LocationCheck:
+        roster, url = self._cluster.machine.roster, location.url
+        names = {node.node: node.name for node in roster.present_nodes()} | {self._me: roster.name(self._me)}
+        warnings = [f"{node.name} is down, and was not tried" for node in roster.nodes() if node.node not in names]
+        responses, errors = await ask_all(
+            (node for node in names if node != self._me),
+            lambda node: self._peers.to(node).call(PROBE, Probe(location, files), timeout_s=STEP_S + 3),
+        )
+        async with _step(url):
+            stable = set(files) - set(await self._unseen(url, files))  # other programs may write here
+        problems = {names[node]: str(error) for node, error in errors.items()}
+        for node, response in responses.items():
+            if unseen := [file.name for file in response.unseen if file in stable]:
+                problems[names[node]] = (
+                    f"it sees another folder than {names[self._me]} does ({unseen[0]} is missing or differs): "
+                    "give all nodes the same mount or AWS_ENDPOINT_URL"
+                )
+        if responses and not stable:
+            warnings.append("it has no file by which to prove that all nodes see the same folder")
+        nodes = sorted(set(names.values()) - set(problems))
+        return LocationCheck(url=url, nodes=nodes, problems=problems, warnings=warnings)
+
+    async def _probe(self, call: Call[Probe]) -> Probed:
+        location = call.request.location
+        async with AsyncExitStack() as markers, _step(location.url):
+            await self._try(location, markers)
+            return Probed(await self._unseen(location.url, call.request.files))
+
+    async def _try(self, location: Location, markers: AsyncExitStack) -> list[Entry]:
+        """List and write. Returns the files that other nodes must see until `markers` is closed."""
+        store, files = self._external.at(location.url), list(await self._external.sample(location.url))
+        for folder in location.write:
+            marker = await self._write_marker(store, folder)
+            markers.push_async_callback(_delete_marker, store, folder, marker)
+            files.append(Entry(folder.removeprefix(location.url) + marker.name, marker.size, marker.version))
+        return files
+
+    async def _write_marker(self, store: Store, folder: str) -> Entry:
+        name = staged_name(self._rng.getrandbits(64))
+        path = f"tmp/{name}"
+        await self._disk.make_directory("tmp")
+        await self._disk.replace(path, name.encode())
+        try:
+            staged = await store.stage(folder, name, path)
+            try:
+                return Entry(name, len(name), await store.publish(folder, name, staged, ABSENT))
+            except IdunnoError:
+                await store.discard(folder, name, staged)
+                raise
+        finally:
+            await self._disk.remove(path)
+
+    async def _unseen(self, url: str, files: list[Entry]) -> list[Entry]:
+        store = self._external.at(url)
+        return [file for file in files if await store.stat(url, file.name) != file]
+
+
+async def _delete_marker(store: Store, folder: str, marker: Entry) -> None:
+    async with _step(folder, CLEAN_UP_S):
+        await store.delete(folder, [marker])
+
+
+@asynccontextmanager
+async def _step(url: str, timeout_s: float = STEP_S) -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(timeout_s):
+            yield
+    except TimeoutError:
+        raise Unavailable(f"{url} did not respond within {timeout_s:g} s: check its server") from None

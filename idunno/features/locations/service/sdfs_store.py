@@ -1,0 +1,152 @@
+"""The `Store` of `sdfs:`.
+
+Names and versions come from this node's state machine, after a linearizable read. Content and changes
+go through a client that acts as the user, so the store checks and records owners as for any put.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from bisect import bisect_right
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import accumulate, groupby
+from typing import Final
+
+from idunno.base.disk import Buffer, Disk
+from idunno.base.errors import Conflict, NotFound, Unavailable
+from idunno.coordinator.ports import Log
+from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
+from idunno.coordinator.state_machine.state.namespace import Namespace
+from idunno.features.locations.core.messages import PAGE_FILES
+from idunno.features.locations.core.store import Copy, Entry, check_count, check_read, check_replaces, written_meanwhile
+from idunno.features.locations.core.urls import SDFS
+from idunno.sdfs.client.file_calls import REQUEST_S
+from idunno.sdfs.client.file_client import FileClient
+
+TRANSFER_S: Final = 900.0
+DELETES_AT_ONCE: Final = 32
+
+
+class SdfsStore:
+    def __init__(self, cluster: Log, files: FileClient, disk: Disk) -> None:
+        self._cluster, self._files, self._disk = cluster, files, disk
+
+    async def list(self, folder: str) -> Sequence[Entry]:
+        await self._namespace()
+        prefix, after = _stored(folder, ""), ""
+        entries = []
+        while True:
+            namespace = self._cluster.machine.namespace  # a snapshot may have replaced it
+            names, has_more = namespace.names(prefix, after, PAGE_FILES)
+            entries += [_entry(name.removeprefix(prefix), namespace.latest(name)) for name in names]
+            check_count(folder, len(entries))
+            if not has_more:
+                return entries
+            after = names[-1]
+            await asyncio.sleep(0)
+
+    async def stat(self, folder: str, name: str) -> Entry | None:
+        return _find(await self._namespace(), folder, name)
+
+    async def fetch(self, folder: str, copies: Sequence[Copy], path: str) -> None:
+        pieces = _pieces(await self._unchanged(folder, copies), folder, copies)
+        in_order = iter(pieces.values())
+        file = await self._disk.open(path)
+
+        async def sink(_: int, block: Buffer) -> None:
+            for piece, offset in next(in_order):
+                await file.write(offset, [memoryview(block)[piece]])
+
+        try:
+            await self._files.fetch(list(pieces), sink, what=f"read of {folder}", timeout_s=TRANSFER_S)
+        finally:
+            await file.close()
+        await self._unchanged(folder, copies)
+
+    async def stage(self, folder: str, name: str, path: str) -> str:
+        return path
+
+    async def publish(self, folder: str, name: str, staged: str, replaces: str) -> str:
+        namespace, stored = await self._namespace(), _stored(folder, name)
+        check_replaces(folder + name, replaces, _find(namespace, folder, name))
+        try:
+            number = await self._put(staged, stored, namespace.latest(stored).version if replaces else 0)
+        except Conflict as error:
+            check_replaces(folder + name, replaces, await self.stat(folder, name))
+            raise Unavailable(str(error)) from error  # the put was aborted
+        try:
+            return _entry(name, (await self._namespace()).version(stored, number)).version
+        except NotFound:
+            raise written_meanwhile(folder + name) from None
+
+    async def discard(self, folder: str, name: str, staged: str) -> None:
+        return
+
+    async def delete(self, folder: str, files: Sequence[Entry]) -> None:
+        async def delete(file: Entry) -> None:
+            present = await self.stat(folder, file.name)
+            if present is not None and present.version == file.version:
+                with suppress(NotFound):  # another attempt was faster
+                    await self._files.delete(_stored(folder, file.name))
+
+        for at in range(0, len(files), DELETES_AT_ONCE):
+            for error in await asyncio.gather(*map(delete, files[at : at + DELETES_AT_ONCE]), return_exceptions=True):
+                if error is not None:
+                    raise error
+
+    async def _put(self, path: str, name: str, if_version: int) -> int:
+        file, offset = await self._disk.open(path), 0
+
+        async def source(length: int) -> Buffer:
+            nonlocal offset
+            piece = await file.read(offset, min(length, size - offset))
+            offset += len(piece)
+            return piece
+
+        try:
+            size = await file.size()
+            return (await self._files.put(source, name, size=size, if_version=if_version, timeout_s=TRANSFER_S)).version
+        finally:
+            await file.close()
+
+    async def _namespace(self) -> Namespace:
+        return (await self._cluster.read(REQUEST_S)).namespace
+
+    async def _unchanged(self, folder: str, copies: Sequence[Copy]) -> Namespace:
+        namespace = await self._namespace()
+        for file in dict.fromkeys(copy.file for copy in copies):
+            check_read(folder, file, _find(namespace, folder, file.name))
+        return namespace
+
+
+def _stored(folder: str, name: str) -> str:
+    return folder.removeprefix(SDFS) + name
+
+
+def _find(namespace: Namespace, folder: str, name: str) -> Entry | None:
+    record = namespace.find(_stored(folder, name))
+    return None if record is None else _entry(name, record)
+
+
+def _entry(name: str, record: VersionRecord) -> Entry:
+    """The number alone can come again: after a restore, or when a deleted name is forgotten."""
+    content = hashlib.sha256("".join(block.block for block in record.blocks).encode())
+    return Entry(name, record.size, f"{record.version}-{content.hexdigest()[:16]}")
+
+
+def _pieces(namespace: Namespace, folder: str, copies: Sequence[Copy]) -> dict[Block, list[tuple[slice, int]]]:
+    """Each block that is needed, once, with its parts and their offsets in the local file."""
+    pieces: dict[Block, list[tuple[slice, int]]] = {}
+    for name, of_file in groupby(copies, lambda copy: copy.file.name):
+        blocks = namespace.latest(_stored(folder, name)).blocks
+        starts = [0, *accumulate(block.size for block in blocks)]
+        for copy in of_file:
+            at = copy.start
+            while at < min(copy.end, starts[-1]):
+                index = bisect_right(starts, at) - 1
+                piece = slice(at - starts[index], copy.end - starts[index])
+                pieces.setdefault(blocks[index], []).append((piece, copy.offset + at - copy.start))
+                at = starts[index + 1]
+    return pieces
