@@ -32,6 +32,8 @@ from idunno.features.chat import cli as chat
 from idunno.features.dashboard import cli as dashboard
 from idunno.features.doctor import cli as doctor
 from idunno.features.drift import cli as drift
+from idunno.features.locations import cli as locations
+from idunno.features.schedules import cli as schedules
 from idunno.features.streams import cli as streams
 from idunno.features.tracing import cli as trace
 from idunno.features.training import cli as trainings
@@ -41,7 +43,7 @@ from idunno.features.training import cli as trainings
 @click.version_option(__version__, prog_name="idunno")
 @click.pass_context
 def cli(ctx: click.Context) -> None:
-    """A cluster that serves machine-learning models. Run `idunno` alone for a shell."""
+    """A cluster that serves machine-learning models. `idunno` alone opens a shell."""
     if ctx.invoked_subcommand is not None:
         return
     if sys.stdin.isatty() and sys.stdout.isatty():
@@ -71,6 +73,8 @@ for _module in (
     predictions,
     chat,
     jobs,
+    locations,
+    schedules,
     trainings,
     applications,
     drift,

@@ -20,18 +20,20 @@ from idunno.client.admin.operations import Operations
 from idunno.client.connection.base import Deadline
 from idunno.client.connection.locate import Place, locate
 from idunno.client.connection.session import Dial, Session
+from idunno.client.declarations import declarations
+from idunno.client.declarations.steps import Change
 from idunno.client.files.files import Files
 from idunno.client.files.folders import Folders
 from idunno.client.jobs.jobs import Job, Jobs
-from idunno.client.serving import declarations
 from idunno.client.serving.applications import Applications
-from idunno.client.serving.declarations import Change
 from idunno.client.serving.models import Models
 from idunno.client.serving.predictions import Predictions
 from idunno.client.serving.signatures import Signatures
 from idunno.features.accuracy.client.methods import Labels
 from idunno.features.dashboard.client import Dashboard
 from idunno.features.doctor.client import Doctor
+from idunno.features.locations.client import Locations
+from idunno.features.schedules.client import Schedules
 from idunno.features.streams.client import Streams
 from idunno.features.tracing.client import Tracing
 from idunno.features.training.client import Trainings
@@ -57,6 +59,8 @@ class Cluster(
     Labels,
     Trainings,
     Streams,
+    Locations,
+    Schedules,
     Operations,
     Backups,
     Dashboard,
@@ -91,10 +95,11 @@ class Cluster(
         keep_owner: bool = False,
         agreed: Callable[[list[Change]], bool] | None = None,
     ) -> list[Change]:
-        """Change the models, applications and streams to match a TOML file, and return the changes.
+        """Change the cluster to match a TOML file, and return the changes.
 
-        It is idempotent. `prune` also removes those of yours that the file does not
-        name. Nothing changes with `dry_run`, or if the callback `agreed(changes)` returns False.
+        The file has models, applications, streams, locations and schedules. This is idempotent,
+        and resumes nothing that is paused. `prune` also removes those of yours that the file does
+        not name. Nothing changes with `dry_run`, or if `agreed(changes)` returns False.
         `keep_owner` is as in `deploy`. Raises InvalidArgument, OSError, and what `deploy` and
         `set_application` raise.
 
@@ -108,7 +113,7 @@ class Cluster(
     async def export(
         self, path: str | os.PathLike[str] | None = None, *, models: str | os.PathLike[str] | None = None
     ) -> str:
-        """Return the models, applications and streams as TOML, for `apply`.
+        """Return the models, applications, streams, locations and schedules as TOML, for `apply`.
 
         It is also written to `path`, if given. With `models`, the model files are fetched into that
         folder, for use in another cluster. Versions start at 1 there, so an application that would

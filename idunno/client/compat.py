@@ -15,9 +15,12 @@ from idunno.client.connection.session import Session
 from idunno.coordinator.api import OWNED, STATUS, UPGRADE_CHECK, ByUser, Member, Owned, Status, Upgrade, UpgradeResponse
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.versions import of_versions
+from idunno.features.locations.api import LOCATIONS, LocationList
+from idunno.features.schedules.api import SCHEDULES, ScheduleList
 from idunno.models.kinds import BUILT_IN
 from idunno.scheduler.api.applications import CHECK_UNDEPLOY, StoredModel
 from idunno.scheduler.api.calls import ByModel
+from idunno.wire.calls import Empty
 
 ASK_S: Final = 1.0
 """`members` must stay quick without a quorum."""
@@ -91,3 +94,9 @@ def needs_version_7(what: str) -> Iterator[None]:
             f"{what} need state machine version 7, but a node runs an earlier release: upgrade all nodes, then run "
             "`idunno upgrade`"
         ) from error
+
+
+async def locations_and_schedules(client: Base) -> tuple[LocationList, ScheduleList]:
+    with suppress(Incompatible):  # a cluster with such a node has none
+        return await client._call(LOCATIONS, Empty()), await client._call(SCHEDULES, Empty())
+    return LocationList([]), ScheduleList([])

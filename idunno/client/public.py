@@ -33,12 +33,12 @@ from idunno.client.admin.dumps import DumpMade
 from idunno.client.admin.operations import Matches
 from idunno.client.api import Cluster as AsyncCluster
 from idunno.client.api import connect_async
+from idunno.client.declarations.steps import Change
 from idunno.client.engines.local_model import LocalModel, load
 from idunno.client.engines.predictor import Predictor
 from idunno.client.files.folders import FolderDeleted, FolderGot, FolderPut, FolderRestored
 from idunno.client.jobs.control import HasId
 from idunno.client.jobs.jobs import Job as AsyncJob
-from idunno.client.serving.declarations import Change
 from idunno.client.serving.failures import Failure, FinishedJob
 from idunno.client.serving.predictions import Prediction
 from idunno.client.serving.signatures import ModelSignature
@@ -64,10 +64,12 @@ from idunno.coordinator.api import (
 from idunno.features.accuracy.api import Accuracy, AccuracyDay, Feedback, Tracking
 from idunno.features.canary.api import CanaryCheck, CanaryReport, CanaryRule
 from idunno.features.dashboard.api import DashboardLink
-from idunno.features.datasets.api import DatasetInfo, DatasetReport, FailedFile
+from idunno.features.datasets.api import DatasetInfo, DatasetReport, DatasetSpec, FailedFile
 from idunno.features.doctor.api import Finding
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay, DriftReference
+from idunno.features.locations.api import Location, LocationCheck
 from idunno.features.replay.api import Replay
+from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.features.tracing.api import Span, Trace
 from idunno.features.training.api import TrainingInfo
@@ -166,6 +168,7 @@ __all__ = [
     "DashboardLink",
     "DatasetInfo",
     "DatasetReport",
+    "DatasetSpec",
     "DeadlineExceeded",
     "Decision",
     "DecodeError",
@@ -202,6 +205,8 @@ __all__ = [
     "Line",
     "ListRow",
     "LocalModel",
+    "Location",
+    "LocationCheck",
     "Matches",
     "Member",
     "MemberEvent",
@@ -242,6 +247,7 @@ __all__ = [
     "RestoreResponse",
     "RetainRow",
     "Revocation",
+    "ScheduleInfo",
     "ScrubAnswer",
     "ScrubResponse",
     "Snapshot",

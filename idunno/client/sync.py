@@ -335,6 +335,17 @@ class Cluster(_Mirror[api.Cluster]):
     resume_stream = _waits(api.Cluster.resume_stream)
     remove_stream = _waits(api.Cluster.remove_stream)
 
+    # locations and schedules
+    add_location = _waits(api.Cluster.add_location)
+    locations = _waits(api.Cluster.locations)
+    remove_location = _waits(api.Cluster.remove_location)
+    add_schedule = _waits(api.Cluster.add_schedule)
+    schedules = _waits(api.Cluster.schedules)
+    run_schedule = _waits(api.Cluster.run_schedule)
+    pause_schedule = _waits(api.Cluster.pause_schedule)
+    resume_schedule = _waits(api.Cluster.resume_schedule)
+    remove_schedule = _waits(api.Cluster.remove_schedule)
+
     # the cluster itself
     members = _waits(api.Cluster.members)
     member_events = _waits(api.Cluster.member_events)

@@ -71,6 +71,9 @@ ANY_CLUSTER = [
         "absent",
     ),
     *(fails(f"stream {name} scores", "no stream scores") for name in ("pause", "resume", "rm")),
+    Step("location add {lake} --write {lake}scores/", "checked on 2 nodes"),
+    Step("location ls", "{lake}"),
+    Step("location rm {lake}", "removed"),
     Step("--help", r"(?s)deploy.*members|members.*deploy"),
     Step("docs", r"reference/errors +Errors"),
     Step("docs platforms", r"(?s)Supported platforms.*───"),
@@ -150,6 +153,9 @@ EMPTY = [
     fails("feedback echo labels.csv", "echo"),
     fails("chat echo", "echo"),
     fails("infer echo rows.csv", "echo"),
+    table("schedule ls", "name .*state"),
+    fails("schedule add yearly echo sdfs:in/ --output sdfs:out/ --cron @yearly", "echo"),
+    *(fails(f"schedule {name} yearly", "no schedule yearly") for name in ("run", "pause", "resume", "rm")),
     *(fails(f"{name} {NO_JOB}", NO_JOB[:8]) for name in ("cancel", "forget", "results", "trace")),
     in_shell("shell", ("members", "n2 .* active"), ("exit", "")),
     *ANY_CLUSTER,
@@ -175,6 +181,7 @@ FILL = [
     Step("app set support-chain echo echo --latency-ms 5000 --default none", "echo > echo"),
     Step("infer echo ambiguous.txt", r"job (?P<failed_job>\w{{8}})", 1),
     Step("put rows.csv notes.txt", "version 1"),
+    Step("put rows.csv in/rows.csv", "version 1"),
     Step("token new --http billing-service", "idunno_http_"),
 ]
 
@@ -226,6 +233,14 @@ BUSY = [
     Step("results {job}", "(?s)first.*second"),
     Step("trace {job}", r"(?s)job of echo .*\|.*computing"),
     table("explain {job}", r"went to"),
+    Step("infer echo sdfs:in/ --output sdfs:{unique}/", r"\Ajob (?P<run>\w{{8}})\w+\njob \w+: 1 file scored.*\Z"),
+    Step("results {run}", "results in sdfs:{unique}/"),
+    Step("schedule add yearly echo sdfs:in/ --output sdfs:{unique}/ --cron @yearly", "runs next at .*-01-01T00:00Z"),
+    Step("schedule run yearly", "0 files scored, 1 unchanged"),
+    table("schedule ls", "yearly .*echo", wide="@yearly UTC"),
+    Step("schedule pause yearly", "yearly is paused"),
+    Step("schedule resume yearly", "runs next"),
+    Step("schedule rm yearly", "yearly removed"),
     table("times echo", r"echo +\d"),
     table("rates", r"echo +\d"),
     table("assignments", r"n2 +(scheduler|worker) .*echo"),
@@ -312,6 +327,8 @@ def test_every_command_on_a_terminal(tmp_path):
         (tmp_path / name).write_text(text)
     cluster = Cluster(2)
     values = {"port": cluster.port, "spare_port": cluster.port + 2, "node": cluster.directory / "n1"}
+    (tmp_path / "lake").mkdir()
+    values["lake"] = f"file://{tmp_path}/lake/"
     phases = ("empty", EMPTY, cases(WIDTHS[:1], WIDTHS[1:])), ("fill", FILL, [80]), ("busy", BUSY, WIDTHS)
     with Terminals(tmp_path, cluster.environment()) as terminals, cluster:
         for phase, steps, widths in phases:

@@ -18,7 +18,7 @@ from idunno.features.canary.cli import NO_RULE, check_rule
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.client.serving.declarations import Change
+    from idunno.client.declarations.steps import Change
     from idunno.scheduler.api.applications import Application, ApplicationStats, Variant, VariantStats
 
 SIGNS = {"add": "+", "change": "~", "remove": "-"}
@@ -179,15 +179,13 @@ def promote(name: str, canary: int | None, rule: str | None) -> None:
 
 @command("apply", section=Section.MODELS, brief="apply a TOML file", example="idunno apply cluster.toml")
 @click.argument("file", type=LOCAL)
-@click.option(
-    "--prune", is_flag=True, help="Also remove your models, applications and streams that FILE does not name."
-)
+@click.option("--prune", is_flag=True, help="Also remove what you own and FILE does not name.")
 @click.option("--yes", is_flag=True, help="Do not ask before pruning, or before taking over another user's model.")
 @click.option("--dry-run", is_flag=True, help="Only print the changes.")
 @owners.KEEP_OWNER
 def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) -> None:
-    """Change the models, applications and streams to match the TOML file FILE, and print the
-    changes. `idunno export` writes such a file."""
+    """Change the models, applications, streams, locations and schedules to match the TOML file
+    FILE, and print the changes. `idunno export` writes such a file."""
 
     def agreed(changes: list[Change]) -> bool:
         say = note if settings().json else click.echo
@@ -216,8 +214,9 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) ->
 @click.argument("file", type=LOCAL, required=False)
 @click.option("--models", type=LOCAL, metavar="DIR", help="Fetch the models' files into DIR, for another cluster.")
 def export(file: str | None, models: str | None) -> None:
-    """Print all models, applications and streams as TOML, or write them to FILE, for `idunno
-    apply`. Comments at the end name what it cannot declare, such as owners and drift references."""
+    """Print all models, applications, streams, locations and schedules as TOML, or write them to
+    FILE, for `idunno apply`. Comments at the end name what it cannot declare, such as owners and
+    drift references."""
     import tomllib
 
     from idunno.client.serving.omissions import BROKEN, OMITTED, RENUMBERED
@@ -228,7 +227,7 @@ def export(file: str | None, models: str | None) -> None:
     if RENUMBERED in text:
         note("applications that name versions by number are only comments: see the end of the file")
     if BROKEN in text:
-        note("applications that lack a model are only comments: see the end of the file")
+        note("schedules and applications that lack a model are only comments: see the end of the file")
     if OMITTED in text and (file or models):
         note("owners, and what else the file cannot declare, are named in comments at its end")
     result(tomllib.loads(text), lambda: click.echo(f"{file} written\n" if file else text, nl=False))

@@ -117,6 +117,11 @@ def infer(
         datasets.run(start, no_wait=no_wait)
         return
     datasets.refuse_options(dataset)
+    if "file" in (scheme_of(data[0]), scheme_of(output)) or (data[0].startswith("sdfs:") and data[0].endswith("/")):
+        raise usage(
+            "only a dataset job can use file:// or a folder in sdfs:, and its --output is a folder in sdfs:, s3:// or "
+            "file://, with the final slash"
+        )
     if no_wait and (output or format):
         raise usage("--output needs the results: leave out --no-wait, or fetch them later with `idunno results`")
     if (output == STREAM or (format and output is None)) and settings().json:

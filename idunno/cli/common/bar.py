@@ -47,8 +47,8 @@ def drawn(what: str, *, in_bytes: bool, with_counts: bool = True) -> Iterator[_B
     """Show a progress bar on standard error while the block runs."""
     counts: list[ProgressColumn] = [DownloadColumn(), TransferSpeedColumn()] if in_bytes else [MofNCompleteColumn()]
     times: list[ProgressColumn] = [TimeElapsedColumn(), TimeRemainingColumn()]
-    figures = [*counts, *times] if with_counts else [TimeElapsedColumn()]
-    columns = [TextColumn("{task.description}", markup=False), BarColumn(), *figures]
+    numbers = [*counts, *times] if with_counts else [TimeElapsedColumn()]
+    columns = [TextColumn("{task.description}", markup=False), BarColumn(), *numbers]
     with _Bar(*columns, console=Console(stderr=True), transient=True) as bar:
         bar.add_task(what, total=None)
         yield bar

@@ -1,4 +1,4 @@
-# All models, applications and streams as one TOML file
+# All models, applications, streams, locations and schedules as one TOML file
 # (docs/guides/pipelines.md).
 #
 # Rule 1: an unknown key is refused, because a misspelt one would silently do nothing.
@@ -20,6 +20,12 @@ from idunno.base.toml_writer import toml_key, toml_value
 from idunno.client.serving.stage_notation import read_stage, stage_text
 from idunno.features.accuracy.api import Tracking
 from idunno.features.accuracy.core import sheets
+from idunno.features.datasets import client as datasets
+from idunno.features.datasets.api import DatasetSpec
+from idunno.features.locations.api import Location
+from idunno.features.locations.client import location_of
+from idunno.features.schedules.api import ScheduleSpec
+from idunno.features.schedules.core.cron import next_due_ms
 from idunno.features.streams.api import MAX_FAILURES, StreamSpec
 from idunno.features.streams.core.addresses import dead_letters_of
 from idunno.features.streams.core.specs import default_group, spec_of
@@ -62,10 +68,25 @@ class _StreamEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     max_failures: _Count = MAX_FAILURES
 
 
+class _LocationEntry(msgspec.Struct, frozen=True):
+    write: str | list[str] = []
+    users: str | list[str] = []
+
+
+class _ScheduleEntry(DatasetSpec, frozen=True, kw_only=True):
+    """The keys are the options of `idunno schedule add`."""
+
+    cron: str
+    timezone: str = "UTC"
+    params_json: str = ""  # in place of `params`, since TOML has no null
+
+
 class ClusterFile(msgspec.Struct, frozen=True):
     models: dict[str, ModelEntry] = {}
     applications: dict[str, Application] = {}
     streams: dict[str, StreamSpec] = {}
+    locations: dict[str, Location] = {}
+    schedules: dict[str, ScheduleSpec] = {}
 
 
 def read(content: bytes) -> ClusterFile:
@@ -88,7 +109,10 @@ def read(content: bytes) -> ClusterFile:
         for name, table in _table(given.get("applications", {}), "applications").items()
     }
     streams = {name: _stream(name, table) for name, table in _table(given.get("streams", {}), "streams").items()}
-    return ClusterFile(models, applications, streams)
+    schedules = {
+        name: _schedule(name, table) for name, table in _table(given.get("schedules", {}), "schedules").items()
+    }
+    return ClusterFile(models, applications, streams, _locations(given.get("locations", {})), schedules)
 
 
 def write(file: ClusterFile) -> str:
@@ -96,6 +120,8 @@ def write(file: ClusterFile) -> str:
     for name, application in file.applications.items():
         tables.append((f"applications.{toml_key(name)}", application_fields(application)))
     tables += [(f"streams.{toml_key(name)}", stream_fields(spec)) for name, spec in file.streams.items()]
+    tables += [(f"locations.{toml_key(url)}", location_fields(location)) for url, location in file.locations.items()]
+    tables += [(f"schedules.{toml_key(name)}", schedule_fields(spec)) for name, spec in file.schedules.items()]
     return "\n".join(
         f"[{title}]\n" + "".join(f"{key} = {toml_value(value)}\n" for key, value in fields.items())
         for title, fields in tables
@@ -129,6 +155,21 @@ def stream_fields(spec: StreamSpec) -> dict[str, Any]:
     with suppress(InvalidArgument):  # the target's name is too long to have a default
         if spec.dead_letters == dead_letters_of(spec.target):
             del fields["dead_letters"]
+    return fields
+
+
+def location_fields(location: Location) -> dict[str, Any]:
+    """Its keys in the file."""
+    return {key: value for key, value in given_fields(location).items() if key != "url"}
+
+
+def schedule_fields(spec: ScheduleSpec) -> dict[str, Any]:
+    """Its keys in the file."""
+    fields = given_fields(spec.dataset) | {"cron": spec.cron}
+    if spec.time_zone != "UTC":
+        fields["timezone"] = spec.time_zone
+    if _has_null(spec.dataset.params):
+        fields["params_json"] = json.dumps(fields.pop("params"))
     return fields
 
 
@@ -200,6 +241,39 @@ def _stream(name: str, given: Any) -> StreamSpec:
         return spec_of(name, **msgspec.structs.asdict(entry))
     except InvalidArgument as error:
         raise InvalidArgument(f"{where}: {error}") from None
+
+
+def _locations(given: Any) -> dict[str, Location]:
+    locations: dict[str, Location] = {}
+    for number, (url, table) in enumerate(_table(given, "locations").items(), 1):
+        where = f"location {number}"  # a wrong URL may hold a secret
+        entry = _struct(table, _LocationEntry, where)
+        try:
+            location = location_of(url, entry.write, entry.users)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"{where}: {error}") from None
+        if location.url in locations:
+            raise InvalidArgument(f"location {location.url} is declared twice: join the two tables")
+        locations[location.url] = location
+    return locations
+
+
+def _schedule(name: str, given: Any) -> ScheduleSpec:
+    where = f"schedules.{check_label('schedule', name)}"
+    entry = _struct(given, _ScheduleEntry, where)
+    fields = {key: getattr(entry, key) for key in DatasetSpec.__struct_fields__}
+    try:
+        next_due_ms(entry.cron, entry.timezone, 0)  # report what the cluster would reject before anything changes
+        if entry.dry_run:
+            raise InvalidArgument("a schedule cannot be a dry run: try its options with `idunno infer --dry-run`")
+        if entry.params_json:
+            fields["params"] = entry.params | msgspec.json.decode(entry.params_json, type=dict)
+        dataset = datasets.spec_of(data=fields.pop("input"), **fields)
+        return ScheduleSpec(name=name, dataset=dataset, cron=entry.cron, time_zone=entry.timezone)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{where}: {error}") from None
+    except msgspec.DecodeError as error:
+        raise InvalidArgument(f"{where}: params_json is not a JSON object: {error}") from None
 
 
 def _stage(given: Any, where: str) -> Stage:

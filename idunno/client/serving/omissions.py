@@ -8,6 +8,7 @@ from typing import Final
 from idunno.base.text import some_of
 from idunno.client.serving import cluster_file
 from idunno.client.serving.cluster_file import ClusterFile
+from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.scheduler.api.applications import Application, StoredModel
 
@@ -22,7 +23,7 @@ def commented(title: str, lines: Iterable[str]) -> str:
 
 
 def commented_tables(title: str, file: ClusterFile) -> str:
-    return commented(title, cluster_file.write(file).split("\n")[:-1]) if file.applications else ""
+    return commented(title, cluster_file.write(file).split("\n")[:-1]) if file.applications or file.schedules else ""
 
 
 def of_model(stored: StoredModel, rollout: Application | None, *, may_see_tracking: bool) -> Iterator[str]:
@@ -56,3 +57,7 @@ def of_owners(owners: Mapping[str, str]) -> Iterator[str]:
 
 def of_streams(streams: Iterable[StreamInfo]) -> Iterator[str]:
     return (f"stream {one.name}: that it is paused" for one in streams if one.state == "paused")
+
+
+def of_schedules(schedules: Iterable[ScheduleInfo]) -> Iterator[str]:
+    return (f"schedule {info.name}: that it is paused" for info in schedules if info.state == "paused")

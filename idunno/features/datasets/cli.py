@@ -136,10 +136,10 @@ class Progress:
             self._polls.clear()  # the time before the first split does not count
         self._polls.append(info)
         self._bar(info.done, info.queries)
-        lines = [self._figures(info), render.printable(info.reason) if stands else ""]
+        lines = [self._numbers(info), render.printable(info.reason) if stands else ""]
         self._bar.below("\n".join(filter(None, lines)))
 
-    def _figures(self, info: JobInfo) -> str:
+    def _numbers(self, info: JobInfo) -> str:
         if info.dataset is None or info.state == "planning":
             return ""
         text = f"{info.dataset.files_done:,}/{info.dataset.files:,} files, {info.done:,}/~{info.queries:,} rows"

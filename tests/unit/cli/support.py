@@ -13,6 +13,7 @@ from idunno.cli.common import running
 from idunno.cli.root import cli
 from idunno.client.api import Cluster
 from idunno.scheduler.api.calls import TaskCounts
+from tests.support import fake_cluster
 from tests.support.fake_cluster import FakeCluster, job_info, model
 from tests.support.fake_jobs import part
 
@@ -72,3 +73,9 @@ def finishing(idunno: Terminal, state: str, queries: int, done: int, errors: int
         job_info("", state, queries, done, errors, tasks=tasks, **more),
     ]
     world.outputs[""] = [part(idunno.fake, 0, 0, done, errors=errors)]
+
+
+def serve(monkeypatch: pytest.MonkeyPatch, *handlers: tuple[Any, Any]) -> None:
+    """Add or replace methods of the fake nodes, for one test."""
+    by_name = {method.name: (method, handler) for method, handler in (*fake_cluster.HANDLERS, *handlers)}
+    monkeypatch.setattr(fake_cluster, "HANDLERS", list(by_name.values()))

@@ -9,23 +9,23 @@ from __future__ import annotations
 import asyncio
 import io
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import check_file_name, check_label
-from idunno.base.structs import AsDataclass
 from idunno.base.tasks import in_thread
-from idunno.base.toml_writer import toml_value
 from idunno.client import compat
 from idunno.client.connection.base import log
+from idunno.client.declarations.datasets import dataset_steps
+from idunno.client.declarations.steps import Change, Step, differences
 from idunno.client.files.files import read_file
 from idunno.client.files.local_files import replacing_aside
 from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
@@ -55,21 +55,6 @@ from idunno.wire.calls import Empty
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-
-
-class Change(msgspec.Struct, AsDataclass, frozen=True):
-    """A difference between the file and the cluster."""
-
-    action: str  # add | change | remove
-    kind: str  # model | tracking | application | stream
-    name: str
-    what: str = ""
-    taken_from: str = ""  # the owner of a model that would pass to the caller
-
-
-class _Step(NamedTuple):
-    change: Change
-    do: Callable[[], Awaitable[object]]
 
 
 async def apply(
@@ -118,12 +103,25 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
     streams = await cluster.streams()
     owners |= {f"application {name}": one.owner for name, one in applications.items()}
     omitted += omissions.of_streams(streams)
+    locations, schedules = await compat.locations_and_schedules(cluster)
+    owners |= {f"schedule {info.name}": info.owner for info in schedules.schedules}
+    omitted += omissions.of_schedules(schedules.schedules)
     if omitted or (owners and {*owners.values()} != {await _own_name(cluster)}):
         omitted += omissions.of_owners(owners)
-    whole, left_out = ClusterFile(entries, applications, {one.name: one.spec for one in streams}), ""
+    whole = ClusterFile(
+        entries,
+        applications,
+        {one.name: one.spec for one in streams},
+        {location.url: location for location in locations.locations},
+        {info.name: info.spec for info in schedules.schedules},
+    )
+    left_out = ""
     if models is not None:  # in another cluster, these would fail or call other models
         renumbered = _take_out(whole, lambda one: _is_renumbered(one, at_first_version))
         broken = _take_out(whole, lambda one: bool(one.awaited or {v.model for v in one.variants()} - {*entries}))
+        for schedule in schedules.schedules:
+            if schedule.dataset.model not in entries:
+                broken.schedules[schedule.name] = whole.schedules.pop(schedule.name)
         left_out = omissions.commented_tables(omissions.BROKEN, broken)
         left_out += omissions.commented_tables(omissions.RENUMBERED, renumbered)
     text = cluster_file.write(whole)
@@ -153,7 +151,7 @@ async def _fetch_model(cluster: Cluster, stored: StoredModel, folder: Path) -> N
         await cluster.get(file.name, target, version=file.version)
 
 
-async def _steps(cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bool, keep_owner: bool) -> list[_Step]:
+async def _steps(cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bool, keep_owner: bool) -> list[Step]:
     deployed = {info.model: info.state for info in await cluster.models()}
     listed = await cluster.applications()
     there = {one.name: one for one in listed if not one.trial}
@@ -161,7 +159,7 @@ async def _steps(cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bo
     named = {variant.model for one in file.applications.values() for variant in one.variants()}
     if keep_owner:
         await cluster._check_upgraded(7, "keeping a model's owner")
-    steps: list[_Step] = []
+    steps: list[Step] = []
     for name, entry in file.models.items():
         stored = await cluster._call(STORED_MODEL, ByVersion(name)) if name in deployed else None
         has_failed = deployed.get(name) == "failed"
@@ -179,50 +177,51 @@ async def _steps(cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bo
     renewed = {step.change.name for step in steps if step.change.kind == "model"}
     for name, application in file.applications.items():
         before = cluster_file.application_fields(there[name]) if name in there else {}
-        what = _differences(before, cluster_file.application_fields(application))
+        what = differences(before, cluster_file.application_fields(application))
         if what or name not in there:
             _check_models(application, there.get(name), {*deployed, *file.models})
             for variant in application.variants():
                 if variant.version and variant.model not in renewed:
                     await cluster.model_settings(variant.model, variant.version)  # raises NotFound
             change = Change("change" if name in there else "add", "application", name, what)
-            steps.append(_Step(change, partial(cluster.put_application, application, missing_models=True)))
+            steps.append(Step(change, partial(cluster.put_application, application, missing_models=True)))
     streams, stream_steps = await _stream_steps(cluster, file, {*deployed, *there}, prune=prune)
-    steps += stream_steps
+    scheduled, schedule_steps = await dataset_steps(cluster, file, deployed, prune=prune)
+    steps += stream_steps + schedule_steps
     if prune:
         streamed = {one.model for one in streams}
-        named |= streamed
+        named |= streamed | scheduled
         me = await _own_name(cluster)
         for name in sorted(there.keys() - file.applications.keys()):
             if there[name].owner == me and name not in streamed:
-                steps.append(_Step(Change("remove", "application", name), partial(cluster.remove_application, name)))
+                steps.append(Step(Change("remove", "application", name), partial(cluster.remove_application, name)))
             else:
                 named |= {variant.model for variant in there[name].variants()}
         for name in sorted(deployed.keys() - file.models.keys() - named):
             if (stored := await cluster._call(STORED_MODEL, ByVersion(name))).owner == me:
                 what = removals.deleted_in_words(removals.removal_of(stored))
                 undeploy = partial(cluster.undeploy, name, if_unused=True)  # somebody may use it by then
-                steps.append(_Step(Change("remove", "model", name, what), undeploy))
+                steps.append(Step(Change("remove", "model", name, what), undeploy))
     return steps
 
 
 async def _tracking_step(
     cluster: Cluster, name: str, wanted: Tracking | None, stored: StoredModel | None
-) -> _Step | None:
+) -> Step | None:
     before = await _tracking(cluster, stored) if wanted is not None and stored is not None else None
     if wanted is None or wanted == before:
         return None
     if before is not None and before.task != wanted.task:
         raise InvalidArgument(f"{name} is tracked as {before.task}: first delete that with `idunno track {name} off`")
     await cluster._check_upgraded(6, "tracking")
-    what = _differences(cluster_file.given_fields(before) if before else {}, cluster_file.given_fields(wanted))
+    what = differences(cluster_file.given_fields(before) if before else {}, cluster_file.given_fields(wanted))
     change = Change("change" if before else "add", "tracking", name, what)
-    return _Step(change, partial(cluster._change_routes, TRACK, Track(name, wanted)))
+    return Step(change, partial(cluster._change_routes, TRACK, Track(name, wanted)))
 
 
 async def _stream_steps(
     cluster: Cluster, file: ClusterFile, served: set[str], *, prune: bool
-) -> tuple[list[StreamSpec], list[_Step]]:
+) -> tuple[list[StreamSpec], list[Step]]:
     """The streams that there will be, and the steps to them. `served`: the models and
     applications that exist."""
     listed = await cluster._call(STREAMS, Empty())
@@ -230,7 +229,7 @@ async def _stream_steps(
     removed = [name for name in listed.own if prune and name not in file.streams]
     after = [spec for name, spec in (there | file.streams).items() if name not in removed]
     # Removals come first, since a renamed stream may keep its group.
-    steps = [_Step(Change("remove", "stream", name), partial(cluster.remove_stream, name)) for name in removed]
+    steps = [Step(Change("remove", "stream", name), partial(cluster.remove_stream, name)) for name in removed]
     for name, spec in file.streams.items():
         if spec == there.get(name):
             continue
@@ -238,9 +237,9 @@ async def _stream_steps(
             raise NotFound(f"stream {name} uses {spec.model}, which is neither deployed nor in the file")
         check_beside(spec, after)
         before = cluster_file.stream_fields(there[name]) if name in there else {}
-        what = _differences(before, cluster_file.stream_fields(spec))
+        what = differences(before, cluster_file.stream_fields(spec))
         add = partial(cluster.add_stream, **msgspec.structs.asdict(spec), wait=False)
-        steps.append(_Step(Change("change" if name in there else "add", "stream", name, what), add))
+        steps.append(Step(Change("change" if name in there else "add", "stream", name, what), add))
     return after, steps
 
 
@@ -254,7 +253,7 @@ async def _model_step(
     has_failed: bool,
     in_rollout: bool,
     keep_owner: bool,
-) -> _Step | None:
+) -> Step | None:
     """`stored`: None if the model is not deployed."""
     if stored is None and not entry.path:
         raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
@@ -273,15 +272,15 @@ async def _model_step(
     }
     deploy = partial(cluster.deploy, name, path, api=entry.api, keep_owner=keep_owner, **asdict(choices), **settings)
     if stored is None:
-        return _Step(Change("add", "model", name, entry.path), deploy)
+        return Step(Change("add", "model", name, entry.path), deploy)
     if entry.path and (has_failed or not is_stored):
         what = f"a new version from {entry.path}" + (", which ends the rollout" if in_rollout else "")
         taken_from = stored.owner if stored.changes_owner and not keep_owner else ""
         what += taken_from and f"; it passes from {taken_from} to you"
-        return _Step(Change("change", "model", name, what, taken_from), deploy)
+        return Step(Change("change", "model", name, what, taken_from), deploy)
     wanted = ModelSettings(name, stored.settings.version, **settings)
-    what = _differences(*(cluster_file.given_fields(_entry(one)) for one in (stored.settings, wanted)))
-    return _Step(Change("change", "model", name, what), partial(cluster.configure, wanted)) if what else None
+    what = differences(*(cluster_file.given_fields(_entry(one)) for one in (stored.settings, wanted)))
+    return Step(Change("change", "model", name, what), partial(cluster.configure, wanted)) if what else None
 
 
 async def _compared(
@@ -338,22 +337,6 @@ def _is_renumbered(application: Application, at_first_version: set[str]) -> bool
     """Whether it names a version whose number would differ in another cluster."""
     numbered = (variant for variant in application.variants() if variant.version)
     return any(variant.version > 1 or variant.model not in at_first_version for variant in numbered)
-
-
-def _differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> str:
-    """Compares as TOML, because for Python 1, 1.0 and true are equal."""
-    found = []
-    for key in {**before, **after}:
-        old, new = (_shown(key, fields[key]) if key in fields else "" for fields in (before, after))
-        if old != new:
-            found.append(f"{key} = {new}" + (f" (was {old})" if old else "") if new else f"no {key} (was {old})")
-    return ", ".join(found)
-
-
-def _shown(key: str, value: Any) -> str:
-    if key == "latency_ms":  # the cluster keeps microseconds
-        value = round(float(value), 3)
-    return toml_value(dict(sorted(value.items())) if key == "labels" else value)
 
 
 def _check_models(application: Application, before: Application | None, models: set[str]) -> None:

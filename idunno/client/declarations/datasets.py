@@ -1,0 +1,81 @@
+"""The steps to the locations and schedules of a cluster file. None of them resumes a schedule."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from functools import partial
+from typing import TYPE_CHECKING
+
+from idunno.base.errors import NotFound
+from idunno.client import compat
+from idunno.client.connection.base import log
+from idunno.client.declarations.steps import Change, Step, differences
+from idunno.client.serving.cluster_file import ClusterFile, location_fields, schedule_fields
+from idunno.features.datasets.api import DatasetSpec
+from idunno.features.locations.api import Location, LocationList
+from idunno.features.locations.core.urls import contains
+from idunno.features.schedules.api import ADD_SCHEDULE, AddSchedule, ScheduleList
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
+
+
+async def dataset_steps(
+    cluster: Cluster, file: ClusterFile, deployed: Collection[str], *, prune: bool
+) -> tuple[set[str], list[Step]]:
+    """The models that schedules will use, and the steps."""
+    if file.locations or file.schedules:
+        await cluster._check_upgraded(7, "a file with locations or schedules")
+    elif not prune:
+        return set(), []
+    locations, schedules = await compat.locations_and_schedules(cluster)
+    removed = [name for name in schedules.own if prune and name not in file.schedules]
+    specs = {info.name: info.spec for info in schedules.schedules} | file.schedules
+    runs = [spec.dataset for name, spec in specs.items() if name not in removed]
+    steps = list(_location_steps(cluster, file, locations))
+    # Removals come first, since a renamed schedule may keep its output.
+    steps += [Step(Change("remove", "schedule", name), partial(cluster.remove_schedule, name)) for name in removed]
+    steps += _schedule_steps(cluster, file, schedules, {*deployed, *file.models})
+    for url in locations.own:
+        if prune and url not in file.locations:
+            if any(_uses(run, url) for run in runs):
+                log.warning("location %s stays, because a schedule uses it: `idunno location rm` removes it", url)
+            else:
+                steps.append(Step(Change("remove", "location", url), partial(cluster.remove_location, url)))
+    return {run.model for run in runs}, steps
+
+
+def _uses(run: DatasetSpec, url: str) -> bool:
+    return contains(url, run.input) or contains(url, run.output)
+
+
+def _location_steps(cluster: Cluster, file: ClusterFile, listed: LocationList) -> Iterator[Step]:
+    there = {location.url: location_fields(location) for location in listed.locations}
+    for url, location in file.locations.items():
+        what = differences(there.get(url, {}), location_fields(location))
+        if what or url not in there:
+            change = Change("change" if url in there else "add", "location", url, what)
+            yield Step(change, partial(_add_location, cluster, location))
+
+
+async def _add_location(cluster: Cluster, location: Location) -> None:
+    check = await cluster.add_location(location.url, write=location.write, users=location.users)
+    for warning in check.warnings:
+        log.warning("location %s: %s", location.url, warning)
+
+
+def _schedule_steps(cluster: Cluster, file: ClusterFile, listed: ScheduleList, models: set[str]) -> Iterator[Step]:
+    there = {info.name: schedule_fields(info) for info in listed.schedules}
+    for info in listed.schedules:
+        if info.name in file.schedules and info.state == "paused":
+            if info.reason and file.schedules[info.name].dataset.model != info.dataset.model:
+                log.warning("schedule %s gets another model, which may end its pause: %s", info.name, info.reason)
+            else:
+                step = info.reason or f"`idunno schedule resume {info.name}` continues it"
+                log.warning("schedule %s stays paused: %s", info.name, step)
+    for name, spec in file.schedules.items():
+        if what := differences(there.get(name, {}), schedule_fields(spec)):
+            if spec.dataset.model not in models:
+                raise NotFound(f"schedule {name} uses {spec.dataset.model}, which is neither deployed nor in the file")
+            change = Change("change" if name in there else "add", "schedule", name, what)
+            yield Step(change, partial(cluster._call, ADD_SCHEDULE, AddSchedule(spec)))

@@ -1,0 +1,126 @@
+"""The commands for schedules."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from idunno.cli.common import render
+from idunno.cli.common.options import BATCH, MODEL, TEXT, Section, group
+from idunno.cli.common.running import note, result, work
+from idunno.cli.common.table_options import column_option, formulas_option, keep_option, param_option
+from idunno.features.datasets import cli as datasets
+
+if TYPE_CHECKING:
+    from idunno.features.schedules.api import ScheduleInfo
+
+
+@group("schedule", section=Section.MODELS, brief="recurring dataset jobs", example="idunno schedule ls")
+def schedule() -> None:
+    """Manage schedules: dataset jobs that the cluster starts at set times."""
+
+
+@schedule.command("add", example="idunno schedule add nightly churn sdfs:in/ -o sdfs:out/ --cron '0 2 * * *'")
+@click.argument("name", type=TEXT)
+@click.argument("model", type=MODEL)
+@click.argument("data", type=TEXT, metavar="INPUT")
+@click.option("-o", "--output", type=TEXT, required=True, metavar="URL/", help="The folder for the results.")
+@click.option(
+    "--cron",
+    type=TEXT,
+    required=True,
+    metavar="LINE",
+    help="When it runs: 'MINUTE HOUR DAY MONTH WEEKDAY', or a name such as @daily.",
+)
+@click.option("--timezone", "time_zone", type=TEXT, metavar="ZONE", help="Such as Europe/Berlin. [default: UTC]")
+@click.option("--format", type=click.Choice(["parquet", "csv", "jsonl"]), help="Of the results. [default: parquet]")
+@click.option("--batch-size", type=BATCH, metavar="B", help="Rows per task. [default: chosen by their cost]")
+@keep_option
+@click.option("--keep-all", is_flag=True, help="Repeat all input columns in the table.")
+@column_option
+@param_option
+@formulas_option
+@datasets.dataset_options
+def add(name: str, no_escape_formulas: bool, **options: Any) -> None:
+    """Create or update the schedule NAME, which passes INPUT through MODEL as `idunno infer` does.
+
+    It runs with its owner's rights and the serving version. Runs never overlap, and missed ones are
+    made up once. See `idunno docs datasets`.
+    """
+    given = {key: value for key, value in options.items() if value is not None}
+    _say(work(lambda cluster: cluster.add_schedule(name, escape_formulas=not no_escape_formulas, **given)))
+
+
+@schedule.command("ls", example="idunno schedule ls")
+def ls() -> None:
+    """List your schedules with their last and next runs. Admins see all."""
+    schedules = work(lambda cluster: cluster.schedules())
+    result(schedules, lambda: _show(schedules))
+
+
+@schedule.command("run", example="idunno schedule run nightly")
+@click.argument("name", type=TEXT)
+@click.option("--no-wait", is_flag=True, help="Start the run, and do not wait for it.")
+def run(name: str, no_wait: bool) -> None:
+    """Run the schedule NAME now."""
+    datasets.run(lambda cluster: cluster.run_schedule(name), no_wait=no_wait)
+
+
+@schedule.command("pause", example="idunno schedule pause nightly")
+@click.argument("name", type=TEXT)
+def pause(name: str) -> None:
+    """Start no runs of the schedule NAME until it is resumed. A run in progress goes on."""
+    _say(work(lambda cluster: cluster.pause_schedule(name)))
+
+
+@schedule.command("resume", example="idunno schedule resume nightly")
+@click.argument("name", type=TEXT)
+def resume(name: str) -> None:
+    """Continue the schedule NAME. This also lets the model of its present owner see the input."""
+    _say(work(lambda cluster: cluster.resume_schedule(name)))
+
+
+@schedule.command("rm", example="idunno schedule rm nightly")
+@click.argument("name", type=TEXT)
+def rm(name: str) -> None:
+    """Remove the schedule NAME. Its output stays, and a run in progress goes on."""
+    work(lambda cluster: cluster.remove_schedule(name))
+    result({"name": name}, lambda: click.echo(f"{name} removed"))
+
+
+def _say(info: ScheduleInfo) -> None:
+    state = f"runs next at {_minute(info.next_run)}" if info.next_run else f"is {info.state}"
+    result(info, lambda: click.echo(f"{info.name} {state}"))
+    if info.reason:
+        note(info.reason)
+
+
+def _minute(time: str | None) -> str | None:
+    return time and f"{time[:16]}Z"
+
+
+def _show(schedules: Sequence[ScheduleInfo]) -> None:
+    columns = ["name", "owner", "model", "output", "cron", "state", "next run", "last run", "result", "job", "reason"]
+    rows = [
+        (
+            info.name,
+            info.owner,
+            info.dataset.model,
+            info.dataset.output,
+            f"{info.cron} {info.time_zone}",
+            info.state,
+            _minute(info.next_run),
+            _minute(info.last_run),
+            info.last_state or None,
+            info.job or None,
+            info.reason or info.last_error,
+        )
+        for info in schedules
+    ]
+    spare = ["reason", "owner", "output", "last run", "cron", "model"]
+    render.table(columns, rows, ids=("job", "reason"), spare=spare, reason="reason")
+
+
+COMMANDS = (schedule,)

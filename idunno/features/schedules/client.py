@@ -1,0 +1,89 @@
+"""Client methods for schedules, which run a dataset job at set times."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from idunno.client import compat
+from idunno.client.connection.base import Base, new_request
+from idunno.features.datasets.client import spec_of
+from idunno.features.schedules.api import (
+    ADD_SCHEDULE,
+    PAUSE_SCHEDULE,
+    REMOVE_SCHEDULE,
+    RESUME_SCHEDULE,
+    RUN_SCHEDULE,
+    SCHEDULES,
+    AddSchedule,
+    ByName,
+    RunSchedule,
+    ScheduleInfo,
+    ScheduleSpec,
+)
+from idunno.scheduler.api.calls import GET_JOB, GetJob, JobInfo
+from idunno.wire.calls import A, Empty, Method, Q
+
+
+class Schedules(Base):
+    async def add_schedule(
+        self, /, name: str, model: str, data: str, *, output: str, cron: str, time_zone: str = "UTC", **options: Any
+    ) -> ScheduleInfo:
+        """Create or update a schedule, which runs a dataset job as its owner.
+
+        `cron` has five fields, or is a name such as "@daily". `data`, `output` and `options`
+        are those of `infer`. An updated schedule keeps its owner, and stays paused if it is.
+        Raises InvalidArgument, NotFound, PermissionDenied, Conflict.
+
+        >>> await cluster.add_schedule(
+        ...     "nightly", "churn", "sdfs:customers/", output="sdfs:scores/", cron="0 2 * * *"
+        ... )
+        """
+        spec = ScheduleSpec(name=name, dataset=spec_of(model, data, output, **options), cron=cron, time_zone=time_zone)
+        return await _call(self, ADD_SCHEDULE, AddSchedule(spec))
+
+    async def schedules(self) -> list[ScheduleInfo]:
+        """List your schedules with their last and next runs. Admins see all.
+
+        >>> {row.name: row.next_run for row in await cluster.schedules()}
+        """
+        return (await _call(self, SCHEDULES, Empty())).schedules
+
+    async def run_schedule(self, name: str) -> JobInfo:
+        """Start a run of a schedule now, without waiting for its end.
+
+        Raises NotFound, Conflict (a run is in progress, or the cluster has paused it).
+
+        >>> started = await cluster.run_schedule("nightly")
+        >>> await cluster.wait(started.job)
+        """
+        job = new_request()
+        await _call(self, RUN_SCHEDULE, RunSchedule(name, job))
+        return await self._call(GET_JOB, GetJob(job))
+
+    async def pause_schedule(self, name: str) -> ScheduleInfo:
+        """Start no runs until `resume_schedule`. A run in progress goes on. Raises NotFound.
+
+        >>> await cluster.pause_schedule("nightly")
+        """
+        return await _call(self, PAUSE_SCHEDULE, ByName(name))
+
+    async def resume_schedule(self, name: str) -> ScheduleInfo:
+        """Continue a schedule that a user or the cluster has paused.
+
+        This also lets the model of its present owner see the input. Raises NotFound.
+
+        >>> (await cluster.resume_schedule("nightly")).next_run
+        """
+        return await _call(self, RESUME_SCHEDULE, ByName(name))
+
+    async def remove_schedule(self, name: str) -> None:
+        """Remove a schedule. Its output stays, and a run in progress goes on. Raises NotFound.
+
+        >>> await cluster.remove_schedule("nightly")
+        """
+        await _call(self, REMOVE_SCHEDULE, ByName(name))
+
+
+async def _call(client: Base, method: Method[Q, A], request: Q) -> A:
+    with compat.needs_version_7("schedules"):
+        return await client._call(method, request)

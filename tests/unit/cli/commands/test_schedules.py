@@ -1,0 +1,125 @@
+"""Locations and schedules in commands and in the cluster file, against fake nodes."""
+
+from __future__ import annotations
+
+from unittest.mock import AsyncMock
+
+import pytest
+from msgspec.structs import asdict, replace
+
+from idunno.client.connection.base import Base
+from idunno.client.serving import cluster_file
+from idunno.features.locations import api as locations
+from idunno.features.schedules import api as schedules
+from idunno.wire.calls import Empty
+from tests.support.fake_cluster import model
+from tests.unit.cli.support import serve
+
+FILE = """
+[locations."s3://lake"]
+write = "s3://lake/out"
+users = ["bob", "ada"]
+
+[schedules.nightly]
+model = "digits"
+input = "s3://lake/in/"
+output = "s3://lake/out/"
+keep = ["id"]
+delete = false
+schema = {b = "bool", a = "string[]"}
+params_json = '{"top": null}'
+cron = "0 2 * * *"
+timezone = "Europe/Berlin"
+"""
+
+
+@pytest.fixture
+def stored(idunno, monkeypatch):
+    """The fake cluster's schedules, by name."""
+    by_url, by_name = {}, {}
+
+    def add_location(world, call):
+        by_url[call.request.location.url] = call.request.location
+        return locations.LocationCheck(url=call.request.location.url, nodes=["n1"])
+
+    def add_schedule(world, call):
+        spec = call.request.spec
+        by_name[spec.name] = schedules.ScheduleInfo(**asdict(spec), owner="alice", state="idle")
+        return by_name[spec.name]
+
+    def list_schedules(world, call):
+        own = [name for name, info in by_name.items() if info.owner == "alice"]
+        return schedules.ScheduleList(list(by_name.values()), own)
+
+    serve(
+        monkeypatch,
+        (locations.ADD_LOCATION, add_location),
+        (locations.LOCATIONS, lambda world, call: locations.LocationList(list(by_url.values()), list(by_url))),
+        (locations.REMOVE_LOCATION, lambda world, call: by_url.pop(call.request.url) and Empty()),
+        (schedules.ADD_SCHEDULE, add_schedule),
+        (schedules.SCHEDULES, list_schedules),
+        (schedules.REMOVE_SCHEDULE, lambda world, call: by_name.pop(call.request.name) and Empty()),
+    )
+    monkeypatch.setattr(Base, "_check_upgraded", AsyncMock())
+    idunno.fake.world.models["digits"] = model("digits")
+    return by_name
+
+
+@pytest.fixture
+def apply(idunno, stored, tmp_path):
+    def changes(text, *options):
+        (tmp_path / "cluster.toml").write_text(text)
+        outcome = idunno("apply", str(tmp_path / "cluster.toml"), "--json", "--yes", *options)
+        if outcome.status:
+            return outcome.error
+        return [f"{change['action']} {change['kind']}" for change in outcome.json["changes"]]
+
+    return changes
+
+
+def test_apply_is_idempotent_and_export_gives_the_same(idunno, apply):
+    assert apply(FILE) == ["add location", "add schedule"]
+    assert apply(FILE) == []
+    idunno.fake.world.models.clear()
+    assert cluster_file.read(idunno.ok("export").out.encode()) == cluster_file.read(FILE.encode())
+
+
+def test_commands_declare_the_same_as_the_file(idunno, apply):
+    idunno.ok("location", "add", "s3://lake/", "--write", "s3://lake/out/", "--user", "ada", "--user", "bob")
+    line = "schedule add nightly digits s3://lake/in/ -o s3://lake/out/ --keep id --no-delete --param top=null"
+    idunno.ok(*line.split(), "--schema", "a=string[],b=bool", "--cron", "0 2 * * *", "--timezone", "Europe/Berlin")
+    assert apply(FILE) == []
+    assert "replaced s3://lake/: admins, ada, bob may write" in idunno.ok("location", "add", "s3://lake/").err
+    assert apply(FILE) == ["change location"]
+
+
+def test_apply_says_that_a_schedule_stays_paused(apply, stored, caplog):
+    apply(FILE)
+    stored["nightly"] = replace(stored["nightly"], state="paused")
+    assert apply(FILE) == []
+    assert "nightly stays paused" in caplog.text
+
+
+def test_pruning_keeps_what_the_schedule_of_another_user_needs(apply, stored):
+    apply(FILE)
+    assert apply("", "--prune", "--dry-run")[:2] == ["remove schedule", "remove location"]
+    stored["nightly"] = replace(stored["nightly"], owner="bob")
+    assert apply("", "--prune") == []
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong", "error"),
+    [
+        ("timezone", "time_zone", "do you mean timezone"),
+        ("Berlin", "Atlantis", "Atlantis"),
+        ("0 2 *", "0 25 *", "25"),
+        ("digits", "absent", "neither deployed nor in the file"),
+        ('out/"', 'out"', "final slash"),
+        ("null}", "}", "params_json"),
+        ('"s3://lake"', '"s3://pond"', "not inside"),
+        ("[schedules", '[locations."s3://lake/"]\n[schedules', "twice"),
+    ],
+)
+def test_a_wrong_file_changes_nothing(idunno, apply, right, wrong, error):
+    assert error in apply(FILE.replace(right, wrong))
+    assert idunno.ok("location", "ls", "--json").json == []
