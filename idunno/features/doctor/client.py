@@ -1,9 +1,12 @@
 # The client method behind `idunno doctor`.
 from __future__ import annotations
 
+from idunno.base.errors import IdunnoError, Incompatible
 from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.features.doctor.api import CHECK, Finding
+from idunno.features.doctor.core.locations import of_locations
+from idunno.features.locations.api import CHECK_LOCATIONS, CHECK_S
 from idunno.wire.calls import Empty
 
 
@@ -15,5 +18,14 @@ class Doctor(Base):
         """
         response = await self._call(CHECK, Empty())
         if response.has_releases:
-            return response.findings
+            return [*response.findings, *await _check_locations(self)]
         return await compat.findings_with_releases(self, response.findings)
+
+
+async def _check_locations(client: Base) -> list[Finding]:
+    try:
+        return list(of_locations((await client._call(CHECK_LOCATIONS, Empty(), client._deadline(CHECK_S))).checks))
+    except Incompatible:  # a release without locations
+        return []
+    except IdunnoError as error:
+        return [Finding("locations", "warning", f"they were not checked: {error}", "see the other findings")]

@@ -10,7 +10,7 @@ from idunno.base.structs import AsDataclass
 from idunno.wire.calls import Empty, Method, Role
 
 CHECK_S: Final = 60.0
-"""The timeout that ADD_LOCATION and CHECK_LOCATIONS need, to report a store that does not respond."""
+"""ADD_LOCATION and CHECK_LOCATIONS need this long to report a store that does not respond."""
 
 
 class Location(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):

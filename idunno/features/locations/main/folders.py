@@ -1,4 +1,4 @@
-"""Transfers to and from a `file://` location. Every access is in a thread, because a mount may hang."""
+"""Transfers to and from a `file://` location. They run in threads, because a mount may hang."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class SharedFolder:
                 yield page
 
     async def sample(self, root: str) -> list[Entry]:
-        own = FILE + os.path.realpath(self._node_directory)
+        own = FILE + str(await in_thread(self._node_directory.resolve))
         if contains(root, own) or contains(own, root):
             raise PermissionDenied(f"{root} overlaps the node's directory: name a folder beside it")
         with closing(walk(root, root, skips_denied=True)) as files:  # such as a mount's lost+found

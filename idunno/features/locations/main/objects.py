@@ -1,7 +1,7 @@
 """Transfers to and from S3. A version is an ETag without its quotes.
 
-Some servers ignore the conditions of a request. So a read checks the ETag of its response too, and a
-write compares first.
+Some servers ignore the conditions of a request. So a read checks the ETag of its response too, and
+a write compares first.
 """
 
 from __future__ import annotations
@@ -157,7 +157,7 @@ class ObjectStore:
             raise
 
     async def _without_markers(self, folder: str, files: list[Entry]) -> list[Entry]:
-        """obstore drops the final slash of a folder's marker, which then looks like an empty file."""
+        """obstore drops the final slash of a folder's marker, so it looks like an empty file."""
         doubtful = [
             file
             for file, following in zip_longest(files, files[1:])
@@ -204,7 +204,7 @@ def _version(meta: Any) -> str:
 @asynccontextmanager
 async def _content(path: Path) -> AsyncIterator[memoryview]:
     """A conditional PUT needs its whole body at once. So a large file is mapped, and its pages are
-    released all the time. It is copied first, because truncating a mapped file kills the process."""
+    released all the time. It is copied first, since truncating a mapped file kills the process."""
     with local_file(path, os.O_RDONLY) as source:
         size = os.fstat(source).st_size
         if size <= RANGE_BYTES:

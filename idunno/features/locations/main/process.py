@@ -1,4 +1,4 @@
-"""Serves the node's requests, which arrive on standard input, a socket. The node has checked rights."""
+"""Serves the node's requests from standard input, a socket. The node has checked rights."""
 
 from __future__ import annotations
 

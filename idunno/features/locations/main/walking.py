@@ -1,8 +1,8 @@
 """Opens and lists the directories of a `file://` location.
 
-A path is opened one segment at a time, from `/`, and everything else is relative to that descriptor.
-So no symbolic link is followed, even one that appears meanwhile. A node's directory is known by its
-keys, so also that of another node or cluster, or one behind a bind mount.
+A path is opened one segment at a time, from `/`, and everything else is relative to that
+descriptor. So no symbolic link is followed, even one that appears meanwhile. A node's directory is
+known by its keys, so also that of another node or cluster, or one behind a bind mount.
 """
 
 from __future__ import annotations

@@ -1,17 +1,17 @@
 """Tries a location from every node, and proves that all see the same folder.
 
-The node that is asked writes a marker into each writable folder, and picks a few existing files. Every
-node must see these with the same versions, and write a marker of its own. So a read-only location is
-only compared, and a copy with equal versions passes. Markers are named as staged files are, so that
-no run takes one for a foreign file.
+The node that is asked writes a marker into each writable folder, and picks a few existing files.
+Every node must see these with the same versions, and write a marker of its own. So a read-only
+location is only compared, and a copy with equal versions passes. Markers are named as staged files
+are, so that no run takes one for a foreign file.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import Final
 
 import msgspec
@@ -58,35 +58,50 @@ class Probes:
         server.register(PROBE, self._probe)
 
     async def check(self, location: Location) -> LocationCheck:
-        try:
-            async with AsyncExitStack() as markers:
-                async with _step(location.url):
-                    files = await self._try(location, markers)
-                return await self._compare(location, files)
-        except IdunnoError as error:
-            return LocationCheck(url=location.url, problems={self._cluster.machine.roster.name(self._me): str(error)})
-
-    async def _compare(self, location: Location, files: list[Entry]) -> LocationCheck:
         roster, url = self._cluster.machine.roster, location.url
-        names = {node.node: node.name for node in roster.present_nodes()} | {self._me: roster.name(self._me)}
-        warnings = [f"{node.name} is down, and was not tried" for node in roster.nodes() if node.node not in names]
-        responses, errors = await ask_all(
-            (node for node in names if node != self._me),
-            lambda node: self._peers.to(node).call(PROBE, Probe(location, files), timeout_s=STEP_S + 3),
-        )
-        async with _step(url):
-            stable = set(files) - set(await self._unseen(url, files))  # other programs may write here
-        problems = {names[node]: str(error) for node, error in errors.items()}
-        for node, response in responses.items():
-            if unseen := [file.name for file in response.unseen if file in stable]:
-                problems[names[node]] = (
-                    f"it sees another folder than {names[self._me]} does ({unseen[0]} is missing or differs): "
-                    "give all nodes the same mount or AWS_ENDPOINT_URL"
-                )
-        if responses and not stable:
+        others = [node for node in roster.present_nodes() if node != self._me]
+        problems: dict[NodeId, str] = {}
+        files: list[Entry] = []
+
+        @contextmanager
+        def noting_own_problem() -> Iterator[None]:
+            try:
+                yield
+            except IdunnoError as error:
+                problems.setdefault(self._me, str(error))
+
+        with noting_own_problem():
+            async with AsyncExitStack() as markers:
+                with noting_own_problem():
+                    async with _step(url):
+                        files = await self._try(location, markers)
+                problems.update(await self._ask(others, Probe(location, files)))
+        tried = [self._me, *others]
+        warnings = [f"{node.name} is down, and was not tried" for node in roster.nodes() if node.node not in tried]
+        if others and not files and not problems:
             warnings.append("it has no file by which to prove that all nodes see the same folder")
-        nodes = sorted(set(names.values()) - set(problems))
-        return LocationCheck(url=url, nodes=nodes, problems=problems, warnings=warnings)
+        return LocationCheck(
+            url=url,
+            nodes=sorted(roster.name(node) for node in tried if node not in problems),
+            problems={roster.name(node): problem for node, problem in problems.items()},
+            warnings=warnings,
+        )
+
+    async def _ask(self, nodes: list[NodeId], probe: Probe) -> dict[NodeId, str]:
+        """The problems of other nodes."""
+        responses, errors = await ask_all(
+            nodes, lambda node: self._peers.to(node).call(PROBE, probe, timeout_s=STEP_S + 3)
+        )
+        async with _step(probe.location.url):
+            changed = await self._unseen(probe.location.url, probe.files)  # by other programs
+        problems = {node: str(error) for node, error in errors.items()}
+        for node, response in responses.items():
+            if unseen := [file.name for file in response.unseen if file not in changed]:
+                problems[node] = (
+                    f"it sees another folder than {self._cluster.machine.roster.name(self._me)} does "
+                    f"({unseen[0]} is missing or differs): give all nodes the same mount or AWS_ENDPOINT_URL"
+                )
+        return problems
 
     async def _probe(self, call: Call[Probe]) -> Probed:
         location = call.request.location

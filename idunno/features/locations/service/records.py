@@ -1,4 +1,4 @@
-"""All locations, in one system file of the store. It holds no secret, and every user can read it."""
+"""All locations, in one system file. It holds no secret, and every user can read it."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class LocationRecord(msgspec.Struct, frozen=True):
 
 
 class _Table(Versioned, frozen=True, kw_only=True):
-    locations: list[LocationRecord] = []
+    locations: list[LocationRecord]
 
 
 class LocationRecords:
@@ -88,4 +88,4 @@ class LocationRecords:
                 return
 
     async def _table(self) -> _Table:
-        return await self._records.find(FILE, _Table) or _Table()
+        return await self._records.find(FILE, _Table) or _Table(locations=[])

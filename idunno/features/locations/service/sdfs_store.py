@@ -1,7 +1,8 @@
 """The `Store` of `sdfs:`.
 
-Names and versions come from this node's state machine, after a linearizable read. Content and changes
-go through a client that acts as the user, so the store checks and records owners as for any put.
+Names and versions come from this node's state machine, after a linearizable read. Content and
+changes go through a client that acts as the user, so the store checks and records owners as for any
+put.
 """
 
 from __future__ import annotations
@@ -9,10 +10,10 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import accumulate, groupby
-from typing import Final
+from typing import Final, TypeVar
 
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import Conflict, NotFound, Unavailable
@@ -23,10 +24,12 @@ from idunno.features.locations.core.messages import PAGE_FILES
 from idunno.features.locations.core.store import Copy, Entry, check_count, check_read, check_replaces, written_meanwhile
 from idunno.features.locations.core.urls import SDFS
 from idunno.sdfs.client.file_calls import REQUEST_S
-from idunno.sdfs.client.file_client import FileClient
+from idunno.sdfs.client.file_client import FileClient, appending_to
 
 TRANSFER_S: Final = 900.0
-DELETES_AT_ONCE: Final = 32
+CALLS_AT_ONCE: Final = 16
+
+T = TypeVar("T")
 
 
 class SdfsStore:
@@ -51,9 +54,15 @@ class SdfsStore:
         return _find(await self._namespace(), folder, name)
 
     async def fetch(self, folder: str, copies: Sequence[Copy], path: str) -> None:
-        pieces = _pieces(await self._unchanged(folder, copies), folder, copies)
+        namespace = await self._unchanged(folder, copies)
+        names = dict.fromkeys(copy.file.name for copy in copies)
+        small = {name: bytearray() for name in names if namespace.latest(_stored(folder, name)).small}
+        pieces = _pieces(namespace, folder, [copy for copy in copies if copy.file.name not in small])
         in_order = iter(pieces.values())
         file = await self._disk.open(path)
+
+        async def read_small(name: str) -> None:  # users may not read its content as a block
+            await self._files.get(_stored(folder, name), appending_to(small[name]), timeout_s=REQUEST_S)
 
         async def sink(_: int, block: Buffer) -> None:
             for piece, offset in next(in_order):
@@ -61,6 +70,10 @@ class SdfsStore:
 
         try:
             await self._files.fetch(list(pieces), sink, what=f"read of {folder}", timeout_s=TRANSFER_S)
+            await _in_batches(list(small), read_small)
+            for copy in copies:
+                if copy.file.name in small:
+                    await file.write(copy.offset, [small[copy.file.name][copy.start : copy.end]])
         finally:
             await file.close()
         await self._unchanged(folder, copies)
@@ -91,10 +104,7 @@ class SdfsStore:
                 with suppress(NotFound):  # another attempt was faster
                     await self._files.delete(_stored(folder, file.name))
 
-        for at in range(0, len(files), DELETES_AT_ONCE):
-            for error in await asyncio.gather(*map(delete, files[at : at + DELETES_AT_ONCE]), return_exceptions=True):
-                if error is not None:
-                    raise error
+        await _in_batches(files, delete)
 
     async def _put(self, path: str, name: str, if_version: int) -> int:
         file, offset = await self._disk.open(path), 0
@@ -119,6 +129,13 @@ class SdfsStore:
         for file in dict.fromkeys(copy.file for copy in copies):
             check_read(folder, file, _find(namespace, folder, file.name))
         return namespace
+
+
+async def _in_batches(items: Sequence[T], call: Callable[[T], Awaitable[None]]) -> None:
+    for at in range(0, len(items), CALLS_AT_ONCE):
+        for error in await asyncio.gather(*map(call, items[at : at + CALLS_AT_ONCE]), return_exceptions=True):
+            if error is not None:
+                raise error
 
 
 def _stored(folder: str, name: str) -> str:
