@@ -4,13 +4,18 @@ Users see and change their own schedules, and admins all."""
 
 from __future__ import annotations
 
+import re
+from datetime import UTC, datetime
 from typing import Final
 
 import msgspec
 
+from idunno.base.errors import InvalidArgument
 from idunno.base.structs import AsDataclass
 from idunno.features.datasets.api import DatasetSpec
 from idunno.wire.calls import Empty, Method, Role
+
+_ZONE: Final = re.compile(r"[A-Z][A-Za-z0-9_+/-]{0,63}")  # not "localtime", which differs between nodes
 
 
 class ScheduleSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
@@ -20,6 +25,21 @@ class ScheduleSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):
     dataset: DatasetSpec  # stored and listed with canonical URLs
     cron: str  # five fields, as in "0 2 * * *", or a name such as "@daily"
     time_zone: str = "UTC"  # as in "Europe/Berlin"
+
+
+def local_time(at_s: int, zone: str) -> datetime:
+    """By the machine's time zone database, or else the tzdata package. Raises InvalidArgument."""
+    if zone.upper() == "UTC":
+        return datetime.fromtimestamp(at_s, UTC)
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+    unknown = InvalidArgument(f"the time zone {zone[:80]!r} is unknown: use an IANA name, such as Europe/Berlin")
+    if not _ZONE.fullmatch(zone):
+        raise unknown
+    try:
+        return datetime.fromtimestamp(at_s, ZoneInfo(zone))
+    except (ZoneInfoNotFoundError, ValueError, OSError) as error:
+        raise unknown from error
 
 
 class ScheduleInfo(ScheduleSpec, frozen=True, kw_only=True):

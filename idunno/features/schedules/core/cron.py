@@ -7,11 +7,11 @@ with `*` keeps its rhythm."""
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, tzinfo
 from functools import lru_cache
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.features.schedules.api import local_time
 
 _NAMED: Final = {
     "@hourly": "0 * * * *",
@@ -21,7 +21,6 @@ _NAMED: Final = {
     "@yearly": "0 0 1 1 *",
 }
 _LINE: Final = re.compile(r"[ -~\t]{1,256}")
-_ZONE: Final = re.compile(r"[A-Z][A-Za-z0-9_+/-]{0,63}")  # not "localtime", which differs between nodes
 _USAGE: Final = "write minute, hour, day of month, month and day of week, as in '0 2 * * *'"
 
 
@@ -34,7 +33,7 @@ def next_due_ms(cron: str, time_zone: str, after_ms: int) -> int:
     if not _LINE.fullmatch(line) or len(line.split()) != 5:  # the library would take a sixth field for seconds
         raise InvalidArgument(f"{cron[:80]!r} is not a cron line: {_USAGE}")
     try:
-        moments = CronSim(line, datetime.fromtimestamp(after_ms // 1000, _zone(time_zone)))
+        moments = CronSim(line, local_time(after_ms // 1000, time_zone))
     except CronSimError as error:
         raise InvalidArgument(f"the cron line {cron[:80]!r} has a {str(error).lower()}: {_USAGE}") from error
     for moment in moments:
@@ -42,17 +41,3 @@ def next_due_ms(cron: str, time_zone: str, after_ms: int) -> int:
         if (due_ms := int(moment.timestamp()) * 1000) > after_ms:
             return due_ms
     raise InvalidArgument(f"the cron line {cron[:80]!r} is never due: check its days and months")
-
-
-def _zone(name: str) -> tzinfo:
-    if name.upper() == "UTC":
-        return UTC
-    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # it falls back to the tzdata package
-
-    unknown = InvalidArgument(f"the time zone {name[:80]!r} is unknown: use an IANA name, such as Europe/Berlin")
-    if not _ZONE.fullmatch(name):
-        raise unknown
-    try:
-        return ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError) as error:
-        raise unknown from error

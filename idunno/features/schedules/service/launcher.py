@@ -2,7 +2,7 @@
 
 A run has three steps, and a new leader goes on after any of them:
 
-1. *Claim*: store the id of its job. This covers all due times so far, so missed ones are made up once.
+1. *Claim*: store its job's id. This covers all due times so far, so missed ones are made up once.
 2. *Submit* the job, which is idempotent by that id.
 3. *Record* its end. Only then can another run be claimed."""
 
@@ -39,11 +39,11 @@ JOB_FILES_MAX: Final = 1_000
 
 class Datasets(Protocol):
     async def check(self, actor: Actor, spec: DatasetSpec) -> DatasetSpec:
-        """The spec with canonical URLs. Raises IdunnoError unless `actor` may run it in this cluster."""
+        """The spec with canonical URLs. Raises IdunnoError unless `actor` may run it."""
         ...
 
     async def start(self, actor: Actor, job: str, spec: DatasetSpec, *, schedule: str = "", timeout_s: float) -> None:
-        """Checks again, and is idempotent by `job`. Raises Conflict if another run writes the folder."""
+        """Checks again. Idempotent by `job`. Raises Conflict if another run writes the folder."""
         ...
 
 

@@ -124,7 +124,7 @@ class ScheduleRecords:
         stored = self._machine.namespace.find(file)
         if record is None or stored is None or stored.version != record.version:
             return record
-        # When an admin sets the cluster's time back, the times of files follow, but not their contents.
+        # When the cluster's time is set back, the times of files follow, but not their contents.
         is_set_back = record.after_ms > stored.created_ms + CLOCKS_DIFFER_MS
         return replace(record, after_ms=stored.created_ms) if is_set_back else record
 

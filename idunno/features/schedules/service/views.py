@@ -56,7 +56,7 @@ def owner_of(machine: ClusterStateMachine, settings: Settings) -> Actor:
 
 
 def job_of(machine: ClusterStateMachine, schedule: Schedule, job: str) -> JobRecord | None:
-    """The job, if this schedule has started it. Clients choose ids, so the id alone proves nothing."""
+    """The job, if this schedule has started it. Clients choose ids, so an id proves nothing."""
     record = machine.ledger.find(job)
     if record is None or record.dataset is None:
         return None
