@@ -4,10 +4,13 @@ from __future__ import annotations
 import math
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from idunno.coordinator.api import Attention
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core import snapshot as s
 from idunno.features.dashboard.core.traffic import STEP_S, STEPS, Charts
+from idunno.features.datasets.api import FailedFile
 
 MARKUP = "<img src=x onerror=alert(1)>"
 GB = 1 << 30
@@ -38,6 +41,7 @@ def snapshot(scene: Scene, now: float) -> s.Snapshot:
     alive = [name for at, name in enumerate(names) if at not in scene.dead]
     models = [_model(at, scene.mark, alive, now) for at in range(scene.models)]
     jobs = [_job(at, model.model, scene.mark, now) for at, model in enumerate(models[:4])]
+    runs = [_run(at, model.model, scene.mark, now) for at, model in zip((0, 3, 1, 2), models, strict=False)]
     dead = [names[at] for at in scene.dead]
     away = dict.fromkeys(dead, 40)
     return s.Snapshot(
@@ -72,7 +76,9 @@ def snapshot(scene: Scene, now: float) -> s.Snapshot:
                 models, [("running", 1400, ""), ("waiting", None, f"no broker{scene.mark}")], strict=False
             )
         ],
-        jobs=jobs,
+        schedules=[_schedule(at, model.model, scene.mark, now) for at, model in enumerate(models[:3])],
+        jobs=jobs + runs[1:2],
+        runs=runs,
         tasks=[
             s.TaskRow(f"{node} {at}", job.job, job.model, node, 1, 500, at, at + 1.9 if at + 2 < now else None, why)
             for place, node in enumerate(alive if jobs else ())
@@ -129,6 +135,43 @@ def _model(at, mark, alive, now):
         p99=0.004 if at < 30 else None,
         takes_images=at == 0,
         differs=f"petal length{mark}" if at == 1 else "",
+    )
+
+
+def _run(at, model, mark, now):
+    job = _job(at, model, mark, now)
+    failed = [FailedFile(f"day=7/part-3.csv{mark}", f"column age is not a number{mark}")] * (job.state == "failed")
+    dataset = s.DatasetRow(
+        input=f"s3://lake/warehouse/customers_with_their_orders_and_support_tickets{mark}/",
+        output=f"s3://lake/scores/{model}/",
+        files=48,
+        files_done=job.done // 2_000,
+        schedule=f"nightly{mark}" * (at == 0),
+        unchanged=1_200,
+        failed=3 * len(failed),
+        failed_files=failed,
+    )
+    return replace(job, job=f"d{at}" * 16, rate=700.0 * bool(job.done), dataset=dataset)
+
+
+def _schedule(at, model, mark, now):
+    name, state, last_state = [("hourly", "idle", "failed"), ("nightly", "running", "success"), ("old", "paused", "")][
+        at
+    ]
+    return s.ScheduleRow(
+        name=name + mark,
+        owner=f"ana{mark}",
+        model=model,
+        input=f"s3://lake/customers{mark}/",
+        output=f"s3://lake/scores/{name}/",
+        cron="0 2 * * *",
+        time_zone="Europe/Berlin",
+        state=state,
+        reason=f"the cluster was restored{mark}: `idunno schedule resume old`" * (state == "paused"),
+        next_run=None if state == "paused" else now + 1_200,
+        last_run=now - 2_400 if last_state else None,
+        last_state=last_state,
+        last_error=f"it could not start{mark}" * (last_state == "failed"),
     )
 
 

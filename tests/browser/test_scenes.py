@@ -10,7 +10,7 @@ import pytest
 from tests.browser.scenes import MARKUP, SCENES
 from tests.browser.stand_in import StandIn
 
-VIEWS = ("now", "machines", "models", "work", "requests")
+VIEWS = ("now", "machines", "models", "work", "requests", "datasets")
 
 
 @pytest.fixture
@@ -50,13 +50,15 @@ def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
             page.shows("40 copies unreachable", "tbody")
             assert "idunno remove" not in page.text("main")  # users copy commands without reading
     assert [headings["calm", view] for view in VIEWS] == [
-        *("Nothing needs attention.", "5 machines", "3 models", "2 jobs running", "Recent requests")
+        *("Nothing needs attention.", "5 machines", "3 models", "2 jobs running", "Recent requests"),
+        "1 run in progress",
     ]
     assert [headings["two-dead", view] for view in VIEWS[:2]] == ["Two issues need attention.", "3 of 5 machines"]
     assert [headings["nothing-deployed", view] for view in VIEWS[2:]] == [
         "No model yet",
         "No job yet",
         "No request yet",
+        "No dataset run yet",
     ]
     assert (headings["many", "models"], headings["hundred", "machines"]) == ("200 models", "100 machines")
     assert headings["not-signed-in", "work"] == headings["not-signed-in", "requests"] == "Sign in"
@@ -85,6 +87,22 @@ def test_what_users_have_written_stays_text(page, node, tmp_path):
     assert page.run("document.images.length") == 0
     page.drop(file, Path(__file__))
     page.shows("A new model, 2 files", "dialog[open]")
+
+
+def test_dataset_runs_show_progress_and_failed_files_beside_schedules_and_have_no_download(page, node):
+    show(page, node, "calm", "work")
+    page.shows("s3://lake/scores/", ".job.failed")
+    assert page.text(".job.success .downloads")
+    assert not page.run("document.querySelector('.job.failed .downloads')")
+    page.click(".job.failed a")
+    for text in ("s3://lake/warehouse/", "of 48 files (1,200 unchanged)", "96,000 rows, 700 rows/s", "60 s left"):
+        page.shows(text, ".runs .running")
+    for text in ("3 failed files", "day=7/part-3.csv: column age is not a number", "2 more: idunno results d3d3d3d3"):
+        page.shows(text, ".runs .failed")
+    for text in ("0 2 * * * Europe/Berlin", "failed 40 min ago", "next in 20 min", "idunno schedule resume old"):
+        page.shows(text, ".schedules")
+    before = page.run("document.querySelector('.runs .running').textContent")
+    page.wait(f"document.querySelector('.runs .running').textContent !== {json.dumps(before)}")
 
 
 def test_a_row_is_checked_and_sent_as_it_was_typed_while_stats_move(page, node):

@@ -12,11 +12,12 @@ import msgspec
 from idunno.coordinator.api import Attention
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core.traffic import Charts
+from idunno.features.datasets.api import DatasetInfo, FailedFile
 from idunno.wire.calls import Actor, Role
 
 JOBS_SHOWN: Final = 30
 REQUESTS_SHOWN: Final = 20
-TABLES: Final = ("members", "models", "applications", "streams", "jobs", "tasks", "requests")
+TABLES: Final = ("members", "models", "applications", "streams", "schedules", "jobs", "runs", "tasks", "requests")
 
 
 class Shortfall(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,6 +118,28 @@ class FailureRow(msgspec.Struct, frozen=True):
     example: str
 
 
+class ScheduleRow(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    owner: str
+    model: str
+    input: str
+    output: str
+    cron: str
+    time_zone: str
+    state: str
+    reason: str
+    next_run: float | None
+    last_run: float | None
+    last_state: str
+    last_error: str
+
+
+class DatasetRow(DatasetInfo, frozen=True, kw_only=True):
+    unchanged: int = 0  # files
+    failed: int = 0
+    failed_files: list[FailedFile]  # the first ones
+
+
 class JobRow(msgspec.Struct, frozen=True, kw_only=True):
     job: str
     client: str
@@ -130,6 +153,8 @@ class JobRow(msgspec.Struct, frozen=True, kw_only=True):
     finished: float | None
     seconds_left: int | None
     failures: list[FailureRow]  # of attempts
+    rate: float = 0.0  # rows/s; of a finished job: its mean
+    dataset: DatasetRow | None = None
 
 
 class TaskRow(msgspec.Struct, frozen=True, gc=False):
@@ -169,7 +194,9 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     models: list[ModelRow]
     applications: list[ApplicationRow]
     streams: list[StreamRow] = []
+    schedules: list[ScheduleRow] = []
     jobs: list[JobRow]  # the newest first
+    runs: list[JobRow] = []  # dataset jobs, also older ones
     tasks: list[TaskRow]
     requests: list[RequestRow]  # the newest first
     history: Charts
@@ -179,19 +206,24 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
     """Users see their own jobs and requests, and a viewer without a name sees none. The error of a
     request may quote its data, so a reader sees only its status."""
     jobs, tasks, requests, models = snapshot.jobs, snapshot.tasks, snapshot.requests, snapshot.models
+    runs, schedules = snapshot.runs, snapshot.schedules
     if not actor.name:
-        jobs, tasks, requests = [], [], []
+        jobs, runs, tasks, requests = [], [], [], []
         # A stream's problem names its brokers and topics.
         issues = [msgspec.structs.replace(one, why="") if _is_of_streams(one) else one for one in snapshot.attention]
         snapshot = msgspec.structs.replace(snapshot, streams=[], attention=issues)
     elif actor.role is Role.USER:
         jobs = [job for job in jobs if job.client == actor.name]
+        runs = [run for run in runs if run.client == actor.name]
         own = {job.job for job in jobs}
         tasks = [task for task in tasks if task.job in own]
         requests = [request for request in requests if request.client == actor.name]
     elif actor.role is Role.READER:
+        jobs = list(map(_without_failed_files, jobs))
+        runs = list(map(_without_failed_files, runs))
         requests = [msgspec.structs.replace(one, error="") if one.error else one for one in requests[:REQUESTS_SHOWN]]
     if not actor.may(Role.ADMIN):
+        schedules = [schedule for schedule in schedules if schedule.owner == actor.name]
         models = [
             msgspec.structs.replace(model, differs="") if model.differs and model.owner != actor.name else model
             for model in models
@@ -200,10 +232,21 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
         snapshot,
         you=Viewer(actor.name, actor.role.value),
         models=models,
+        schedules=schedules,
         jobs=jobs[:JOBS_SHOWN],
+        runs=runs[:JOBS_SHOWN],
         tasks=tasks,
         requests=requests[:REQUESTS_SHOWN],
     )
+
+
+def _without_failed_files(job: JobRow) -> JobRow:
+    """The errors of a dataset job name and quote files that the viewer may not read."""
+    if job.dataset is None:
+        return job
+    dataset = msgspec.structs.replace(job.dataset, failed_files=[])
+    reason = "" if job.state == "failed" else job.reason
+    return msgspec.structs.replace(job, dataset=dataset, reason=reason, failures=[])
 
 
 def _is_of_streams(issue: Attention) -> bool:

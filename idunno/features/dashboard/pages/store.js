@@ -1,7 +1,8 @@
 // The one copy of the cluster's state: a snapshot, then its changes. Nothing runs while the page is hidden.
-const KEYS = { members: 'name', models: 'model', applications: 'name', streams: 'name', jobs: 'job', tasks: 'task', requests: 'request' }
+const KEYS = { members: 'name', models: 'model', applications: 'name', streams: 'name', schedules: 'name', jobs: 'job', runs: 'job', tasks: 'task', requests: 'request' }
 const byName = key => (a, b) => a[key].localeCompare(b[key], 'en', { numeric: true })
-const ORDERS = { members: byName('name'), models: byName('model'), applications: byName('name'), streams: byName('name'), jobs: (a, b) => b.submitted - a.submitted, requests: (a, b) => b.at - a.at }
+const newestFirst = (a, b) => b.submitted - a.submitted
+const ORDERS = { members: byName('name'), models: byName('model'), applications: byName('name'), streams: byName('name'), schedules: byName('name'), jobs: newestFirst, runs: newestFirst, requests: (a, b) => b.at - a.at }
 const SILENCE = 8000
 
 export const store = { data: null, live: false, heard: 0, error: '', signedOut: false, expired: false }

@@ -15,6 +15,8 @@ export const quoted = text => `'${text.replaceAll("'", "'\\''")}'` // for a shel
 // A TLS address is reachable from other machines, so `curl` needs a key.
 export const WITH_KEY = location.protocol === 'https:' ? "-H 'Authorization: Bearer KEY' " : ''
 export const clock = at => new Date(at * 1000).toLocaleTimeString('en-GB')
+// The node's messages put commands in backticks.
+export const withCode = text => text.split(/`([^`]+)`/).map((piece, i) => i % 2 ? html`<code>${piece}</code>` : html`${piece}`)
 
 export function took(seconds) {
   if (seconds === null || seconds === undefined) return '–'

@@ -71,7 +71,7 @@ class Tables:
                 async with asyncio.timeout(WAIT_S):
                     finished = await cluster.wait(job)
             body: dict[str, Any] = {"job": finished or await cluster.job(job)}
-            if finished is not None and finished.queries:
+            if finished is not None and finished.queries and finished.dataset is None:
                 try:
                     results = await _bounded_results(cluster, finished.job)
                     async with self._building.take(), results.table() as table:
@@ -129,6 +129,8 @@ async def _write(cluster: Cluster, job: str, format: str, file: IO[bytes]) -> No
     from idunno.base.tasks import in_thread
 
     info = await cluster.job(job)
+    if info.dataset is not None:
+        raise InvalidArgument(f"job {info.job} writes its results to {info.dataset.output}: read them there")
     if info.finished is None:
         raise Conflict(f"job {info.job} is {info.state}: wait for its end")
     results = await _bounded_results(cluster, info.job)

@@ -2,16 +2,19 @@
 #
 # Rule 1: the node calls no other node. Only the scheduler exports what only it knows, so that no
 #         node reports 0 for an unknown value.
-# Rule 2: a label is a state from a fixed list, a model or a stream. Prometheus adds the node's own.
+# Rule 2: a label is a state from a fixed list, a model, a stream or a schedule. Prometheus adds
+#         the node's own.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from idunno.coordinator.api import StatusResponse
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.dashboard.api import METRICS, METRICS_MODELS_MAX, Metric, Metrics
+from idunno.features.dashboard.service.datasets import DatasetCounters, seconds_of
+from idunno.features.schedules.api import ScheduleInfo
 from idunno.scheduler.state.views import model_info
 from idunno.wire.calls import Call, Empty, Registrar
 
@@ -39,9 +42,13 @@ class NodeMetrics:
         blocks: Callable[[], int],
         queries: Callable[[], int],
         gossip: Callable[[], Mapping[str, int]],
+        datasets: DatasetCounters,
+        schedules: Callable[[], Sequence[ScheduleInfo]],
     ) -> None:
         self._machine, self._platform, self._status, self._job_rates = machine, platform, status, job_rates
         self._blocks, self._queries, self._gossip = blocks, queries, gossip
+        self._datasets = datasets
+        self._schedules = schedules
         server.register(METRICS, self._metrics)
 
     async def _metrics(self, call: Call[Empty]) -> Metrics:
@@ -62,7 +69,16 @@ class NodeMetrics:
                 "suspicions_refuted_total", "False suspicions that this node has refuted.", gossip.get("refuted", 0)
             ),
         ]
-        return Metrics([*own, *of_cluster(status), *of_streams(status), *of_models(self._machine, self._job_rates())])
+        return Metrics(
+            [
+                *own,
+                *of_cluster(status),
+                *of_streams(status),
+                *of_models(self._machine, self._job_rates()),
+                *of_datasets(self._machine, self._datasets),
+                *of_schedules(self._schedules()),
+            ]
+        )
 
 
 def of_cluster(status: StatusResponse) -> Iterator[Metric]:
@@ -106,6 +122,33 @@ def of_streams(status: StatusResponse) -> Iterator[Metric]:
     ):
         if values:
             yield _by("stream", values, f"stream_{name}", help_, values)
+
+
+def of_datasets(machine: ClusterStateMachine, counted: DatasetCounters) -> Iterator[Metric]:
+    ends = ("success", "failed")
+    yield _by("state", (*ends, "cancelled"), "dataset_runs_total", "Dataset runs that have ended.", counted.runs)
+    yield _by("state", (*ends, "unchanged"), "dataset_files_total", "Input files of those runs.", counted.files)
+    yield _by("state", ends, "dataset_splits_total", "Splits that have ended.", counted.splits)
+    yield _by("state", ends, "dataset_rows_total", "Rows of the splits that have succeeded.", counted.rows)
+    runs = {record.job: record.dataset for record in machine.ledger.unfinished() if record.dataset}
+    files = sum(run.files - run.files_done for run in runs.values())
+    splits = sum(max(0, machine.ledger.counts(job).ready - 1) for job in runs)  # the last task commits
+    yield _gauge("dataset_runs_active", "Dataset runs in progress.", len(runs))
+    yield _gauge("dataset_files_waiting", "Their files that are not scored yet.", files)
+    yield _gauge("dataset_splits_waiting", "Their splits that have not ended.", splits)
+
+
+def of_schedules(schedules: Sequence[ScheduleInfo]) -> Iterator[Metric]:
+    if not schedules:
+        return
+    succeeded = {info.name: seconds_of(info.last_success) or 0 for info in schedules}
+    for name, help_, values in (
+        ("last_success_timestamp_seconds", "When the last successful run ended; 0 if none has.", succeeded),
+        ("failed", "1 if the last run failed.", {info.name: info.last_state == "failed" for info in schedules}),
+        ("paused", "1 if it is paused.", {info.name: info.state == "paused" for info in schedules}),
+        ("paused_by_cluster", "1 if the cluster has paused it.", {info.name: bool(info.reason) for info in schedules}),
+    ):
+        yield _by("schedule", values, f"schedule_{name}", help_, values)
 
 
 def of_models(machine: ClusterStateMachine, rates: Mapping[str, float]) -> Iterator[Metric]:

@@ -29,11 +29,13 @@ from idunno.features.dashboard.core.snapshot import (
     VersionRow,
 )
 from idunno.features.dashboard.core.traffic import Traffic, together
+from idunno.features.dashboard.service.datasets import dataset_row, shown_runs
 from idunno.features.dashboard.service.vitals import Vitals
+from idunno.features.schedules.api import ScheduleInfo
 from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, BOUNDS_S
 from idunno.membership.core.messages import State
 from idunno.membership.core.ring import Ring
-from idunno.scheduler.state.views import job_waits_for, model_info, shown_state
+from idunno.scheduler.state.views import job_waits_for, model_info, row_counts, shown_state
 from idunno.sdfs.core.api import RepairResponse
 
 JOBS_MAX: Final = 50
@@ -164,33 +166,41 @@ class Rows:
             rows.append(ApplicationRow(record.name, [_stage(stage) for stage in record.stages], round(rate, 1)))
         return rows
 
-    def jobs(self, rates: Mapping[str, float], now_s: float) -> list[JobRow]:
+    def jobs_and_runs(
+        self, rates: Mapping[str, float], schedules: Sequence[ScheduleInfo], now_s: float
+    ) -> tuple[list[JobRow], list[JobRow]]:
+        """The jobs of all kinds, and the dataset jobs."""
         ledger = self._machine.ledger
-        records = {record.job: record for record in islice(ledger.unfinished(), JOBS_MAX)}
-        records.update((job, ledger.job(job)) for job in ledger.newest(JOBS_MAX))
+        jobs = {record.job: record for record in islice(ledger.unfinished(), JOBS_MAX)}
+        jobs.update((job, ledger.job(job)) for job in ledger.newest(JOBS_MAX))
+        runs = {record.job: record for record in shown_runs(ledger, schedules)}
+        records = jobs | runs
         self._failures = {job: kept for job, kept in self._failures.items() if job in records}
         running = Counter(record.model for record in records.values() if record.state == "running")
         ordered = sorted(records.values(), key=lambda record: (bool(record.finished_ms), -record.submitted_ms))
-        return [self._job(one, rates.get(one.model, 0.0) / max(1, running[one.model]), now_s) for one in ordered]
+        rows = [self._job(one, rates.get(one.model, 0.0) / max(1, running[one.model]), now_s) for one in ordered]
+        return [row for row in rows if row.job in jobs], [row for row in rows if row.job in runs]
 
     def _job(self, record: JobRecord, rate: float, now_s: float) -> JobRow:
-        counts = self._machine.ledger.counts(record.job)
-        done = counts.done + counts.errors
+        rows, done, errors = row_counts(self._machine, record)
+        mean = done / max(1.0, (record.finished_ms / 1000 or now_s) - record.submitted_ms / 1000)
         # A rate is averaged over ten seconds, even if the job has run for less.
-        rate = max(rate, done / max(1.0, now_s - record.submitted_ms / 1000)) if rate and done else 0.0
+        rate = max(rate, mean) if rate and done else 0.0
         return JobRow(
             job=record.job,
             client=record.client,
             model=record.model,
             state=record.state,
             reason=(record.reason if record.finished_ms else job_waits_for(self._machine, record, None))[:500],
-            queries=record.queries,
+            queries=rows,
             done=done,
-            errors=counts.errors,
+            errors=errors,
             submitted=record.submitted_ms / 1000,
             finished=record.finished_ms / 1000 or None,
-            seconds_left=round((record.queries - done) / rate) if rate and record.state == "running" else None,
+            seconds_left=round(max(0, rows - done) / rate) if rate and record.state == "running" else None,
             failures=self._failures_of(record, now_s),
+            rate=round(mean if record.finished_ms else rate, 1),
+            dataset=dataset_row(record.dataset) if record.dataset else None,
         )
 
     def _failures_of(self, record: JobRecord, now_s: float) -> list[FailureRow]:

@@ -8,7 +8,8 @@ from idunno.base.tasks import Tasks
 from idunno.coordinator.api import Member
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.effects import TaskCompleted
+from idunno.coordinator.state_machine.schema.effects import JobChanged, TaskCompleted
+from idunno.features.dashboard.service.datasets import DatasetCounters
 from idunno.features.dashboard.service.drift import DriftTracker
 from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.metrics import NodeMetrics
@@ -16,6 +17,7 @@ from idunno.features.dashboard.service.sign_in import SignInService
 from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.features.dashboard.service.vitals import VitalsService
 from idunno.features.drift.service import DriftService
+from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.node.gateway.serving import Serving
 from idunno.node.services.status import StatusService
@@ -53,6 +55,9 @@ class DashboardService:
         def members() -> list[Member]:
             return statuses.own_members().members
 
+        def overview() -> list[ScheduleInfo]:
+            return schedules.overview() if schedules else []
+
         me, disk = platform.identity.node, platform.disk
         self._tasks = Tasks()
         self._drift = DriftService(
@@ -74,7 +79,16 @@ class DashboardService:
         differences = DriftTracker(machine, self._drift.of_cluster)
         self._drift.reported = differences.record
         self._snapshots = Snapshots(
-            me, machine, statuses, history, differences, peers, server, with_http=serving.http.add_to, now_s=now_s
+            me,
+            machine,
+            statuses,
+            history,
+            differences,
+            peers,
+            server,
+            with_http=serving.http.add_to,
+            now_s=now_s,
+            schedules=overview,
         )
         files = FileClient(lambda: peers.to(me), offload=platform.offload, rng=platform.rng)
         SignInService(
@@ -85,6 +99,8 @@ class DashboardService:
             now_s=now_s,
             check_caught_up=serving.gateway.check_caught_up,
         )
+        datasets = DatasetCounters(machine, platform.now_ms())
+        applier.subscribe(datasets.follow, JobChanged, TaskCompleted)
         NodeMetrics(
             machine,
             platform,
@@ -94,6 +110,8 @@ class DashboardService:
             blocks=blocks,
             queries=lambda: history.queries,
             gossip=gossip,
+            datasets=datasets,
+            schedules=overview,
         )
 
     def start(self) -> None:

@@ -33,10 +33,12 @@ from idunno.features.dashboard.core.snapshot import (
 )
 from idunno.features.dashboard.core.task_bars import SHOWN_S, followed
 from idunno.features.dashboard.core.traffic import STEP_S, Charts, Traffic, together
+from idunno.features.dashboard.service.datasets import schedule_row
 from idunno.features.dashboard.service.drift import DriftTracker
 from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.rows import Rows, shortfall
 from idunno.features.dashboard.service.vitals import VITALS, AskVitals, Vitals
+from idunno.features.schedules.api import ScheduleInfo
 from idunno.gateway.inference.core.stats import BOUNDS_S
 from idunno.node.gateway.user_calls import ANONYMOUS_READER
 from idunno.node.services.status import StatusService
@@ -79,9 +81,11 @@ class Snapshots:
         *,
         with_http: Callable[[list[Member]], Awaitable[list[Member]]],
         now_s: Callable[[], float],
+        schedules: Callable[[], list[ScheduleInfo]] = list,
     ) -> None:
         self._me, self._machine, self._statuses, self._history, self._peers = me, machine, statuses, history, peers
         self._differences, self._with_http, self._now_s = differences, with_http, now_s
+        self._schedules = schedules
         self._rows = Rows(machine)
         self._reports: dict[str, tuple[float, Vitals]] = {}  # with the loop's time, by the node's name
         self._tasks: list[TaskRow] = []
@@ -136,6 +140,8 @@ class Snapshots:
         missing = await self._missing(status)
         now_s, rows, rates = self._now_s(), self._rows, self._statuses.job_rates()
         models = rows.models(members, vitals, rates, self._differences.by_model)
+        schedules = self._schedules()
+        jobs, runs = rows.jobs_and_runs(rates, schedules, now_s)
         return Snapshot(
             now=round(now_s, 3),
             you=Viewer("", ""),
@@ -158,7 +164,9 @@ class Snapshots:
             models=models,
             applications=rows.applications(vitals),
             streams=msgspec.convert(status.streams, list[StreamRow], from_attributes=True),
-            jobs=rows.jobs(rates, now_s),
+            schedules=list(map(schedule_row, schedules)),
+            jobs=jobs,
+            runs=runs,
             tasks=self._tasks,
             requests=self._requests,
             history=self._day({name: reported for name, reported in vitals.items() if name != status.node}, now_s),

@@ -3,18 +3,16 @@
 import { html, list, part } from '../dom.js'
 import { Ring } from '../ring.js'
 import { Day, time } from '../chart.js'
-import { Command, State, word, many, rate, took, count, span, WITH_KEY } from '../ui.js'
+import { Command, State, word, many, rate, took, count, span, withCode, WITH_KEY } from '../ui.js'
 import { Choose } from '../drop.js'
 
-const link = ({ node, model, stream }) => stream ? '#/work' : node ? `#/machines/${encodeURIComponent(node)}` : model ? `#/models/${encodeURIComponent(model)}` : '#/machines'
+const link = ({ node, model, stream, command }) => command?.startsWith('idunno schedule ') ? '#/datasets' : stream ? '#/work' : node ? `#/machines/${encodeURIComponent(node)}` : model ? `#/models/${encodeURIComponent(model)}` : '#/machines'
 const sum = values => values.reduce((a, b) => a + b, 0)
-// The node's messages put commands in backticks.
-const withCode = text => text.split(/`([^`]+)`/).map((piece, i) => i % 2 ? html`<code>${piece}</code>` : html`${piece}`)
 
 function Issue({ level, title, why, command, since, node, model, stream }, now) {
   return html`<li class="issue ${level}">
     <p class="when"><i aria-hidden="true">${level === 'now' ? '✕' : '◐'}</i> ${level === 'now' ? 'Now' : 'Soon'}</p>
-    <div><h2><a href=${link({ node, model, stream })}>${title}</a></h2><p>${withCode(why)}</p>${Command({ text: command })}</div>
+    <div><h2><a href=${link({ node, model, stream, command })}>${title}</a></h2><p>${withCode(why)}</p>${Command({ text: command })}</div>
     <p class="since">${since > 0 && `for ${span(now - since)}`}</p></li>`
 }
 

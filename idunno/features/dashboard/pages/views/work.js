@@ -6,17 +6,26 @@ import { State, Command, Empty, SignIn, many, count, span, percent } from '../ui
 import { Downloads } from './score.js'
 import { Stream, colour } from './stream.js'
 
-function Job(job, now) {
-  const running = !job.finished, share = job.done / (job.queries || 1), queries = job.state === 'planning' ? 'counting rows' : many(job.queries, 'row')
+const shareOf = job => job.state === 'success' ? 1 : job.done / (job.queries || 1)
+export const Progress = job => html`<span class="progress" role="progressbar" aria-label=${job.job} aria-valuenow=${Math.round(shareOf(job) * 100)}><i class="c${colour(job.model)}" .style=${`width: ${shareOf(job) * 100}%`}></i></span>`
+export const Failures = job => job.failures.length > 0 && html`<ul class="reasons">${job.failures.map(f => html`<li><b>${count(f.count)} ×</b> ${f.reason}, first in ${f.example}</li>`)}</ul>`
+
+export function TimeLeft(job, now) {
   const left = job.seconds_left === null ? (job.done ? 'waiting' : 'starting') : html`<b>${span(job.seconds_left)}</b> left`
+  return html`<p class="left">${job.finished ? html`${State(job.state, job.state === 'success' ? 'done' : job.state)} <span class="quiet">${span(now - job.finished)} ago</span>` : left}</p>`
+}
+
+function Job(job, now) {
+  const queries = job.state === 'planning' ? 'counting rows' : job.dataset?.dry_run ? 'dry run' : many(job.queries, 'row')
   return html`<li class="job ${job.state}"><div class="who"><h3>${job.model}</h3><p class="quiet">${job.job.slice(0, 8)}, ${job.client}</p></div>
-    <div class="far"><span class="progress" role="progressbar" aria-label=${job.job} aria-valuenow=${Math.round(share * 100)}><i class="c${colour(job.model)}" .style=${`width: ${share * 100}%`}></i></span>
-      <p><span>${job.queries > 0 && job.state !== 'success' ? `${percent(share)} of ${queries}` : queries}</span>
+    <div class="far">${Progress(job)}
+      <p><span>${job.queries > 0 && job.state !== 'success' ? `${percent(shareOf(job))} of ${queries}` : queries}</span>
         ${job.errors > 0 && html`<span class="bad">${count(job.errors)} with an error: <code>idunno results ${job.job.slice(0, 8)}</code></span>`}</p>
       ${job.reason && job.state !== 'planning' && html`<p class="reasons">${job.reason}</p>`}
-      ${job.failures.length > 0 && html`<ul class="reasons">${job.failures.map(f => html`<li><b>${count(f.count)} ×</b> ${f.reason}, first in ${f.example}</li>`)}</ul>`}
-      ${!running && job.queries > 0 && Downloads({ job: job.job, name: `${job.model}-${job.job.slice(0, 8)}` })}</div>
-    <p class="left">${running ? left : html`${State(job.state, job.state === 'success' ? 'done' : job.state)} <span class="quiet">${span(now - job.finished)} ago</span>`}</p></li>`
+      ${Failures(job)}
+      ${job.dataset ? html`<p class="reasons"><a href="#/datasets">${job.dataset.output}</a></p>`
+        : job.finished && job.queries > 0 && Downloads({ job: job.job, name: `${job.model}-${job.job.slice(0, 8)}` })}</div>
+    ${TimeLeft(job, now)}</li>`
 }
 
 function Training({ training, model, owner, state, node, version, reason, submitted, finished }, now) {
