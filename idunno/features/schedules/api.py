@@ -61,7 +61,7 @@ class ScheduleInfo(ScheduleSpec, frozen=True, kw_only=True):
 
 
 class AddSchedule(msgspec.Struct, frozen=True):
-    """Adds a schedule, or changes the one of this name, which keeps its owner and stays paused if it is."""
+    """Adds a schedule, or changes one, which keeps its owner and stays paused if it is."""
 
     spec: ScheduleSpec
 
