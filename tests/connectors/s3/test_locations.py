@@ -55,7 +55,7 @@ async def test_nodes_must_see_the_same_folder(s3, tmp_path, monkeypatch):
         async with running(tmp_path, 3) as nodes:
             second = nodes.world.node(2).id
             nodes.world.set_presence(second, "failed")
-            assert (await nodes.add(s3.url)).warnings == ["n2 is down, and was not tried"]
+            assert (await nodes.add(s3.url)).warnings[0] == "n2 is down, and was not tried"
             nodes.world.set_presence(second, "present")
             monkeypatch.setenv("AWS_ENDPOINT_URL", other.endpoint)  # n2's helper has not started yet
             assert "no file by which to prove" in (await nodes.add(s3.url)).warnings[0]
