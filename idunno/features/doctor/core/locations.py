@@ -11,10 +11,10 @@ from idunno.features.locations.api import LocationCheck
 def of_locations(checks: Sequence[LocationCheck]) -> Iterator[Finding]:
     for check in checks:
         for node, problem in check.problems.items():
-            step = "correct the node's mount or AWS_* variables, or run `idunno location rm`"
+            step = "check that the node runs, and its mount or AWS_* variables"
             yield Finding("locations", "problem", f"{check.url}: {problem}", step, node)
         for warning in check.warnings:
-            step = "correct that, and repeat `idunno location add`"
+            step = "correct that, and run `idunno doctor` again"
             yield Finding("locations", "warning", f"{check.url}: {warning}", step)
         if not check.problems and not check.warnings:
             yield Finding("locations", "ok", f"all nodes see the same {check.url}")

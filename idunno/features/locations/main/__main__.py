@@ -1,4 +1,4 @@
-"""`python -m idunno.features.locations.main NODE_PID NODE_DIRECTORY`: a node's transfer helper."""
+"""`python -m idunno.features.locations.main NODE_DIRECTORY`: a node's transfer helper."""
 
 from __future__ import annotations
 
@@ -7,8 +7,6 @@ import sys
 from pathlib import Path
 
 from idunno.features.locations.main.process import run
-from idunno.ipc.parent import die_with
 
 if __name__ == "__main__":
-    die_with(int(sys.argv[1]))
-    asyncio.run(run(Path(sys.argv[2])))
+    asyncio.run(run(Path(sys.argv[1])))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 import socket
 import sys
 from collections.abc import Sequence
@@ -97,7 +96,7 @@ class _Helper:
             reader, writer = await asyncio.open_unix_connection(sock=near)
             try:
                 process = await asyncio.create_subprocess_exec(
-                    *(sys.executable, "-P", "-m", "idunno.features.locations.main", str(os.getpid()), directory),
+                    *(sys.executable, "-P", "-m", "idunno.features.locations.main", directory),
                     stdin=far.fileno(),
                     stdout=asyncio.subprocess.DEVNULL,
                     stderr=asyncio.subprocess.DEVNULL,
