@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from idunno.features.datasets.api import DatasetReport
     from idunno.scheduler.api.calls import JobInfo
 
+QUIET_S: Final = 5.0
+"""Planning takes a few seconds, which is no reason for a line in a script's log."""
 RATE_POLLS: Final = 60
 """The rate is that of so many polls: a minute at least, which covers the longest splits."""
 
@@ -129,7 +131,8 @@ class Progress:
 
     def update(self, info: JobInfo) -> None:
         if self._bar is None:
-            self._why.update((info.state, info.done), "" if info.tasks.waiting else info.reason)
+            goes_on = info.tasks.waiting > 0 or info.finished is not None or info.seconds < QUIET_S
+            self._why.update((info.state, info.done), "" if goes_on else info.reason)
             return
         stands = not self._polls or self._polls[-1].done == info.done
         if not info.done and (info.state == "planning" or not info.tasks.waiting):
@@ -186,7 +189,8 @@ def _summary(info: JobInfo, report: DatasetReport | None) -> list[str]:
     has_succeeded = info.state == "success"
     if info.dataset.dry_run:
         return _dry_run(report, output) if has_succeeded and report is not None else []
-    facts = [f"{info.done - info.errors} of {info.done} rows succeeded"] if info.done else []
+    rows = f"about {info.queries}" if info.queries > info.done and not has_succeeded else info.done
+    facts = [f"{info.done - info.errors} of {rows} rows succeeded"] if info.done else []
     # The report of a run that ended before its commit has only what was planned.
     if report is not None and (has_succeeded or report.failed):
         files = f"{render.counted(report.scored, 'file')} scored, {report.unchanged} unchanged"
