@@ -186,7 +186,7 @@ def test_waiting_for_days_takes_few_requests(monkeypatch):
     took_s, polls = wait_for_run(monkeypatch, 300_000)
     assert took_s < 300_000 * 1.021
     greetings = sum(poll.wait_s for poll in polls)  # one a second, while a poll is open
-    assert len(polls) + greetings < 800  # each is well under 1 kB
+    assert len(polls) + greetings < 800  # about 1 kB each, with TLS and TCP
 
 
 def test_a_given_timeout_ends_the_wait(monkeypatch):
