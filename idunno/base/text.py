@@ -1,6 +1,7 @@
 # Bounds for text that comes from elsewhere, such as the error message of a model.
 from __future__ import annotations
 
+import codecs
 from collections.abc import Sequence
 from typing import Final
 
@@ -32,3 +33,8 @@ def some_of(names: Sequence[str], most: int = 6) -> str:
     """The first names, and how many more there are."""
     more = f" and {len(names) - most:,} more" if len(names) > most else ""
     return ", ".join(names[:most]) + more
+
+
+def document_text(content: bytes) -> str:
+    """A text file as editors save it. Raises UnicodeDecodeError."""
+    return content.decode("utf-16" if content[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE) else "utf-8-sig")

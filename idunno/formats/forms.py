@@ -31,6 +31,7 @@ _IN_WORDS: Final = {
     "text": "string",
     "mixed": "several types",
 }
+_SEE: Final = "; see `idunno docs spark-dask-ray`"
 _ALIASES: Final = {bool: "bool", int: "int64", float: "float64", str: "string"}
 
 
@@ -49,7 +50,7 @@ def declared(signature: Signature) -> Form:
             form = best if len(spec.row_shape) == 1 else "null"
         # A graph's only output is not wrapped in an object.
         forms[OUTPUT if len(signature.outputs) == 1 and signature.kind == "onnx" else spec.name] = form
-    advice = "give a few input rows as sample=, or the types as schema="
+    advice = "give a few input rows as sample=, or the types as schema=" + _SEE
     return settled(forms, "the model's signature", advice)
 
 
@@ -64,7 +65,7 @@ def _of_estimator(classes: Sequence[str]) -> Form:
 
 
 def of_sample(values: Values) -> Form:
-    return settled(outputs.form_of(values), "the sample", "give other rows, or the types as schema=")
+    return settled(outputs.form_of(values), "the sample", "give other rows, or the types as schema=" + _SEE)
 
 
 def fitting(form: Form | None, values: Values) -> Form:
@@ -82,7 +83,7 @@ def _widened(form: Form) -> Form:
 
 
 def of_schema(schema: Any) -> Form:
-    return settled(_form_of_type(schema), "the schema", "give each output a type")
+    return settled(_form_of_type(schema), "the schema", "give each output a type" + _SEE)
 
 
 def _form_of_type(kind: Any) -> Form:
@@ -117,7 +118,7 @@ def settled(form: Form, source: str, advice: str) -> Form:
         if isinstance(form, dict) or form == "null":
             raise InvalidArgument(
                 f"{source} does not tell the type and size of {name!r}, and all partitions must have the same "
-                f"columns: {advice}; see `idunno docs spark-dask-ray`"
+                f"columns: {advice}"
             )
         return _SETTLED.get(form, form)
 

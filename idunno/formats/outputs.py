@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -25,6 +25,8 @@ DEPTH_MAX: Final = 16
 """Values that are nested deeper are text."""
 PROBABILITIES: Final = frozenset(("probabilities", "probability", "output_probability", "predict_proba", "proba"))
 """What scikit-learn, its ONNX converters and MLServer call the probabilities of classes."""
+PREFIX: Final = "prediction_"
+"""For a name that another column has."""
 LABELS: Final = frozenset(("label", "output_label"))
 
 _TYPES: Final = {
@@ -206,6 +208,14 @@ def arrays(form: Form, values: Values) -> Iterator[Any]:
         yield array if array.type == kind else array.cast(kind)
     else:
         yield pa.array(as_list(values), kind)
+
+
+def with_errors(columns: Sequence[Any], errors: Mapping[int, str], count: int) -> tuple[list[Any], Any]:
+    """The columns with a missing value at the position of each error, and the column of errors."""
+    failed = np.zeros(count, bool)
+    failed[list(errors)] = True
+    places = pa.array(np.cumsum(~failed) - 1, mask=failed)
+    return [column.take(places) for column in columns], pa.array([errors.get(at) for at in range(count)], pa.string())
 
 
 def as_list(values: Values) -> list[Any]:

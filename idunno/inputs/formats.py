@@ -8,7 +8,7 @@ import io
 import os
 import platform
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from gzip import GzipFile
 from typing import IO, Final, NamedTuple, cast
@@ -31,6 +31,7 @@ from idunno.inputs.common.values import as_read
 from idunno.inputs.images.archives import OneImage, TarArchive, ZipArchive, only_table, open_zip
 from idunno.inputs.legacy import readers
 from idunno.inputs.tables.columnar import Columnar
+from idunno.inputs.tables.constants import Constant, inserted, set_apart
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.json_files import JsonDocument, JsonLines, NotJson, check_top, is_lines, looks_like_json
 from idunno.inputs.tables.kept import NO_NAMES
@@ -76,6 +77,14 @@ class _Input(NamedTuple):
     depth: int = 0  # layers of compression around `file`
 
 
+class Opened(NamedTuple):
+    """A reader, and the layers inside it."""
+
+    reader: Reader
+    typed: Typed | None
+    base: Reader
+
+
 def open_source(
     path: str,
     kind: str,
@@ -93,7 +102,7 @@ def open_source(
     try:
         if rules and signature is not None:
             signature = as_read(signature)
-            return _open_by_content(path, kind, signature, column_spec(signature, options), plan or Plan())
+            return open_by_content(path, kind, signature, column_spec(signature, options), plan or Plan()).reader
         make = _LEGACY_READERS.get(kind)
         if make is None:
             raise InvalidArgument(f"unknown input kind {kind[:40]!r}: known are {', '.join(KINDS)}")
@@ -113,7 +122,8 @@ def has_index(path: str, edge_bytes: int) -> bool:
         return int.from_bytes(file.read(4), "little") + 8 <= edge_bytes
 
 
-def _open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec, plan: Plan) -> Reader:
+def open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec, plan: Plan) -> Opened:
+    """Raises InvalidArgument, OSError."""
     file: IO[bytes] = open(path, "rb")  # noqa: SIM115 - closed by the source
     kind, types = split_kind(kind)
     try:
@@ -122,7 +132,11 @@ def _open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpe
         converted = _for_model(reader, source)
         has_use = signature.nulls or signature.training is not None
         origin = (Origin(types=types) if types else _origin_of(reader)) if has_use else None
-        return converted if origin is None else WithOrigin(converted, origin)
+        return Opened(
+            converted if origin is None else WithOrigin(converted, origin),
+            converted if isinstance(converted, Typed) else None,
+            reader.source if isinstance(reader, Typed) else reader,
+        )
     except decompression.DAMAGE_ERRORS as error:
         file.close()
         raise InvalidArgument(f"the input is truncated or damaged: {error}") from error
@@ -153,13 +167,13 @@ def _origin_of(reader: Reader) -> Origin | None:
     return Origin(is_text=True) if isinstance(reader, Delimited | Sheet | Typed) else None
 
 
-def _typed(source: _Input, table: Reader, want: ColumnSpec) -> Reader:
+def _typed(source: _Input, table: Reader, names: Sequence[str]) -> Reader:
     """A text file or a sheet, whose strings may be numbers, for a model that takes any columns."""
-    signature, verbatim = source.signature, category_columns(source.signature, want.names)
+    signature, verbatim = source.signature, category_columns(source.signature, names)
     is_pandas = signature.typed and takes_frame(signature)
     reading = Reading(not signature.stepwise, MISSING_MARKERS if is_pandas else (), is_pandas, verbatim)
     signature = replace(signature, schema=(*(Column(name, TEXT) for name in verbatim), *signature.schema))
-    return Typed(table, signature, reading, source.plan.schema, want.names)
+    return Typed(table, signature, reading, source.plan.schema, names)
 
 
 def _open_reader(source: _Input) -> Reader:
@@ -259,17 +273,26 @@ def _open_text(source: _Input) -> Reader:
             if looks_like_json(sample):
                 raise
             file.seek(start)
-    if signature.inputs[0].type == JSON:
-        want = infer_columns(head_of_text(file), want, signature)
-        return _typed(source, Delimited(file, want, index), want)
-    with _hint_images(signature):
-        return Delimited(file, want, index)
+    return _open_delimited(source, file)
+
+
+def _open_delimited(source: _Input, file: IO[bytes]) -> Reader:
+    want, added = source.want, list[Constant]()
+    is_untyped = source.signature.inputs[0].type == JSON
+    if want.constants:
+        want, added = set_apart(want, next(filter(None, head_of_text(file)), []), is_untyped=is_untyped)
+    if is_untyped:
+        want = infer_columns(head_of_text(file), want, source.signature)
+        names = inserted(want.names, added, [constant.name for constant in added]) if want.names else []
+        return _typed(source, Delimited(file, want, source.plan.index, added), names)
+    with _hint_images(source.signature):
+        return Delimited(file, want, source.plan.index, added)
 
 
 def _open_sheet(source: _Input) -> Reader:
     if source.signature.inputs[0].type == JSON:
         sheet = Sheet(source.file, lambda head: infer_columns(head, source.want, source.signature))
-        return _typed(source, sheet, sheet.want)
+        return _typed(source, sheet, sheet.want.names)
     with _hint_images(source.signature):
         return Sheet(source.file, lambda head: source.want)
 

@@ -17,6 +17,8 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.base.latency import Timing
 from idunno.base.structs import message_decoder
+from idunno.features.datasets.api import DatasetSpec
+from idunno.features.datasets.core.pieces import Layout, Piece, Scoring, Types
 from idunno.models.signature import Signature
 
 FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -67,6 +69,7 @@ class Count(msgspec.Struct, frozen=True, tag="count"):
     rules: str = ""  # the rules for reading the input; "": the first release's
     options: bytes = b""  # the job's
     may_plan: bool = False  # the job's tasks will get the plan of the response
+    split: Scoring | None = None  # the input is a split of a dataset
 
 
 class Run(msgspec.Struct, frozen=True, tag="run"):
@@ -82,6 +85,24 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     only_timed: bool = False  # the outputs are discarded, so the day's sample must not have these rows
     options: bytes = b""
     plan: bytes = b""  # as Counted returned it
+    split: Scoring | None = None  # as in Count; the output is a part
+
+
+class Inspect(msgspec.Struct, frozen=True, tag="inspect"):
+    """Find the layout of a dataset's table, of which some bytes are there. It needs no model."""
+
+    path: str
+    piece: Piece
+    signature: Signature | None
+    options: bytes
+    tail: int = 0  # the copy has the file's size, but only its magic and these last bytes
+
+
+class Sample(msgspec.Struct, frozen=True, tag="sample"):
+    """Find the types of a dataset, and the cost of its rows."""
+
+    copies: list[tuple[str, Piece]]  # each with its path; with an empty span, only a footer is there
+    spec: DatasetSpec
 
 
 class Replay(msgspec.Struct, frozen=True, tag="replay"):
@@ -95,7 +116,7 @@ class Stop(msgspec.Struct, frozen=True, tag="stop"):
     with Refused. If the response is already sent, this has no effect."""
 
 
-Request: TypeAlias = Prepare | Load | Settle | Survey | Count | Run | Replay | Stop
+Request: TypeAlias = Prepare | Load | Settle | Survey | Count | Run | Inspect | Sample | Replay | Stop
 
 
 class Ready(msgspec.Struct, frozen=True, tag="ready"):
@@ -135,6 +156,18 @@ class Ran(msgspec.Struct, frozen=True, tag="ran"):
     more: list[Ran] = []
 
 
+class Inspected(msgspec.Struct, frozen=True, tag="inspected"):
+    layout: Layout | None = None  # None: other bytes are needed, which are `ranges` if it is Parquet
+    ranges: list[tuple[int, int]] = []  # with a layout: the bytes of Parquet that the piece's rows need
+
+
+class Sampled(msgspec.Struct, frozen=True, tag="sampled"):
+    types: Types
+    row_ns: Annotated[int, msgspec.Meta(ge=1, le=1 << 50)]
+    output_bytes: Annotated[int, msgspec.Meta(ge=1, le=1 << 50)]  # of one row
+    note: str = ""
+
+
 class Replayed(msgspec.Struct, frozen=True, tag="replayed"):
     errors: dict[str, int]  # the failed rows, by the type of their error
     labels_differ: int = 0
@@ -148,7 +181,7 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
     text: str
 
 
-Response: TypeAlias = Ready | Loaded | Surveyed | Counted | Ran | Replayed | Refused
+Response: TypeAlias = Ready | Loaded | Surveyed | Counted | Ran | Inspected | Sampled | Replayed | Refused
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)

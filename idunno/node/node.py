@@ -132,7 +132,11 @@ class Node(Parts):
         if self.dashboard is not None:
             self.dashboard.start()
             self._to_stop.add("dashboard", self.dashboard.stop)
+        self._to_stop.add("locations", self.locations.stop)
+        self._to_stop.add("datasets", self.datasets.stop)
         await self.agent.start()
+        self.schedules.start()
+        self._to_stop.add("schedules", self.schedules.stop)
         self.user_code.start()
         self._to_stop.add("trainings", self.user_code.stop)
         if self.streams is not None:

@@ -29,9 +29,15 @@ from idunno.features.accuracy.service.service import AccuracyService
 from idunno.features.batches.service import BatchService
 from idunno.features.canary.service import CanaryService
 from idunno.features.dashboard.service.service import DashboardService
+from idunno.features.datasets.service.inspector import Inspector
+from idunno.features.datasets.service.run import Runs
+from idunno.features.datasets.service.service import DatasetService
+from idunno.features.datasets.service.source import Inspectors
 from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
+from idunno.features.locations.service.service import LocationService
 from idunno.features.replay.service import ReplayService
+from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.streams.service.handlers import StreamService
 from idunno.features.tracing.service.traces import TraceService
 from idunno.gateway.control.node_api import STOP_NODE
@@ -246,6 +252,7 @@ class Parts:
         replays = ReplayService(
             self.coordinator, platform.channels, stored, self.peers, self.server, self.membership.view
         )
+        self._make_datasets(stored)
         self.agent = Agent(
             me,
             self.boot,
@@ -274,6 +281,7 @@ class Parts:
             available_memory=lambda: platform.available_memory() - reserve_of(platform.memory_bytes),
             code=self.user_code.of_models,
             prepare_replay=replays.prepare,
+            new_task=self.datasets.new_task,
         )
 
         def follow_on_call(index: Index, effect: Effect) -> None:
@@ -345,6 +353,34 @@ class Parts:
         self._make_services()
         self._make_diagnosis()
 
+    def _make_datasets(self, files: FileClient) -> None:
+        platform, coordinator = self.platform, self.coordinator
+        offload, rng = platform.offload, platform.rng
+        self.locations = LocationService(
+            self.me,
+            coordinator,
+            self.peers,
+            self.server,
+            disk=self.disk,
+            offload=offload,
+            rng=rng,
+            external=platform.external,
+        )
+        inspectors = Inspectors(Inspector(platform.spawn_runner), Inspector(platform.spawn_runner))
+        runs = Runs(
+            coordinator=coordinator, stores=self.locations, files=files, inspectors=inspectors, offload=offload, rng=rng
+        )
+        self.datasets = DatasetService(runs, self.server)
+        self.schedules = ScheduleService(
+            self.me,
+            coordinator,
+            self.applier,
+            self.server,
+            files=files,
+            now_ms=self.clocks.now_ms,
+            datasets=self.datasets,
+        )
+
     def _make_services(self) -> None:
         """The administrative services."""
         platform, name = self.platform, self.config.name
@@ -374,6 +410,7 @@ class Parts:
             loop_late=self.loop_delay.counts,
             http=None if self.serving is None else self.serving.http.add_to,
             streams=self.streams,
+            schedules=self.schedules,
         )
         if self.serving is not None:
             self.dashboard = DashboardService(
@@ -389,6 +426,7 @@ class Parts:
                 task_times=self.agent.task_times,
                 blocks=self.blocks.__len__,
                 gossip=lambda: self.membership.counters,
+                schedules=self.schedules,
             )
         DumpService(
             name,

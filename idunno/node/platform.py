@@ -22,6 +22,8 @@ from idunno.base.garbage import lasting
 from idunno.base.open_files import shortage
 from idunno.coordinator.api import Succession
 from idunno.features.doctor.core.findings import Facts
+from idunno.features.locations.core.store import External
+from idunno.features.locations.service.transfers import TransferProcess
 from idunno.features.streams.service.processes import Processes, RealProcesses
 from idunno.features.tracing.core.collectors import Export, export_of
 from idunno.grep.log_tail import LogTail
@@ -43,7 +45,8 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.sdfs.core.block_id import Offload
 from idunno.wire.certificates import client_context, server_context
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.process import ChildFactory, RunnerFactory
+from idunno.worker.hosting.process import ChildFactory
+from idunno.worker.hosting.runner import RunnerFactory
 
 DATA_THREADS = 4
 """Threads for blocks, hashing and everything else except the log. Two cores can hash while two
@@ -85,6 +88,8 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     """None: this node has no gateway, and serves no predictions."""
     stream_processes: Processes | None = None
     """None: this node ignores streams."""
+    external: External | None = None
+    """Reaches S3 and shared folders. None: datasets can only be in the store."""
     packet_pair: Pair = pair
     """Makes the connection to a gateway."""
     channels: ProcessChannels = msgspec.field(default_factory=ProcessChannels)
@@ -165,6 +170,7 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         sandboxes=sandboxes,
         spawn_gateway=spawn_gateway,
         stream_processes=RealProcesses(directory),
+        external=TransferProcess(directory),
         channels=channels,
         spawn_search=spawn_child,
         count_lines=count_lines,

@@ -22,13 +22,14 @@ import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import DiskFailed, IdunnoError, ModelFailed
 from idunno.base.malloc import give_back_free_memory
 from idunno.base.text import one_line
+from idunno.features.datasets.core.pieces import Scoring
 from idunno.features.drift.runner import Sampler
 from idunno.features.replay.runner import Outputs, Recorder, replay
 from idunno.inputs.tensors.feeds import Group
@@ -36,6 +37,7 @@ from idunno.ipc import control
 from idunno.ipc.activity import Activity
 from idunno.ipc.control import (
     Count,
+    Inspect,
     Load,
     Loaded,
     Prepare,
@@ -45,6 +47,7 @@ from idunno.ipc.control import (
     Request,
     Response,
     Run,
+    Sample,
     Settle,
     Stop,
     Survey,
@@ -68,6 +71,9 @@ from idunno.runner.requests import RequestHandler
 from idunno.runner.spinning import Spinner
 from idunno.runner.watchdog import Watchdog
 from idunno.sandbox.child.launcher import PACKAGES
+
+if TYPE_CHECKING:
+    from idunno.runner.datasets.splits import Splits
 
 GC_THRESHOLD: Final = 200_000
 """Allocations between garbage collections. By default they take a quarter of the time."""
@@ -109,6 +115,20 @@ class ModelRunner:
                     return Loaded(summary(self.model().signature), self.model().signature)
                 case Survey():
                     return survey(self.model(), request, self._tasks.sources, self._tasks.in_thread)
+                case Inspect():
+                    from idunno.runner.datasets.inspection import inspect
+
+                    return inspect(request)
+                case Sample():
+                    from idunno.runner.datasets.sampling import Sampler as DatasetSampler
+
+                    return DatasetSampler(self._tasks, self.model(), request).run()
+                case Count(split=Scoring() as split):
+                    return self._splits.count(self.model(), request, split)
+                case Run(split=Scoring() as split):
+                    ran = self._splits.run(self.model(), request, split, self.observer)
+                    self._adopt(ran.signature)
+                    return ran
                 case Count():
                     counted = plan_job(self.model(), request, self._tasks.sources, self._tasks.in_thread)
                     self._adopt(counted.signature)
@@ -142,6 +162,12 @@ class ModelRunner:
         if self._model is None:
             raise AssertionError("a request before a model was loaded")
         return self._model
+
+    @cached_property
+    def _splits(self) -> Splits:
+        from idunno.runner.datasets.splits import Splits  # with pyarrow, which many models never need
+
+        return Splits(self._tasks)
 
     def _load(self, request: Load) -> Loaded:
         _prepare(request)

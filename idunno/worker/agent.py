@@ -63,14 +63,15 @@ from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.keeper import Keeper
 from idunno.worker.hosting.loads import ROOM_S, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode
-from idunno.worker.hosting.process import RunnerFactory
 from idunno.worker.hosting.replays import PrepareReplay
+from idunno.worker.hosting.runner import RunnerFactory
 from idunno.worker.hosting.unloader import Unloader
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import BYTES_MAX, Cache
 from idunno.worker.storage.quick_loads import QuickLoads
+from idunno.worker.tasks.leased_task import Files, LeasedTask, TaskContext
 from idunno.worker.tasks.slots import Slots
-from idunno.worker.tasks.task import Files, RunningTask, TaskContext
+from idunno.worker.tasks.task import RunningTask
 
 log = logging.getLogger("idunno.worker")
 
@@ -154,7 +155,9 @@ class Agent:
         may_end: Callable[[tuple[str, int]], bool] = lambda key: True,
         on_call: Callable[[], Container[str]] = frozenset,
         prepare_replay: PrepareReplay | None = None,
+        new_task: Callable[[Lease, TaskContext, int], LeasedTask] = RunningTask,
     ) -> None:
+        self._new_task = new_task
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
         self._config, self._prepare_replay = config or WorkerConfig(), prepare_replay
         self._files, self._code, self._mismatched = files, code or ModelCode(), mismatched
@@ -188,7 +191,7 @@ class Agent:
         self._file_lists = asyncio.Semaphore(FILE_LISTS_MAX)
         self._reporting = asyncio.Semaphore(REPORTS_MAX)
         self._models_changed, self._spaced_until_s = False, 0.0
-        self._running: dict[tuple[str, int], RunningTask] = {}
+        self._running: dict[tuple[str, int], LeasedTask] = {}
         self._history: deque[TaskTimes] = deque(maxlen=TASKS_KEPT)
         self._prefetch = TaskPrefetch(self._config.slots)
         self._reports: dict[tuple[str, int], asyncio.Task[None]] = {}
@@ -332,7 +335,7 @@ class Agent:
 
     def _cost_us(self, lease: Lease) -> int:
         host = self._hosts.get((lease.model, lease.model_version))
-        return host.cost.task_us(lease.last - lease.first) if host is not None else 0
+        return host.cost.task_us(lease.last - lease.first) if host is not None and not lease.is_dataset else 0
 
     async def _poll(self) -> PollResponse | None:
         """The scheduler's response, or None if the poll was cut short to report a change."""
@@ -418,12 +421,12 @@ class Agent:
         if not self._prefetch.take(cost_us, self._unfinished_us(), len(others), fetch_bytes=fetch_bytes):
             log.info("lease declined", extra={"job": lease.job, "task": lease.task, "held": len(self._running)})
             return
-        work = RunningTask(lease, self._context, cost_us)
+        work = self._new_task(lease, self._context, cost_us)
         self._running[key] = work
         work.task = asyncio.create_task(work.run(), name=f"task {lease.job}/{lease.task}")
         work.task.add_done_callback(lambda task: self._on_task_done(work, task))
 
-    def _on_task_done(self, work: RunningTask, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, work: LeasedTask, task: asyncio.Task[None]) -> None:
         key = (work.held.job, work.held.task)
         if self._running.get(key) is work:
             del self._running[key]
@@ -437,7 +440,7 @@ class Agent:
             self._poll_again.set()  # only the next poll tells the scheduler
         self._on_slot_freed()
 
-    def _drop(self, work: RunningTask, why: str) -> None:
+    def _drop(self, work: LeasedTask, why: str) -> None:
         log.info("task dropped", extra={"job": work.held.job, "task": work.held.task, "why": why})
         del self._running[work.held.job, work.held.task]
         if work.task is not None:

@@ -28,7 +28,7 @@ from idunno.node.directory.identity import PEERS_FILE, Identity, KnownPeers, Sec
 from idunno.node.node import Node
 from idunno.node.platform import Platform
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.process import Runner
+from idunno.worker.hosting.runner import Runner
 from tests.simulation.fakes.disk import DiskView, SimDisk
 from tests.simulation.fakes.gateway import GatewayChild, SimGateway
 from tests.simulation.fakes.loop import SimLoop, State, new_loop

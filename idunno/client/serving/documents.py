@@ -1,12 +1,12 @@
 # Several .txt files, or a folder of them, as the input of a text model: each file is one row.
 from __future__ import annotations
 
-import codecs
 import os
 from pathlib import Path
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import document_text
 from idunno.client.serving.job_input import files_below, packed
 from idunno.client.serving.tables import write_line
 from idunno.models.signature import Signature, takes_text
@@ -41,8 +41,7 @@ def pack_documents(documents: list[tuple[str, Path]], *, named: bool) -> IO[byte
 
 
 def _text(path: Path) -> str:
-    content = path.read_bytes()
     try:
-        return content.decode("utf-16" if content[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE) else "utf-8-sig")
+        return document_text(path.read_bytes())
     except UnicodeDecodeError:
         raise InvalidArgument(f"{path} is not UTF-8 text: save it in that encoding") from None

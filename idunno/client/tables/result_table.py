@@ -31,7 +31,6 @@ PREVIEW_COLUMNS: Final = 3
 PREVIEW_CHARACTERS: Final = 200
 QUERY: Final = "query"
 ERROR: Final = "error"
-PREFIX: Final = "prediction_"
 
 
 class Layout(NamedTuple):
@@ -224,11 +223,7 @@ class ResultTable:
         values = list(outputs.arrays(self._form, outputs.values_of(block))) if self.has_outputs else []
         errors = pa.nulls(block.count, pa.string())
         if block.errors:
-            failed = np.zeros(block.count, bool)
-            failed[list(block.errors)] = True
-            places = pa.array(np.cumsum(~failed) - 1, mask=failed)
-            values = [array.take(places) for array in values]
-            errors = pa.array([block.errors.get(at) for at in range(block.count)], pa.string())
+            values, errors = outputs.with_errors(values, block.errors, block.count)
         return pa.RecordBatch.from_arrays([*columns, *values, *[errors][: self._has_errors]], schema=schema)
 
 
@@ -304,6 +299,6 @@ def _converted(column: Any, kind: Any) -> Any:
 
 def unique(name: str, taken: set[str]) -> str:
     while name in taken:
-        name = PREFIX + name
+        name = outputs.PREFIX + name
     taken.add(name)
     return name

@@ -9,7 +9,7 @@ import msgspec
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
-from idunno.coordinator.state_machine.schema.names import ACCURACY, description_name, job_of, model_of
+from idunno.coordinator.state_machine.schema.names import ACCURACY, SCHEDULES, description_name, job_of, model_of
 from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.state.block_references import References
@@ -134,7 +134,7 @@ Handlers: TypeAlias = dict[type[Any], Callable[[MachineState, Any, Caller], msgs
 
 def only_reader(name: str, owner: str) -> str | None:
     """The only user that may read the file; None: everybody may."""
-    return owner if job_of(name) is not None or name.startswith(ACCURACY) else None
+    return owner if job_of(name) is not None or name.startswith((ACCURACY, SCHEDULES)) else None
 
 
 def stored_blocks(record: VersionRecord) -> tuple[Block, ...]:

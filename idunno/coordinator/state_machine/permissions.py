@@ -16,7 +16,15 @@ from idunno.base.ids import ENDPOINT, NodeId, check_file_name
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands
 from idunno.coordinator.state_machine.schema.applications import variants
-from idunno.coordinator.state_machine.schema.names import ACCURACY, SYSTEM, input_name, input_of, job_of, model_of
+from idunno.coordinator.state_machine.schema.names import (
+    ACCURACY,
+    SCHEDULES,
+    SYSTEM,
+    input_name,
+    input_of,
+    job_of,
+    model_of,
+)
 from idunno.coordinator.state_machine.schema.records import UPSTREAM
 from idunno.wire.calls import Actor, Role
 
@@ -53,6 +61,10 @@ def may_read(name: str, actor: Actor, machine: ClusterStateMachine) -> bool:
     files of others' jobs, and only admins those about accuracy."""
     if name.startswith(ACCURACY) and machine.roster.machine_version >= 6:
         return actor.may(Role.ADMIN)
+    if name.startswith(SCHEDULES) and machine.roster.machine_version >= 7:
+        return actor.may(Role.ADMIN)
+    if (job := machine.ledger.find(job_of(name) or "")) is not None and job.dataset is not None:
+        return actor.may(Role.ADMIN)  # its plan lists a location
     if actor.role is not Role.USER or job_of(name) is None:
         return True
     current = machine.namespace.find(name)
@@ -64,6 +76,8 @@ def check_read(name: str, actor: Actor, machine: ClusterStateMachine) -> None:
     if not may_read(name, actor, machine):
         if name.startswith(ACCURACY):
             raise PermissionDenied(f"only admins may read {name[:200]}; for a model's accuracy, see `idunno models`")
+        if name.startswith(SCHEDULES):
+            raise PermissionDenied(f"only admins may read {name[:200]}; see `idunno schedule ls`")
         raise PermissionDenied(f"{name[:200]} belongs to another user's job; to see your own jobs: `idunno jobs`")
 
 

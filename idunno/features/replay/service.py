@@ -30,8 +30,8 @@ from idunno.models.signature import Signature
 from idunno.wire.calls import BODY_BYTES_ASSUMED, Call, Empty, Lane, Method, Peers, Registrar, Role
 from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
-from idunno.worker.hosting.process import ModelDied, Runner
 from idunno.worker.hosting.replays import VersionRefused
+from idunno.worker.hosting.runner import ModelDied, Runner
 from idunno.worker.storage.signatures import Store, StoredSignature
 
 ROWS: Final = 200

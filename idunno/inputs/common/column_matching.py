@@ -9,6 +9,7 @@ from typing import Final
 from unicodedata import normalize
 
 from idunno.base.errors import InvalidArgument
+from idunno.formats.table_parts import Value
 from idunno.inputs.common.cells import is_number
 from idunno.models.columns import by_position, listed
 from idunno.models.options import NO_OPTIONS, Options
@@ -42,6 +43,7 @@ class ColumnSpec:
     keep_all: bool = False
     is_chosen: bool = False  # the caller has given the name, not the model
     is_untyped: bool = False  # the cells stay strings, and `text_mask` is a guess from the first rows
+    constants: tuple[tuple[str, Value], ...] = ()  # more columns, unless the file has them: those of its folders
 
     @property
     def is_one_text(self) -> bool:

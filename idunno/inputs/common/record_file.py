@@ -42,6 +42,16 @@ class RecordFile:
         # A record's end was found only by reading on, so a part cannot be read without the others.
         self._has_looked_ahead = False
 
+    def begin_at(self, offset: int) -> None:
+        """Skip the records before this offset. Call it before any are counted."""
+        self._first = self._offset = offset
+        self._next = (0, offset)
+
+    @property
+    def has_offsets(self) -> bool:
+        """Whether offsets are those of the stored bytes: it is neither compressed nor recoded."""
+        return isinstance(getattr(self._file, "raw", None), io.FileIO)
+
     def _skip_records(self, lines: Iterator[bytes]) -> Iterator[bool]:
         """Skip each record, and yield whether it holds anything."""
         raise NotImplementedError
@@ -176,8 +186,7 @@ class RecordFile:
             if len(rows) > PARTS_MAX:
                 rows, offsets, part_bytes = rows[::2], offsets[::2], 2 * part_bytes
         head = next((at for row, at in zip(rows, offsets, strict=True) if row > 3 and at > HEAD_BYTES_MAX), offset)
-        is_raw = isinstance(getattr(self._file, "raw", None), io.FileIO)
-        return Index(rows, offsets, [(0, head)] if is_raw and not self._has_looked_ahead else None)
+        return Index(rows, offsets, [(0, head)] if self.has_offsets and not self._has_looked_ahead else None)
 
     def count(self) -> int:
         return self._index().rows[-1]

@@ -94,6 +94,14 @@ class NativeEvidence:
                 self._dictionary, self._dictionaries = chunk.dictionary, self._dictionaries + 1
                 self._categories |= dict.fromkeys(chunk.dictionary.to_pylist())
 
+    def as_part(self, fixed: Column, rows: int) -> Column:
+        """The column of a part of a table. Known categories keep their codes."""
+        own, _ = self.column(rows)
+        categories = tuple(dict.fromkeys(fixed.categories) | self._categories) if fixed.categories else own.categories
+        return replace(
+            own, format=fixed.format or own.format, nullable=fixed.nullable or own.nullable, categories=categories
+        )
+
     def column(self, rows: int) -> tuple[Column, str]:
         column = self._column
         if self._dictionaries > 1 and all(isinstance(one, str | int | float) for one in self._categories):

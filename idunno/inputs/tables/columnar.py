@@ -7,7 +7,7 @@ import io
 import json
 import mmap
 from bisect import bisect_right
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import accumulate, pairwise
 from typing import IO, Any, Final
@@ -64,16 +64,22 @@ class Columnar:
             raise NoRows("the input has no rows")
         if len(set(schema.names)) < len(schema.names):
             raise InvalidArgument("several columns have the same name: give each a unique name")
+        self._constants = {name: pyarrow.scalar(value) for name, value in want.constants if name not in schema.names}
+        for name, value in self._constants.items():
+            schema = schema.append(pyarrow.field(name, value.type))
+        self._schema = schema
+        self.convert: Callable[[Any], Any] = lambda table: table
+        """Applied to each Arrow table with the model's columns."""
         nested = {field.name: pyarrow.types.is_nested(field.type) for field in schema if field.name not in index}
         self._objects = Objects([{name: [] if nested[name] else 0 for name in nested}], signature, want)
-        self._used, self._kept, self.note = list(self._objects.keys), list(self._objects.kept), self._objects.note
+        self.used, self._kept, self.note = list(self._objects.keys), list(self._objects.kept), self._objects.note
         if takes_frame(signature) and want.names:
-            self._used = [self._used[index] for index in match_columns(self._used, want).indices]
-        self.types = tuple(_number_type(schema.field(name).type) for name in self._used if name in nested)
+            self.used = [self.used[index] for index in match_columns(self.used, want).indices]
+        self.types = tuple(_number_type(schema.field(name).type) for name in self.used if name in nested)
         """Numpy's type of each column that the model gets."""
-        self._is_flat = takes_frame(signature) or not (takes_raw(signature) or any(map(nested.get, self._used)))
+        self._is_flat = takes_frame(signature) or not (takes_raw(signature) or any(map(nested.get, self.used)))
         self._has_text = any(spec.type == TEXT for spec in signature.inputs)
-        self._columns = list(dict.fromkeys([*self._used, *self._kept]))
+        self._columns = [name for name in dict.fromkeys([*self.used, *self._kept]) if name not in self._constants]
         self._decoded: tuple[int, list[Any]] = (0, [])  # the batches that were read last, and their first row
         self._later: Iterator[Any] | None = None  # those after them
 
@@ -100,6 +106,21 @@ class Columnar:
         if any(one >= other for one, other in pairwise(offsets)):
             return Plan()
         return Plan(index=Index(self._starts, offsets, [(0, HEAD_BYTES), (footer, size)]))
+
+    def schemas(self) -> tuple[Any, Any]:
+        """Those of the model's columns, and of the kept ones."""
+        import pyarrow
+
+        field = self._schema.field
+        return pyarrow.schema(map(field, self.used), self._metadata), pyarrow.schema(map(field, self._kept))
+
+    def row_groups(self) -> Iterator[tuple[range, Iterator[Any]]]:
+        """The rows of each group of a Parquet file, and the metadata of the column chunks that are
+        read."""
+        names, metadata = set(self._columns), self._parquet.metadata
+        leaves = [at for at, path in enumerate(self._parquet.reader.column_paths) if path[0] in names]
+        for number, rows in enumerate(pairwise(self._starts)):
+            yield range(*rows), map(metadata.row_group(number).column, leaves)
 
     def _batches(self, part: int) -> Iterator[Any]:
         """Those of this row group or record batch, and of all later ones."""
@@ -135,20 +156,23 @@ class Columnar:
             batches.append(batch)
             end += len(batch)
         self._decoded, self._later = (start, batches), later
-        return pyarrow.Table.from_batches(batches).slice(first - start, last - first)
+        table = pyarrow.Table.from_batches(batches).slice(first - start, last - first)
+        for name, value in self._constants.items():
+            table = table.append_column(name, pyarrow.repeat(value, len(table)))
+        return table
 
     def read_arrow(self, first: int, last: int, budget: Budget) -> Chunk:
         if not self._is_flat:
             return self.read(first, last, budget)
         with self._input_errors():
             table = self._table(first, last)
-        used = table.select(self._used).replace_schema_metadata(self._metadata)
+        used = self.convert(table.select(self.used).replace_schema_metadata(self._metadata))
         return Chunk(range(first, first + len(table)), ArrowRows(used), self._keep(table))
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         with self._input_errors():
             table = self._table(first, last)
-            rows = table.select(self._used).to_pylist()
+            rows = table.select(self.used).to_pylist()
         found = [self._objects.to_row(_with_integers(row) if self._has_text else row) for row in rows]
         return Chunk(range(first, first + len(table)), found, self._keep(table))
 

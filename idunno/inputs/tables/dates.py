@@ -85,9 +85,11 @@ class DateEvidence:
         if (value := parse(cell, format_)) is not None:
             self._offsets.add(value.utcoffset())
 
-    def column(self) -> Column:
-        """Raises InvalidArgument."""
+    def column(self, known: str = "") -> Column:
+        """`known`: the format in other parts of the table. Raises InvalidArgument."""
         column, examples = self._column, self._examples
+        if known in (DAY_FIRST, MONTH_FIRST):
+            examples = {known: f"the {known} in other files", **examples}
         orders = [order for order in (DAY_FIRST, MONTH_FIRST) if order in examples]
         if len(orders) > 1:
             both = " and ".join(examples[order] for order in orders)

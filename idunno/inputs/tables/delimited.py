@@ -14,6 +14,7 @@ from idunno.inputs.common.column_matching import ColumnSpec
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, MEMBER_BYTES_MAX, ArrowRows, Bad, Budget, Chunk, Table
 from idunno.inputs.tables import plain_text
+from idunno.inputs.tables.constants import Constant, inserted, with_columns
 from idunno.inputs.tables.dialects import BLANKS, NO_SEP, POINT_HINT, detect_dialect
 from idunno.inputs.tables.kept import kept_columns, of_text
 from idunno.models.plans import Index
@@ -39,7 +40,10 @@ class _Malformed(list[str]):
 class Delimited(RecordFile):
     """A text table. `file` holds UTF-8, or bytes of another encoding in cells of text."""
 
-    def __init__(self, file: IO[bytes], want: ColumnSpec, index: Index | None = None) -> None:
+    def __init__(
+        self, file: IO[bytes], want: ColumnSpec, index: Index | None = None, constants: Sequence[Constant] = ()
+    ) -> None:
+        self._constants = constants
         start = file.tell()
         head: list[bytes] = []
         size = 0
@@ -69,6 +73,11 @@ class Delimited(RecordFile):
         self._suspect = "." if self._layout.notation.is_ambiguous else '"' if self._dialect.unquoted else ""
         self._saw_suspect = False  # the current record has `_suspect`, which the sample left ambiguous
         super().__init__(file, start + sum(map(len, head[: detection.lines])), index)
+
+    @property
+    def used(self) -> list[str]:
+        """The header's names of the model's columns."""
+        return [name for index in self._layout.indices for name in self._layout.header[index : index + 1]]
 
     def _decode_lines(self, lines: Iterator[bytes]) -> Iterator[str]:
         for line in lines:
@@ -169,7 +178,7 @@ class Delimited(RecordFile):
         names = set(table.column_names)
         used = [name if (name := f"number {index}") in names else str(index) for index in self._layout.indices]
         kept = of_text({name: table[str(index)] for name, index in self._kept.items()}) if self._kept else None
-        return Chunk(ids, ArrowRows(table.select(used), all_text=True), kept)
+        return Chunk(ids, ArrowRows(with_columns(table.select(used), self._constants), all_text=True), kept)
 
     def read(self, first: int, last: int, budget: Budget) -> Chunk:
         found = None
@@ -181,6 +190,8 @@ class Delimited(RecordFile):
             lines = self._lines_from(first)
             found = self._rows((cells for line in lines for cells in self._parse_from(line, lines)), last - first)
         rows, records = found
+        if added := [constant.cell for constant in self._constants]:
+            rows = [row if isinstance(row, Bad) else inserted(row, self._constants, added) for row in rows]
         self._next = (first + len(rows), self._offset)
         kept = {name: [_kept_cell(cells, index) for cells in records] for name, index in self._kept.items()}
         return Chunk(range(first, first + len(rows)), Table(rows, all_text=True), of_text(kept) if kept else None)

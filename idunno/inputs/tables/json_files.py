@@ -38,11 +38,12 @@ class JsonLines(RecordFile):
 
     def __init__(self, file: IO[bytes], signature: Signature, want: ColumnSpec, index: Index | None = None) -> None:
         super().__init__(file, file.tell(), index)
+        self._value = (lambda line: _with_constants(_value(line), want)) if want.constants else _value
         head: list[object] = []
         size = 0
         for line in self._lines(self._offset):
             if line.strip():
-                head.append(_value(line))
+                head.append(self._value(line))
                 size += len(line)
                 if len(head) == HEAD_ROWS or size > HEAD_BYTES:
                     break
@@ -50,7 +51,9 @@ class JsonLines(RecordFile):
             raise NoRows("the input has no rows")
         self._objects = Objects(head, signature, want)
         self._arrow_types, self._fields = self._objects.arrow_types(head, want)
-        self.note = self._objects.note
+        self.note, self.used = self._objects.note, self._objects.keys
+        if any(name in self.used for name, _ in want.constants):
+            self._arrow_types = {}
 
     def _skip_records(self, lines: Iterator[bytes]) -> Iterator[bool]:
         for line in lines:
@@ -74,9 +77,15 @@ class JsonLines(RecordFile):
         to_row = self._objects.to_row
         lines = list(islice((line for line in self._lines_from(first) if line.strip()), last - first))
         self._next = (first + len(lines), self._offset)
-        values = (to_row(_value(line)) for line in lines)
+        values = (to_row(self._value(line)) for line in lines)
         ids, kept = range(first, first + len(lines)), self._objects.keep(map(_value, lines))
         return Chunk(ids, values if sum(map(len, lines)) > EAGER_BYTES_MAX else list(values), kept)
+
+
+def _with_constants(value: object, want: ColumnSpec) -> object:
+    if not isinstance(value, dict):
+        return value
+    return value | {name: cell for name, cell in want.constants if name not in value}
 
 
 def _value(line: bytes) -> Any:
@@ -100,8 +109,10 @@ class JsonDocument:
         found = rows(values[0], signature) if len(values) == 1 else values
         if not found:
             raise NoRows("the input has no rows")
+        if want.constants:
+            found = [_with_constants(value, want) for value in found]
         objects = Objects(found[:HEAD_ROWS], signature, want)
-        self.note = objects.note
+        self.note, self.used = objects.note, objects.keys
         self._rows = [objects.to_row(value) for value in found]
         self._kept = objects.keep(found)
         file.close()

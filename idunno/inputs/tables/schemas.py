@@ -120,6 +120,24 @@ class Evidence:
         is_parsed = type_ == JSON and set(kinds) == {int}
         return Column(self._name, type_, "integer" if is_parsed else "", nullable=nullable), note
 
+    def as_part(self, fixed: Column, rows: int) -> Column:
+        """The column of a part of a table: `fixed`, unless the cells need another type. A minority
+        of cells that are no numbers become row errors. Raises InvalidArgument."""
+        values = self.kinds.total() - self.kinds[type(None)]
+        same = replace(fixed, nullable=fixed.nullable or values < rows)
+        if self._dates is not None and values:
+            own = self._dates.column(fixed.format)
+            has_same_zone = (own.offset_s is None) == (fixed.offset_s is None)
+            return replace(same, format=own.format, offset_s=fixed.offset_s if has_same_zone else own.offset_s)
+        if not values or self._declared is not None or fixed.type in (TEXT, JSON):
+            return same
+        fitting = self.kinds[bool] if fixed.type == "bool" else self.kinds[int] + self.kinds[float]
+        if self.kinds[_Code] or 2 * fitting < values:
+            return self.column(rows)[0]
+        if dtype_of(fixed) == "float64" and self.largest > _EXACT_MAX and not self.kinds[float]:
+            return replace(same, type=EXACT)
+        return replace(same, type="float64") if self.kinds[float] else same
+
     def _type(self, kinds: set[type]) -> str:
         if kinds <= {int, float}:
             return "int64" if kinds == {int} else "float64"

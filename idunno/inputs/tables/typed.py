@@ -61,25 +61,39 @@ class Typed:
         schema: tuple[Column, ...] | None = None,
         names: Sequence[str] = (),
     ) -> None:
-        self._source, self._signature, self._reading, self._schema = source, signature, reading, schema
+        self.source, self._signature, self._reading, self._schema = source, signature, reading, schema
         self._names, self._want = names, column_spec(signature)
         self._declared = {column.name: column for column in signature.schema}
         self._whole: tuple[Chunk, _Cells] | None = None  # a small input is read only once
         self.note = source.note
 
     def count(self) -> int:
-        return self._source.count()
+        return self.source.count()
 
     def plan(self) -> Plan:
-        return replace(self._source.plan() if isinstance(self._source, Planned) else Plan(), schema=self._settle())
+        return replace(self.source.plan() if isinstance(self.source, Planned) else Plan(), schema=self._settle())
 
     def close(self) -> None:
-        self._source.close()
+        self.source.close()
 
-    def _scan(self) -> Iterator[_Cells]:
-        first, count = 0, self.count()
-        while first < count:
-            chunk = read_fast(self._source, first, min(count, first + SCAN_ROWS), Budget())
+    def adopt(self, schema: tuple[Column, ...]) -> None:
+        """Read with a schema that the cells are known to fit."""
+        self._schema = schema
+
+    def observe(self, rows: range, evidence: dict[Name, Any]) -> int:
+        """Add what these rows show to the `evidence` of each column. Returns the valid rows."""
+        valid = 0
+        for cells in self._scan(rows):
+            valid += cells.rows
+            for name, column in cells.columns.items():
+                self._observe(evidence, name, column, cells.arrow)
+            _check_width(len(evidence))
+        return valid
+
+    def _scan(self, rows: range) -> Iterator[_Cells]:
+        first, count = rows.start, self.count()
+        while first < rows.stop:
+            chunk = read_fast(self.source, first, min(rows.stop, first + SCAN_ROWS), Budget())
             if not chunk.ids:
                 raise InvalidArgument(f"the input ends before row {first}")
             cells = self._cells(chunk)
@@ -91,12 +105,7 @@ class Typed:
         """Raises InvalidArgument."""
         if self._schema is None:
             found: dict[Name, Any] = {}
-            rows = 0
-            for cells in self._scan():
-                rows += cells.rows
-                for name, column in cells.columns.items():
-                    self._observe(found, name, column, cells.arrow)
-                _check_width(len(found))
+            rows = self.observe(range(self.count()), found)
             settled = [evidence.column(rows) for evidence in found.values()]
             self._schema = tuple(column for column, _ in settled)
             self.note = "; ".join(filter(None, (self.note, *(note for _, note in settled))))
@@ -122,7 +131,7 @@ class Typed:
         if self._whole is not None and (first, last) == (0, self.count()):
             chunk, cells = self._whole
         else:
-            chunk = read_fast(self._source, first, last, budget) if is_frame else self._source.read(first, last, budget)
+            chunk = read_fast(self.source, first, last, budget) if is_frame else self.source.read(first, last, budget)
             cells = self._cells(chunk)
         good = [index for index in range(len(chunk.ids)) if index not in cells.bad] if cells.bad else range(cells.rows)
         errors: dict[int, str] = {}  # by position among the good rows

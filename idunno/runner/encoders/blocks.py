@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import msgspec
 import numpy as np
@@ -23,8 +23,16 @@ LINES_AT_ONCE: Final = 1024
 """Each output is briefly a Python value. More of them overflow the CPU cache."""
 
 
+class Encoder(Protocol):
+    """For the chunks of one task, in order. Its methods give the bytes to store."""
+
+    def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any) -> Iterable[bytes]: ...
+
+    def finish(self) -> Iterable[bytes]: ...
+
+
 class BlockEncoder:
-    """For the chunks of one task, in order. Its methods yield the bytes to store."""
+    """An Encoder."""
 
     def __init__(self, *, columnar: bool) -> None:
         self._columnar, self._joiner = columnar, BlockJoiner()
@@ -42,7 +50,7 @@ class BlockEncoder:
                 if not self._columnar:
                     yield results.json_lines(some, json_rows(columns), errors)
                     continue
-                outputs = [_output(name, column) for name, column in columns.items()]
+                outputs = output_columns(columns)
                 block = Block(first + at, len(some), outputs, errors, [] if isinstance(some, range) else list(some))
                 yield from map(results.encode, self._joiner.add(block, None if kept is None else kept.slice(at, step)))
 
@@ -58,6 +66,12 @@ def _model_errors() -> Iterator[None]:
         yield
     except ENCODE_ERRORS as error:
         raise ModelFailed(f"an output cannot be written as JSON: {error}") from error
+
+
+def output_columns(columns: Mapping[str, Column]) -> list[OutputColumn]:
+    """Raises ModelFailed."""
+    with _model_errors():
+        return [_output(name, column) for name, column in columns.items()]
 
 
 def _output(name: str, column: Column) -> OutputColumn:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import HEAD_ROWS, Budget, Chunk, Planned
+from idunno.inputs.common.rows import HEAD_ROWS, Budget, Chunk, Planned, Reader
 from idunno.inputs.formats import has_index
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.control import EDGE_BYTES, Count, Counted, Survey, Surveyed
@@ -59,15 +59,21 @@ def _head(model: BatchedModel, count: int) -> range:
 
 def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: InThread) -> Counted:
     """The result has a signature if the job's rows have decided how the version is batched."""
-    signature, stored, chosen = model.signature, model.policy, options.decode(request.options)
+    signature, chosen = model.signature, options.decode(request.options)
     if chosen.api:
         handler_of(model, chosen.api, model.context())
         size = stepwise.task_rows(signature) if chosen.api in GENERATING else 0
         counted: Counted = in_thread(lambda: api_lines.plan(request.path, request.rules, size))
         return counted
-    context = model.context(params=parameters.bind(signature.parameters, chosen.params))
     rules = rules_of(signature) if request.rules else ""
-    source = sources.open(request, signature, rules, Plan())
+    return plan_source(model, replace(request, rules=rules), sources.open(request, signature, rules, Plan()), in_thread)
+
+
+def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: InThread) -> Counted:
+    """`request` has the complete rules."""
+    signature, stored = model.signature, model.policy
+    rules, chosen = request.rules, options.decode(request.options)
+    context = model.context(params=parameters.bind(signature.parameters, chosen.params))
     count: int = in_thread(source.count)
     if not rules or not count:  # the first release's readers give other rows
         return Counted(count, rules)
@@ -82,7 +88,7 @@ def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: I
 
     truncation = model.truncation
     warning = model.note(head(), context) if truncation is None else _truncation_note(truncation, context, count, read)
-    found = verdicts.check_job(model, context, count, read)
+    found = verdicts.check_job(model, context, count, read, is_part=request.split is not None)
     # Without a plan, the tasks have only the version's policy.
     is_shared = found.is_decided and (
         verdicts.applies_to_version(stored, found) or not (request.may_plan or stored.is_decided)

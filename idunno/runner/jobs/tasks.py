@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import Cancelled, IdunnoError, InvalidArgument
 from idunno.base.latency import TimingTotal
-from idunno.inputs.common.rows import Budget, Chunk, Converted
+from idunno.inputs.common.rows import Budget, Chunk, Converted, Reader
 from idunno.inputs.tensors.feeds import feeds
 from idunno.ipc.chunk_size import TaskChunkSize
 from idunno.ipc.control import Ran, Run
@@ -21,7 +21,7 @@ from idunno.runner.batching import merging
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.joining import join
 from idunno.runner.batching.rejections import ALONE_MAX, is_oom
-from idunno.runner.encoders.blocks import BlockEncoder
+from idunno.runner.encoders.blocks import BlockEncoder, Encoder
 from idunno.runner.interface import stepwise
 from idunno.runner.interface.calls import SLICE_S
 from idunno.runner.interface.model import (
@@ -75,14 +75,16 @@ class Tasks:
             raise InvalidArgument("the model's input signature changed while the job was running: submit the job again")
         if not 0 <= task.first < task.last:
             raise InvalidArgument(f"a task has at least one row, not [{task.first}, {task.last})")
-        return _Task(self, model, task, None if task.only_timed else observer).run()
+        source = self.sources.open(task, model.signature, task.rules, plans.decode(task.plan))
+        encoder = BlockEncoder(columnar=options.decode(task.options).columnar)
+        return Task(self, model, task, source, None if task.only_timed else observer).run(encoder)
 
 
-class _Task:
-    def __init__(self, tasks: Tasks, model: BatchedModel, task: Run, observer: Observer | None) -> None:
+class Task:
+    def __init__(self, tasks: Tasks, model: BatchedModel, task: Run, source: Reader, observer: Observer | None) -> None:
         self._tasks, self._model, self._task = tasks, model, task
         self._plan, self._chosen = plans.decode(task.plan), options.decode(task.options)
-        self._source = tasks.sources.open(task, model.signature, task.rules, self._plan)
+        self._source = source
         self._budget = Budget()
         self._model_s = 0.0  # of the last chunk
         self._for_version: Signature | None = None
@@ -90,9 +92,9 @@ class _Task:
         unit = Unit.ONE_CALL if self._plan.one_call else Unit.CHUNK
         self._context = CallContext(model.signature, self._first_policy(), params, unit, observer=observer)
 
-    def run(self) -> Ran:
+    def run(self, encoder: Encoder) -> Ran:
         task, signature, first = self._task, self._model.signature, self._task.first
-        tally, timing, encoder = Tally(), TimingTotal(), BlockEncoder(columnar=self._chosen.columnar)
+        tally, timing = Tally(), TimingTotal()
         may_succeed = False
         with TaskOutput(task.out_path, task.inline) as out:
             if self._chosen.columnar:

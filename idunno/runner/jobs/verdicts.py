@@ -32,6 +32,7 @@ ONE_CALL_BYTES_MAX: Final = 2 * 1024**3
 SPLIT_ROWS: Final = (64, 512, 4096)
 """The sizes of a table's head that are run whole and in halves, while that takes SPLIT_S in all."""
 SPLIT_S: Final = 1.0
+PART_S: Final = 0.2
 UNCHECKED_S: Final = 60.0
 """A table for which the checks decide nothing is one call, if that is expected to take less."""
 
@@ -57,8 +58,11 @@ def _sample_rows(model: BatchedModel, policy: BatchPolicy, count: int) -> list[r
     return [range(i, i + 1) for i in sample_indices(count)[: model.chunk_rows(policy)]]
 
 
-def check_job(model: BatchedModel, context: CallContext, count: int, read: Read) -> BatchPolicy:
-    """The policy for a job of `count` rows."""
+def check_job(
+    model: BatchedModel, context: CallContext, count: int, read: Read, *, is_part: bool = False
+) -> BatchPolicy:
+    """The policy for a job of `count` rows. `is_part`: they are one of many splits, each of which
+    gets a shorter check, and which cannot be made one call just in case."""
     stored, context = context.policy, replace(context, unit=Unit.ONE_CALL)
     if not _needs_check(stored, count):
         return stored
@@ -68,7 +72,7 @@ def check_job(model: BatchedModel, context: CallContext, count: int, read: Read)
         found = model.check(sample, context.with_policy(found), add_missing=not stored.is_decided)
     is_quick = time.perf_counter() - began_s < SPLIT_S
     if is_quick and found.whole and found.mode is not Mode.ALONE and found.reason is not Reason.PASSED_WITH_RANDOM:
-        found = _check_halves(model, context.with_policy(found), count, read)
+        found = _check_halves(model, context.with_policy(found), count, read, is_part)
     elif is_quick and stored.whole and not found.whole:  # it seems to sort, as an aggregate by distinct keys does
         head = _group(read([range(min(count, SPLIT_ROWS[-1]))]), context)
         if head is not None and _resizes(model, head, context):
@@ -84,7 +88,7 @@ def _group(chunks: list[Chunk], context: CallContext) -> Group | None:
     return next((group for group, _ in merging.merge([groups], context.policy)), None)
 
 
-def _check_halves(model: BatchedModel, context: CallContext, count: int, read: Read) -> BatchPolicy:
+def _check_halves(model: BatchedModel, context: CallContext, count: int, read: Read, is_part: bool) -> BatchPolicy:
     """A few rows seldom share the key by which code groups them, or have a rare label."""
     policy, row_s, began_s = context.policy, math.inf, time.perf_counter()
     for size in dict.fromkeys(min(size, count) for size in SPLIT_ROWS):
@@ -106,9 +110,9 @@ def _check_halves(model: BatchedModel, context: CallContext, count: int, read: R
         for first, half in enumerate(halves):
             if columns_differ({name: column[first::2] for name, column in whole.items()}, half):
                 return policy.interacting("the output")
-        if 8 * (time.perf_counter() - began_s) > SPLIT_S:
+        if 8 * (time.perf_counter() - began_s) > (PART_S if is_part else SPLIT_S):
             break
-    if not policy.is_decided and count * row_s < UNCHECKED_S and count <= 1_000_000:
+    if not is_part and not policy.is_decided and count * row_s < UNCHECKED_S and count <= 1_000_000:
         return policy.interacting("as far as is known, the output")
     return policy
 

@@ -242,6 +242,7 @@ class GetJob(msgspec.Struct, frozen=True):
     job: str
     wait_s: float = 0.0
     seen: JobInfo | None = None
+    end_only: bool = False  # wait for its end, not for any change
 
 
 class ListJobs(msgspec.Struct, frozen=True):

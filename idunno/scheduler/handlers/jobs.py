@@ -155,11 +155,13 @@ class JobCalls:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + min(request.wait_s, self._config.poll_max_s, timeout_s)
         machine = await self._cluster.read(timeout_s)
+        if request.end_only and (awaited := visible(machine, request.job, actor)).state not in FINISHED:
+            await self._waiters.wait(f"end of {awaited.job}", end_s - loop.time())
         while True:
             leading = self._require_leader()
             record = visible(machine, request.job, actor)
             info = job_info(machine, record, Work(machine, leading.dispatch), self._machine_ms())
-            if request.seen is None or _stable(info) != _stable(request.seen):
+            if request.end_only or request.seen is None or _stable(info) != _stable(request.seen):
                 return info
             if not await self._waiters.wait(f"job {record.job}", end_s - loop.time()):
                 return info

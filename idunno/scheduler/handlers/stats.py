@@ -82,7 +82,10 @@ class StatsCalls:
     def _compare(self, machine: ClusterStateMachine, leading: SchedulerLeader) -> Comparison:
         weights = {record.model: record.weight for record in machine.registry.models()}
         return self._window.compare(
-            weights, self._clock_ms(), take_turns=bool(leading.dispatch.switching.taking_turns())
+            weights,
+            self._clock_ms(),
+            take_turns=bool(leading.dispatch.switching.taking_turns())
+            or any(lease.head.is_dataset for lease in leading.dispatch.leases.values()),
         )
 
     async def times(self, call: Call[ByModel]) -> Times:

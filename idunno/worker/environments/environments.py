@@ -34,7 +34,7 @@ from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.upstream_access import network_for, settings_file
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel
 from idunno.worker.hosting.model_code import ModelCode
-from idunno.worker.hosting.process import Network
+from idunno.worker.hosting.runner import Network
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.signatures import STORE_S
 from idunno.worker.storage.stored_files import Files, on_disk

@@ -32,10 +32,10 @@ from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.loads import Content, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.model_processes import MEASURE_MS, ModelProcesses
-from idunno.worker.hosting.process import Runner
 from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.query_cost import QueryCost
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
+from idunno.worker.hosting.runner import Runner
 from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import Cache

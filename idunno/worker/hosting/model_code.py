@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.scheduler.core.common.messages import Assignment
-from idunno.worker.hosting.process import Network
+from idunno.worker.hosting.runner import Network
 
 
 class Unresolvable(ModelFailed):

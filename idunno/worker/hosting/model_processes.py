@@ -14,7 +14,7 @@ from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.idle_models import PLAIN, Spare
-from idunno.worker.hosting.process import ModelDied, Network, Runner
+from idunno.worker.hosting.runner import ModelDied, Network, Runner
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.signatures import StoredSignature
 

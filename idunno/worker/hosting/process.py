@@ -15,19 +15,24 @@ import asyncio
 import logging
 import os
 import signal
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, NoReturn, Protocol, TypeVar
+from typing import Final, NoReturn, TypeVar
+
+from msgspec.structs import replace
 
 from idunno.base.errors import DecodeError, DiskFailed, InvalidArgument, ModelFailed, NotReady, from_code
 from idunno.base.os_errors import reason
 from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.base.text import one_line
+from idunno.features.datasets.core.pieces import Scoring
 from idunno.ipc import control
 from idunno.ipc.control import (
+    SOURCES_MAX,
     Count,
     Counted,
+    Inspect,
+    Inspected,
     Load,
     Loaded,
     Prepare,
@@ -39,6 +44,8 @@ from idunno.ipc.control import (
     Request,
     Response,
     Run,
+    Sample,
+    Sampled,
     Settle,
     Stop,
     Survey,
@@ -54,6 +61,7 @@ from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.cpu_use import CpuUse
+from idunno.worker.hosting.runner import ModelDied, Network, Runner
 from idunno.worker.hosting.shared_files import SharedFiles
 
 log = logging.getLogger("idunno.worker")
@@ -88,123 +96,7 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "dead": {"died": "dead"},
 }
 
-A = TypeVar("A", Ready, Loaded, Surveyed, Counted, Ran, Replayed)
-
-
-class ModelDied(ModelFailed):
-    """The model's process died. `killed`: by SIGKILL, which is not the model's fault."""
-
-    def __init__(self, text: str, exit_reason: str, *, killed: bool) -> None:
-        super().__init__(text)
-        self.exit_reason, self.killed = exit_reason, killed
-
-
-class Runner(Protocol):
-    """A process that holds at most one model. Every method but `close` raises ModelDied if the
-    process died, ModelFailed if it timed out and was killed, and any error that the child returned:
-    InvalidArgument for an unreadable input, ModelFailed with the model's own message."""
-
-    @property
-    def alive(self) -> bool: ...
-
-    @property
-    def memory_bytes(self) -> int:
-        """What the process has allocated. 0: unknown."""
-        ...
-
-    @property
-    def cores_used(self) -> float:
-        """How many cores the process keeps busy while it computes. 0: unknown."""
-        ...
-
-    @property
-    def last_request_s(self) -> float:
-        """When the process last received an online request, by the loop's clock; 0: never."""
-        ...
-
-    async def prepare(self, runtime: str, threads: int) -> None:
-        """Import the kind's libraries, for a later `load` with these threads."""
-        ...
-
-    async def load(
-        self,
-        model: str,
-        folder: str,
-        runtime: str,
-        *,
-        threads: int,
-        timeout_s: float,
-        signature: Signature | None = None,
-        check_batching: bool = True,
-        version: int = 0,
-        on_exit: Callable[[bool], None] = lambda had_requests: None,
-        is_private: bool = False,
-    ) -> Loaded:
-        """Load the model from the absolute `folder`. Without a signature the process derives one;
-        `check_batching` adds the batch-invariance check on synthetic rows. model.toml may override
-        `timeout_s`. `on_exit` is called on any exit, with whether the process had online
-        requests. `is_private`: it gets none."""
-        ...
-
-    async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
-        """Give the process the signature that was decided elsewhere."""
-        ...
-
-    async def survey(self, path: str, kind: str, *, timeout_s: float, rules: str, options: bytes) -> Surveyed:
-        """Find the bytes that `count` needs, of an input of which only the ends are there."""
-        ...
-
-    async def count(
-        self, path: str, kind: str, *, timeout_s: float, rules: str = "", options: bytes = b"", may_plan: bool = False
-    ) -> Counted:
-        """Count the rows of the input."""
-        ...
-
-    async def run(
-        self,
-        path: str,
-        kind: str,
-        first: int,
-        last: int,
-        out_path: str,
-        *,
-        timeout_s: float,
-        rules: str = "",
-        bad: dict[int, str] | None = None,
-        inline: int = 0,
-        more: Sequence[tuple[int, int]] = (),
-        only_timed: bool = False,
-        options: bytes = b"",
-        plan: bytes = b"",
-    ) -> Ran:
-        """Run the model on rows [first, last) and write JSON lines to `out_path`; rows in `bad` get
-        the errors given there. An output of at most `inline` bytes is returned instead. For `more`
-        and `only_timed`, see control.Run."""
-        ...
-
-    async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
-        """Run rows that another version has answered."""
-        ...
-
-    async def close(self) -> None:
-        """End the process; returns when it is gone."""
-        ...
-
-
-@dataclass(frozen=True, slots=True)
-class Network:
-    """A process's access to the network, with the variables and files that it needs for it."""
-
-    variables: Mapping[str, str] = field(repr=False)  # one is a key
-    read: Sequence[str]
-
-
-class RunnerFactory(Protocol):
-    async def __call__(self, environment: str = "", network: Network | None = None, *, listens: bool = False) -> Runner:
-        """A started process with its runtimes imported and no model. `environment`: the folder with
-        its packages; "": it has the node's. `listens`: as in Kind. Raises ModelFailed when it does
-        not start."""
-        ...
+A = TypeVar("A", Ready, Loaded, Surveyed, Counted, Ran, Inspected, Sampled, Replayed)
 
 
 class ChildFactory:
@@ -347,10 +239,20 @@ class ChildRunner:
         return await self._call(Survey(path, kind, rules, options), Surveyed, "count the rows", timeout_s)
 
     async def count(
-        self, path: str, kind: str, *, timeout_s: float, rules: str = "", options: bytes = b"", may_plan: bool = False
+        self,
+        path: str,
+        kind: str,
+        *,
+        timeout_s: float,
+        rules: str = "",
+        options: bytes = b"",
+        may_plan: bool = False,
+        split: Scoring | None = None,
     ) -> Counted:
         path = await self._files.share_input(path) if self.alive else path
-        counted = await self._call(Count(path, kind, rules, options, may_plan), Counted, "count the rows", timeout_s)
+        counted = await self._call(
+            Count(path, kind, rules, options, may_plan, split), Counted, "count the rows", timeout_s
+        )
         if counted.signature is not None:
             self._publish(counted.signature)
         return counted
@@ -371,10 +273,23 @@ class ChildRunner:
         only_timed: bool = False,
         options: bytes = b"",
         plan: bytes = b"",
+        split: Scoring | None = None,
     ) -> Ran:
         path = await self._files.share_input(path) if self.alive else path
         request = Run(
-            path, kind, first, last, self._files.output, rules, bad or {}, inline, list(more), only_timed, options, plan
+            path,
+            kind,
+            first,
+            last,
+            self._files.output,
+            rules,
+            bad or {},
+            inline,
+            list(more),
+            only_timed,
+            options,
+            plan,
+            split,
         )
         ran = await self._call(request, Ran, "finish a task", timeout_s)
         if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
@@ -382,6 +297,15 @@ class ChildRunner:
         if ran.signature is not None:
             self._publish(ran.signature)
         return ran
+
+    async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected:
+        path = await self._files.share_input(request.path) if self.alive else request.path
+        return await self._call(replace(request, path=path), Inspected, "read a file's layout", timeout_s)
+
+    async def sample(self, request: Sample, *, timeout_s: float) -> Sampled:
+        kept = SOURCES_MAX + len(request.copies)
+        copies = [(await self._files.share_input(path, kept), piece) for path, piece in request.copies if self.alive]
+        return await self._call(replace(request, copies=copies), Sampled, "run a sample", timeout_s)
 
     async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
         return await self._call(Replay(record), Replayed, "replay rows", timeout_s)
@@ -413,8 +337,9 @@ class ChildRunner:
         except (BrokenPipeError, ConnectionResetError):
             await self._reap()
             raise self._death_error() from None
+        is_split = isinstance(request, Count) and request.split is not None  # it is short, and often cancelled
         began_s = asyncio.get_running_loop().time()
-        response = await self._await_response(what, timeout_s, stoppable=isinstance(request, Run))
+        response = await self._await_response(what, timeout_s, stoppable=isinstance(request, Run | Sample) or is_split)
         if self._cpu_use is not None:
             self._cpu_use.tasks_s += asyncio.get_running_loop().time() - began_s
         self._step("responded")

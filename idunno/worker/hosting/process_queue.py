@@ -12,7 +12,7 @@ from idunno.base.tasks import Tasks
 from idunno.worker.core.model_memory import Key
 from idunno.worker.hosting.loads import ModelLoader
 from idunno.worker.hosting.model_processes import ModelProcesses
-from idunno.worker.hosting.process import Runner
+from idunno.worker.hosting.runner import Runner
 
 log = logging.getLogger("idunno.worker")
 

@@ -8,6 +8,7 @@ import itertools
 import os
 import re
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -41,17 +42,17 @@ class SharedFiles:
             await on_disk(lambda: copy_external_data(Path(sandbox_path)))
         return sandbox_path
 
-    async def share_input(self, path: str) -> str:
+    async def share_input(self, path: str, kept: int = SOURCES_MAX) -> str:
         """The path at which the process finds an input. It is stable while the process has it
-        open."""
+        open. `kept`: how many inputs stay in its folder."""
         sandbox_path, copied = self._inputs.pop(path, ("", None))
         if copied is not None and copied != await on_disk(lambda: _version(path)):  # it has got more blocks
             await on_disk(lambda: folders.remove(os.path.dirname(sandbox_path)))
             sandbox_path = ""
         if not sandbox_path:
-            if len(self._inputs) >= SOURCES_MAX:
+            while len(self._inputs) >= kept:
                 oldest, _ = self._inputs.pop(next(iter(self._inputs)))
-                await on_disk(lambda: folders.remove(os.path.dirname(oldest)))
+                await on_disk(partial(folders.remove, os.path.dirname(oldest)))
             sandbox_path = f"{next(self._folders)}/{os.path.basename(path)}"
             copied = await on_disk(lambda: _share(path, sandbox_path))
         self._inputs[path] = sandbox_path, copied

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.base.tasks import is_set_within
 from idunno.worker.core.idle_models import PLAIN, Spare
-from idunno.worker.hosting.process import Network, Runner, RunnerFactory
+from idunno.worker.hosting.runner import Network, Runner, RunnerFactory
 
 log = logging.getLogger("idunno.worker")
 

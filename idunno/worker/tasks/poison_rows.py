@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from idunno.base.errors import ModelFailed
 from idunno.ipc.control import Ran
-from idunno.worker.hosting.process import ModelDied, Runner
+from idunno.worker.hosting.runner import ModelDied, Runner
 
 PARTS: Final = 16
 """The number of parts into which a part with poison rows is split."""
@@ -51,6 +51,11 @@ class Processes:
     def __init__(self, host: Host, runner: Runner, run: Run, clock: Callable[[], float], limit_s: float) -> None:
         self.runner: Runner | None = runner
         self._host, self._run, self._clock, self._ends_s, self._limit_s = host, run, clock, clock() + limit_s, limit_s
+
+    def extend(self, seconds: float) -> None:
+        """Allow the task so much more time."""
+        self._ends_s += seconds
+        self._limit_s += seconds
 
     @property
     def alive(self) -> bool:

@@ -22,7 +22,7 @@ from idunno.base.latency import TimingTotal
 from idunno.ipc.control import Counted, Loaded, Ran
 from idunno.models.signature import Signature
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.process import ModelDied
+from idunno.worker.hosting.runner import ModelDied
 from tests.simulation.fakes.requests import SimChannel, answer_to
 
 READ_MAX = 1 << 30

@@ -32,7 +32,7 @@ from idunno.scheduler.core.common.messages import (
 )
 from idunno.wire.calls import Empty, Method
 from idunno.worker.agent import Agent, WorkerConfig
-from idunno.worker.hosting.process import ModelDied, Runner, RunnerFactory
+from idunno.worker.hosting.runner import ModelDied, Runner, RunnerFactory
 from tests.support.worker import MemoryFiles, assigned_models, rng, until
 
 ME = NodeId("00000000000000aa")

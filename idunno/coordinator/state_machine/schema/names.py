@@ -15,6 +15,8 @@ MODELS: Final = f"{SYSTEM}models/"
 ACCURACY: Final = f"{SYSTEM}accuracy/"
 """Nodes write here from state machine version 6 on. These files have one version, and only admins
 may read them."""
+SCHEDULES: Final = f"{SYSTEM}schedules/"
+"""Nodes write here from state machine version 7 on. Only admins may read these files."""
 REQUEST_BYTES_MAX: Final = 128
 """The limit for a request or put id: four times a UUID, and short enough to be stored in every
 version."""

@@ -533,7 +533,8 @@ class Ledger:
         entry.record = msgspec.structs.replace(entry.record, plan_attempts=attempts)
         if not command.fatal and len(attempts) < ATTEMPTS_ALLOWED:
             return TaskResult(command.job, PLANNING, "ready", counted=True)
-        self.finish(entry, "failed", f"its input could not be read: {attempts[-1].error}", now_ms)
+        what = "its input could not be read: " if entry.record.dataset is None else ""
+        self.finish(entry, "failed", what + attempts[-1].error, now_ms)
         return TaskResult(command.job, PLANNING, "failed", counted=True)
 
     def _put(self, entry: JobEntry, task: TaskRecord, now_ms: int) -> None:

@@ -8,7 +8,8 @@
 # Rule 3: The spread includes only models that had work waiting during the whole window. A model
 #         without work is slow only because it gets no requests.
 # Rule 4: A turn in memory may fill most of 10 s. So while models take turns, those that have had
-#         work all the time are compared over up to a minute.
+#         work all the time are compared over up to a minute. So they are while splits of datasets
+#         run, which take seconds.
 from __future__ import annotations
 
 from collections import deque

@@ -102,8 +102,7 @@ class Dispatch:
         if lease is None:
             return []
         if lease.head.is_dataset and rows is not None:
-            self.queues.refund(lease.head, lease.queries)
-            self.queues.charge(Pick(lease.head, task, lease.attempt, rows))
+            self.queues.correct(job, lease.queries, rows)
         copy = self._end_backup(job, task)
         node, revoked = lease.node, [] if lease.reporting else self._revoke(lease)
         self._end_lease(lease)

@@ -307,6 +307,13 @@ class Queues:
         if model is not None:
             model.clients.refund(head.client, queries)
 
+    def correct(self, job: str, charged: int, rows: int) -> None:
+        """A task whose size was an estimate has had so many rows. The next estimates follow."""
+        known = self._jobs[job]
+        self.refund(known.head, charged)
+        self.charge(Pick(known.head, 0, 0, rows))
+        known.head = msgspec.structs.replace(known.head, task_queries=max(1, (3 * known.head.task_queries + rows) // 4))
+
     def weight(self, model: str) -> int:
         known = self._models.get(model)
         return known.weight if known is not None else WEIGHT_ONE

@@ -12,8 +12,8 @@ from idunno.ipc.control import Replayed
 from idunno.ipc.replay_page import Record
 from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec
 from idunno.worker.hosting.channels import ProcessChannels
-from idunno.worker.hosting.process import ModelDied
 from idunno.worker.hosting.replays import VersionRefused
+from idunno.worker.hosting.runner import ModelDied
 
 pytestmark = pytest.mark.virtual_time
 

@@ -1,0 +1,50 @@
+"""A sandboxed process without a model, which reads the layout of files for its node."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from idunno.base.tasks import Tasks
+from idunno.ipc.control import Inspect, Inspected
+from idunno.worker.hosting.runner import Runner, RunnerFactory
+
+INSPECT_S: Final = 900.0
+"""Enough to count the rows of the largest compressed file."""
+IDLE_S: Final = 300.0
+
+
+class Inspector:
+    """It starts on demand, and exits when it is idle."""
+
+    def __init__(self, spawn: RunnerFactory) -> None:
+        self._spawn = spawn
+        self._runner: Runner | None = None
+        self._turn = asyncio.Lock()
+        self._idle_at_s = 0.0
+        self._tasks = Tasks()
+
+    async def inspect(self, request: Inspect) -> Inspected:
+        """Raises InvalidArgument for a bad file, ModelFailed if the process fails."""
+        async with self._turn:
+            self._idle_at_s = asyncio.get_running_loop().time() + IDLE_S
+            if self._runner is None or not self._runner.alive:
+                await self.stop()
+                self._runner = await self._spawn()
+                self._tasks.begin(self._end_when_idle(), "idle inspector")
+            return await self._runner.inspect(request, timeout_s=INSPECT_S)
+
+    async def stop(self) -> None:
+        await self._tasks.end()
+        await self._close()
+
+    async def _end_when_idle(self) -> None:
+        while (left_s := self._idle_at_s - asyncio.get_running_loop().time()) > 0:  # noqa: ASYNC110 - the end moves
+            await asyncio.sleep(left_s)
+        async with self._turn:
+            await self._close()
+
+    async def _close(self) -> None:
+        if self._runner is not None:
+            await self._runner.close()
+            self._runner = None

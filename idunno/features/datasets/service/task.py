@@ -1,0 +1,124 @@
+"""A worker's task of a dataset job: its planning, a split, or its commit."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
+from idunno.coordinator.state_machine.schema.records import Receipt
+from idunno.features.datasets.core.pieces import INTERACTING, Scoring
+from idunno.features.datasets.service.commit import commit_run
+from idunno.features.datasets.service.plan import plan_run
+from idunno.features.datasets.service.run import Run, Runs, wanting
+from idunno.ipc.control import Counted, Ran, Sample, Sampled
+from idunno.models import plans
+from idunno.scheduler.core.common.messages import DATASET_TASK_DONE, DatasetTaskDone, Held, Lease
+from idunno.worker.hosting.host import ModelHost
+from idunno.worker.hosting.runner import Runner
+from idunno.worker.tasks.leased_task import CALLS_S, PLAN, JobFailed, LeasedTask, Report, TaskContext
+
+SLOWDOWN_MAX: Final = 10
+"""A split may take this many times as long as the sample predicts, beyond any task's timeout."""
+
+
+class DatasetTask(LeasedTask):
+    def __init__(self, lease: Lease, context: TaskContext, runs: Runs) -> None:
+        super().__init__(lease, context, cost_us=0)
+        self._runs = runs
+        self._is_split = True
+        self.times.queries = 0
+
+    @property
+    def computed(self) -> bool:
+        """Planning and committing hold no slot."""
+        return super().computed or not self._is_split
+
+    @property
+    def held_with_times(self) -> Held:
+        """Without times, the scheduler starts no second planning or commit beside a long one."""
+        return super().held_with_times if self._is_split else self.held
+
+    async def _attempt(self) -> Report:
+        lease, runs, signature = self.lease, self._runs, self._held_host().signature
+        # The lease may be newer than this node's state machine.
+        run = Run(runs, wanting(runs.coordinator.machine, lease) or await runs.confirm(lease), lease, self._context)
+        command: PlanDataset | CompleteSplit | CommitDataset
+        if lease.task in (PLAN, run.record.queries - 1):
+            self._is_split = False
+            self._step("fetched")
+            self._step("slot")
+            self._context.on_computed()
+            command = await (
+                plan_run(run, signature, self._sample) if lease.task == PLAN else commit_run(run, signature)
+            )
+            self._step("computed")
+        else:
+            command = await self._split(run)
+        self._step("stored")
+        return DATASET_TASK_DONE, DatasetTaskDone(command), b""
+
+    async def _sample(self, request: Sample) -> Sampled:
+        host = self._held_host()
+        limit_s = self._timeout_s(host, is_one_call=request.spec.per_file, has_steps=host.is_stepwise)
+        async with self._slot(host), self._process(host, _no_rows, limit_s) as (runner, _):
+            return await runner.sample(request, timeout_s=limit_s)
+
+    async def _split(self, run: Run) -> CompleteSplit:
+        lease, plan = self.lease, await self._runs.plan(self.lease.job, run.dataset.plan)
+        split, host = plan.split(lease.task), self._held_host()
+        if split.error:
+            raise InvalidArgument(split.error)
+        source = run.source(plan.folder, plan.kind, host.signature)
+        scoring = Scoring(
+            source.piece(split.inputs, split.partition, split.span), run.spec, plan.types, lease.model_version
+        )
+        async with run.scratch.file() as path:
+            await source.copy(split.inputs, scoring.piece, path)
+            self._step("fetched")
+            try:
+                async with self._slot(host):
+                    self._step("slot")
+                    ran = await self._score(run, host, self._context.disk.local_path(path), scoring, plan.row_s)
+            except InvalidArgument as error:
+                if str(error) == plans.FOUND_LATE:
+                    raise JobFailed(INTERACTING) from error
+                raise
+            self._step("computed")
+            self._context.on_computed()
+        if not ran.size:  # JSON Lines without a row
+            await run.scratch.clear(self._out_path)
+        version = await run.output.write_part(split.part, self._out_path, split.replaces)
+        receipt = Receipt(version, ran.done + ran.errors, ran.errors)
+        return CompleteSplit(lease.job, run.node, lease.task, receipt, split.files, split.rows, ran.timing)
+
+    async def _score(self, run: Run, host: ModelHost, path: str, scoring: Scoring, row_s: float) -> Ran:
+        out, kind, counted = self._context.disk.local_path(self._out_path), scoring.piece.kind, Counted(0)
+
+        async def run_rows(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
+            return await runner.run(
+                path,
+                kind,
+                first,
+                last,
+                out,
+                timeout_s=timeout_s,
+                rules=counted.rules,
+                bad=bad,
+                options=run.options,
+                plan=counted.plan,
+                split=scoring,
+            )
+
+        limit_s = self._timeout_s(host, is_one_call=run.spec.per_file, has_steps=host.is_stepwise)
+        async with self._process(host, run_rows, limit_s) as (runner, processes):
+            self._computing_from_s = asyncio.get_running_loop().time()
+            counted = await runner.count(path, kind, timeout_s=limit_s, split=scoring)
+            self.times.queries = counted.queries
+            processes.extend(min(CALLS_S, SLOWDOWN_MAX * row_s * counted.queries))
+            return await self._run_rows(host, processes, range(counted.queries), plans.decode(counted.plan))
+
+
+async def _no_rows(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
+    raise AssertionError("a sample is not searched for poison rows")

@@ -1,0 +1,59 @@
+"""Adds the columns that a CSV file's KEY=VALUE folders name to the rows that the model gets."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, NamedTuple, TypeVar
+
+from idunno.formats.table_parts import Value
+from idunno.inputs.common.column_matching import ColumnSpec, fold_name
+
+T = TypeVar("T")
+
+
+class Constant(NamedTuple):
+    position: int  # among the model's columns
+    name: str
+    value: Value
+    is_text: bool
+
+    @property
+    def cell(self) -> str:
+        return "" if self.value is None else str(self.value)
+
+
+def set_apart(want: ColumnSpec, header: Sequence[str], *, is_untyped: bool) -> tuple[ColumnSpec, list[Constant]]:
+    """What is wanted of the file itself, and the rest."""
+    values = {fold_name(name): (name, value) for name, value in want.constants if name not in header}
+    stored = replace(want, keep=tuple(name for name in want.keep if fold_name(name) not in values))
+    if not want.names:
+        kept = set(map(fold_name, want.keep))
+        return stored, [Constant(sys.maxsize, *pair, True) for key, pair in values.items() if key not in kept]
+    added = [
+        Constant(at, name, values[fold_name(name)][1], is_untyped or want.is_text(at))
+        for at, name in enumerate(want.names)
+        if fold_name(name) in values
+    ]
+    rest = [at for at, name in enumerate(want.names) if fold_name(name) not in values]
+    mask = tuple(map(want.is_text, rest))
+    names = tuple(want.names[at] for at in rest)
+    return replace(stored, names=names, width=len(rest), text_mask=mask if len(set(mask)) > 1 else mask[:1]), added
+
+
+def inserted(items: Sequence[T], constants: Sequence[Constant], added: Sequence[T]) -> list[T]:
+    """`added` has an item for each constant."""
+    result = list(items)
+    for constant, item in zip(constants, added, strict=True):
+        result.insert(constant.position, item)
+    return result
+
+
+def with_columns(table: Any, constants: Sequence[Constant]) -> Any:
+    import pyarrow
+
+    for constant in constants:
+        column = pyarrow.repeat(constant.cell if constant.is_text else constant.value, len(table))
+        table = table.add_column(min(constant.position, table.num_columns), constant.name, column)
+    return table

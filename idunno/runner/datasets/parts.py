@@ -1,0 +1,152 @@
+"""Encodes the results of a split as its part. All parts of a dataset have the same columns."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+import pyarrow as pa
+
+from idunno.base.errors import InvalidArgument
+from idunno.features.datasets.core.pieces import Scoring
+from idunno.formats import arrow_arrays, cells, forms, outputs, writers
+from idunno.formats.arrow_types import converted
+from idunno.formats.outputs import Form, Values, Vector
+from idunno.inputs.common.column_matching import fold_name
+from idunno.inputs.common.rows import RowId
+from idunno.models.columns import listed
+from idunno.models.results import Block, column_labels
+from idunno.models.signature import Signature
+from idunno.runner.datasets.input_types import misfit, schema_of
+from idunno.runner.encoders.blocks import output_columns
+from idunno.runner.interface.model import Results
+
+LINES_CELLS: Final = 100_000
+"""So many cells of JSON Lines are Python objects at once."""
+
+
+def outputs_of(count: int, found: Results) -> tuple[Form, Values]:
+    """Those of the rows without an error, by name, as any job stores them."""
+    good = count - len(found.errors)
+    return forms.by_key(outputs.values_of(Block(0, good, output_columns(found.columns))) if good else [])
+
+
+def _form_of(stored: Any) -> Form:
+    """JSON has made a list of each Vector."""
+    if isinstance(stored, dict):
+        return {key: _form_of(part) for key, part in stored.items()}
+    return stored if isinstance(stored, str) else Vector(_form_of(stored[0]), stored[1])
+
+
+class PartEncoder:
+    """An Encoder. Equal rows give equal bytes, however they were divided into chunks, so that two
+    attempts of a task write the same part."""
+
+    def __init__(self, scoring: Scoring, signature: Signature) -> None:
+        self._scoring, self._form = scoring, _form_of(scoring.types.outputs)
+        self._keys = {key.casefold() for key in scoring.piece.partition}
+        self._kept = [field for field in schema_of(scoring.types.kept) if field.name.casefold() not in self._keys]
+        taken = self._keys | {field.name.casefold() for field in self._kept}
+        ids = [] if self._kept else [(_unique("file", taken), pa.string()), (_unique("row", taken), pa.int64())]
+        last = [(_unique("model_version", taken), pa.int64()), (_unique("error", taken), pa.string())]
+        names = [_unique(name, taken) for name in outputs.names(self._form, column_labels(signature))]
+        self._schema = pa.schema([*self._kept, *ids, *zip(names, outputs.types(self._form), strict=True), *last])
+        self._group_rows = max(1, min(writers.GROUP_ROWS, writers.GROUP_BYTES // (8 * len(self._schema))))
+        self._tables: list[Any] = []
+        self._sink = io.BytesIO()
+        self._writer: Any = None
+        self.first_error = ""
+        if scoring.spec.format == "parquet":
+            self._writer = writers.parquet_writer(self._sink, self._schema)
+        elif scoring.spec.format == "csv":
+            self._writer = writers.batch_writer(self._sink, "csv", self._schema, scoring.spec.escape_formulas)
+
+    def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any) -> Iterator[bytes]:
+        """Raises InvalidArgument if a column does not fit its type."""
+        count = len(ids)
+        values, errors = self._outputs(count, found), pa.nulls(count, pa.string())
+        if found.errors:
+            self.first_error = self.first_error or found.errors[min(found.errors)].error
+            values, errors = outputs.with_errors(values, {at: bad.error for at, bad in found.errors.items()}, count)
+        version = arrow_arrays.of_numbers(np.full(count, self._scoring.model_version))
+        columns = [*(self._kept_columns(kept) if self._kept else self._ids(ids)), *values, version, errors]
+        self._tables.append(pa.Table.from_arrays(columns, schema=self._schema))
+        while sum(map(len, self._tables)) >= self._group_rows:
+            self._write_group()
+            yield self._written()
+
+    def finish(self) -> Iterator[bytes]:
+        if any(map(len, self._tables)):
+            self._write_group()
+        if self._writer is not None:
+            self._writer.close()
+        yield self._written()
+
+    def _outputs(self, count: int, found: Results) -> list[Any]:
+        form, values = outputs_of(count, found)
+        if why := forms.misfit(self._form, form, "its output"):
+            raise InvalidArgument(f"{why}: give that output a type with --schema, as in score=float64 or tags=string[]")
+        try:
+            return list(outputs.arrays(self._form, values))
+        except (OverflowError, pa.ArrowInvalid) as error:
+            raise InvalidArgument(f"an integer of the outputs does not fit its column: {error}") from None
+
+    def _ids(self, ids: Sequence[RowId]) -> list[Any]:
+        if not isinstance(ids, range):
+            return [arrow_arrays.of_strings(list(map(str, ids))), arrow_arrays.of_numbers(np.zeros(len(ids), np.int64))]
+        name = arrow_arrays.of_strings([self._scoring.piece.files[0][0]])[0]
+        return [pa.repeat(name, len(ids)), arrow_arrays.of_numbers(np.arange(ids.start, ids.stop))]
+
+    def _kept_columns(self, kept: Any) -> list[Any]:
+        names = [name for name in kept.column_names if name.casefold() not in self._keys]
+        fixed = [field.name for field in self._kept]
+        if self._scoring.spec.keep and list(map(fold_name, names)) == list(map(fold_name, fixed)):
+            kept, names = kept.select(names).rename_columns(fixed), fixed
+        if different := sorted(set(names) ^ set(fixed)):
+            raise InvalidArgument(f"it differs from the other files in the columns {listed(different)}")
+        return [self._kept_column(kept[field.name], field) for field in self._kept]
+
+    def _kept_column(self, column: Any, field: Any) -> Any:
+        if (result := converted(column, field.type)) is not None:
+            return result
+        if field.name not in self._scoring.spec.schema:
+            raise misfit(field.name, column.type, field.type)
+        text = cells.to_text(column.combine_chunks())
+        try:
+            return text if cells.is_text(field.type) else cells.without_blanks(text).cast(field.type)
+        except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+            raise InvalidArgument(f"the column {field.name!r} is not {field.type}, as --schema says: {error}") from None
+
+    def _write_group(self) -> None:
+        table = pa.concat_tables(self._tables)
+        self._tables = [table.slice(min(len(table), self._group_rows))]
+        for batch in table.slice(0, self._group_rows).combine_chunks().to_batches():
+            if self._writer is None:
+                self._sink.writelines(_json_lines(batch))
+            else:
+                self._writer.write(batch)
+
+    def _written(self) -> bytes:
+        """The writers count their bytes themselves, and never seek."""
+        content = self._sink.getvalue()
+        self._sink.seek(0)
+        self._sink.truncate()
+        return content
+
+
+def _json_lines(batch: Any) -> Iterator[bytes]:
+    columns = [column.cast(pa.string()) if pa.types.is_timestamp(column.type) else column for column in batch.columns]
+    batch, step = pa.record_batch(columns, names=batch.schema.names), max(1, LINES_CELLS // len(columns))
+    for first in range(0, len(batch), step):
+        yield msgspec.json.Encoder(enc_hook=str).encode_lines(batch.slice(first, step).to_pylist())
+
+
+def _unique(name: str, taken: set[str]) -> str:
+    """Spark and DuckDB ignore the case of names."""
+    while name.casefold() in taken:
+        name = outputs.PREFIX + name
+    taken.add(name.casefold())
+    return name

@@ -1,0 +1,136 @@
+"""Reads the local copy of a split: some rows of a table, or a group of small files."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import accumulate
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import document_text
+from idunno.features.datasets.core.pieces import GROUPED, Piece
+from idunno.inputs.common.column_matching import column_spec, fold_name
+from idunno.inputs.common.record_file import RecordFile
+from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, NoRows
+from idunno.inputs.common.values import as_read
+from idunno.inputs.formats import Opened, open_by_content
+from idunno.inputs.tables.columnar import Columnar
+from idunno.inputs.tables.delimited import Delimited
+from idunno.inputs.tables.json_files import JsonDocument, JsonLines
+from idunno.models.columns import listed
+from idunno.models.options import Options
+from idunno.models.plans import Plan
+from idunno.models.signature import Column, Signature, takes_raw
+
+
+class FileGroup:
+    """A Reader with a row for each file."""
+
+    note = ""
+
+    def __init__(self, path: str, files: Sequence[tuple[str, int]], *, as_text: bool = False) -> None:
+        self._file = open(path, "rb")  # noqa: SIM115 - closed by close()
+        self._files, self._as_text = files, as_text
+        self._offsets = [0, *accumulate(max(0, size) for _, size in files)]
+
+    def count(self) -> int:
+        return len(self._files)
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        return Chunk([name for name, _ in self._files[first:last]], map(self._row, range(first, last)))
+
+    def _row(self, at: int) -> object:
+        if (size := self._files[at][1]) < 0:
+            return Bad("is too large for one row: see `idunno docs limits`")
+        content = os.pread(self._file.fileno(), size, self._offsets[at])
+        try:
+            return document_text(content) if self._as_text else EncodedImage(content)
+        except UnicodeDecodeError:
+            return Bad("is not UTF-8 text: save it in that encoding")
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def open_table(path: str, piece: Piece, signature: Signature, options: Options, names: tuple[str, ...] = ()) -> Opened:
+    """`names`: the order of columns for a model that names none. Raises InvalidArgument."""
+    signature = as_read(signature)
+    want = column_spec(signature, options)
+    takes_all = takes_raw(signature) and not want.names and not signature.stepwise
+    named = set(map(fold_name, (*want.names, *want.keep)))
+    constants = tuple(pair for pair in piece.partition.items() if takes_all or fold_name(pair[0]) in named)
+    want = replace(want, names=names or want.names, constants=constants)
+    opened = open_by_content(path, piece.kind, signature, want, Plan())
+    is_expected = piece.kind == "" or (piece.kind == "parquet") == isinstance(opened.base, Columnar)
+    if not is_expected or not isinstance(opened.base, Columnar | RecordFile | JsonDocument):
+        opened.reader.close()
+        raise InvalidArgument(f"its content is not {piece.kind or 'Parquet, CSV or JSON Lines'}")
+    if piece.span is not None and piece.span.text is not None and isinstance(opened.base, RecordFile):
+        opened.base.begin_at(piece.span.text.head)
+    return opened
+
+
+class SplitReader:
+    """A Reader of the piece's rows. It counts them from 0, and their ids are those in the file."""
+
+    def __init__(self, path: str, piece: Piece, signature: Signature, options: Options) -> None:
+        """Raises InvalidArgument."""
+        self.piece = piece
+        self._arguments = path, piece, signature, options
+        self._is_positional = piece.kind not in GROUPED and not (
+            takes_raw(signature) or column_spec(signature, options).names
+        )
+        self.schema: tuple[Column, ...] | None = None
+        self.opened = self._open()
+        self.note = self.opened.reader.note
+        span, count = piece.span, self.opened.reader.count()
+        self._skipped = span.text.row if span is not None and span.text is not None else 0
+        self.rows = range(count) if span is None else range(span.first - self._skipped, span.last - self._skipped)
+        """Of `opened`."""
+        if not 0 <= self.rows.start <= self.rows.stop <= count:
+            self.close()
+            raise InvalidArgument("it has other rows than the manifest says: score all files again with --all")
+
+    def _open(self) -> Opened:
+        path, piece, _, _ = self._arguments
+        if piece.kind in GROUPED:
+            group = FileGroup(path, piece.files, as_text=piece.kind == "documents")
+            return Opened(group, None, group)
+        try:
+            return open_table(*self._arguments)
+        except NoRows:  # as Spark writes for an empty partition
+            nothing = FileGroup(path, [])
+            return Opened(nothing, None, nothing)
+
+    @property
+    def positional(self) -> tuple[str, ...]:
+        """The columns that the model gets, if only their order tells it which is which."""
+        base = self.opened.base
+        if self._is_positional and isinstance(base, Columnar | Delimited | JsonLines | JsonDocument):
+            return tuple(base.used)
+        return ()
+
+    def order_as(self, names: tuple[str, ...]) -> None:
+        """Raises InvalidArgument unless they are the `positional` ones."""
+        if different := sorted(set(names) ^ set(self.positional)):
+            raise InvalidArgument(f"it differs from the other files in the columns {listed(different)}")
+        if names != self.positional:
+            self.close()
+            self.opened = open_table(*self._arguments, names)
+
+    def count(self) -> int:
+        return len(self.rows)
+
+    def plan(self) -> Plan:
+        return Plan(schema=self.schema)
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        rows = self.rows[first:last]
+        chunk = self.opened.reader.read(rows.start, rows.stop, budget)
+        if not isinstance(chunk.ids, range):
+            return chunk
+        return replace(chunk, ids=range(chunk.ids.start + self._skipped, chunk.ids.stop + self._skipped))
+
+    def close(self) -> None:
+        self.opened.reader.close()

@@ -1,0 +1,199 @@
+"""Runs the model on a few files of a dataset, to find its types and what a row costs."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, closing, suppress
+from typing import Any, Final, cast
+
+import pyarrow as pa
+from msgspec.structs import replace
+
+from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed
+from idunno.features.datasets.api import DatasetSpec
+from idunno.features.datasets.core.pieces import INTERACTING, Scoring, Types, options_of
+from idunno.formats import forms, outputs
+from idunno.formats.arrow_types import converted
+from idunno.formats.outputs import Form
+from idunno.inputs.common.rows import RowId
+from idunno.ipc.control import Count, Run, Sample, Sampled
+from idunno.models import options, plans
+from idunno.models.columns import listed
+from idunno.models.plans import Plan
+from idunno.models.signature import Signature, rules_of
+from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.datasets.input_types import arrow_type, fix_types, hold_to, schema_of
+from idunno.runner.datasets.parts import outputs_of
+from idunno.runner.datasets.reading import SplitReader
+from idunno.runner.interface.model import Results
+from idunno.runner.jobs.planning import plan_source
+from idunno.runner.jobs.tasks import Task, Tasks
+
+ROWS_MAX: Final = 32_768
+"""Of each file."""
+FIRST_ROWS: Final = 4
+GROWTH: Final = 8
+PROBE_S: Final = 0.04
+"""Probes grow until their rows take this long, and as long as a call's fixed cost."""
+OTHERS_S: Final = 0.2
+"""For the rows of all files but the first."""
+SLOW_S: Final = 2.0
+"""After a probe that takes this long, there is no other."""
+
+
+class _Findings:
+    """An Encoder that only looks at the results."""
+
+    def __init__(self) -> None:
+        self.form: Form = "null"
+        self.rows = self.bytes = 0
+        self.first_error = ""
+        self.with_nanoseconds: set[str] = set()
+
+    def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any) -> Iterable[bytes]:
+        form, values = outputs_of(len(ids), found)
+        self.form = outputs.merge(self.form, form)
+        self.rows += len(ids)
+        self.bytes += sum(array.nbytes for array in outputs.arrays(form, values)) + (kept.nbytes if kept else 0)
+        self.first_error = self.first_error or next((bad.error for bad in found.errors.values()), "")
+        for field in kept.schema if kept else ():
+            if converted(kept[field.name], _for_spark(field).type) is None:
+                self.with_nanoseconds.add(field.name)
+        return ()
+
+    def finish(self) -> Iterable[bytes]:
+        return ()
+
+
+def _for_spark(field: Any) -> Any:
+    """It cannot read nanoseconds, which pyarrow makes of Spark's own timestamps."""
+    is_fine = pa.types.is_timestamp(field.type) and field.type.unit == "ns"
+    return field.with_type(pa.timestamp("us", field.type.tz)) if is_fine else field
+
+
+class Sampler:
+    """A bad file is left out, and fails later by itself. `run` raises its error only if no file
+    is good."""
+
+    def __init__(self, tasks: Tasks, model: BatchedModel, request: Sample) -> None:
+        self._tasks, self._model, self._request = tasks, model, request
+        self._options = options.encode(options_of(request.spec))
+        self._rules = rules_of(model.signature)
+        self._findings = _Findings()
+        self._errors: list[IdunnoError] = []
+        self._notes: list[str] = []
+        self._plan: Plan | None = None
+        self._row_s = 0.0
+
+    def run(self) -> Sampled:
+        spec, findings = self._request.spec, self._findings
+        with ExitStack() as stack:
+            readers = self._tasks.in_thread(lambda: self._open(stack))
+            if not readers:
+                raise self._errors[0]
+            types, self._notes = self._tasks.in_thread(lambda: fix_types(list(readers.values()), spec.schema))
+            for path, reader in sorted(readers.items(), key=lambda pair: -pair[1].count()):
+                if reader.count() and (findings.form == "null" or self._row_s < SLOW_S):
+                    self._try(path, reader, types)
+                reader.close()
+        if self._plan is None or (findings.form == "null" and (self._errors or findings.first_error)):
+            raise (
+                self._errors or [InvalidArgument(f"no sampled row fits the model; the first {findings.first_error}")]
+            )[0]
+        if self._plan.one_call and not spec.per_file:
+            raise InvalidArgument(INTERACTING)
+        if self._plan.verdict is not None and self._plan.verdict.batched is None and findings.rows > FIRST_ROWS:
+            self._notes.append(
+                "the sample does not show whether rows affect each other, so they run one by one until that is "
+                "known: batch = true in model.toml is faster"
+            )
+        kept = [one if one.name in findings.with_nanoseconds else _for_spark(one) for one in schema_of(types.kept)]
+        form = self._form(types, spec, self._model.signature)
+        types = replace(types, kept=pa.schema(kept).serialize().to_pybytes(), outputs=form, verdict=self._plan.verdict)
+        row_bytes = 16 + findings.bytes // max(1, findings.rows)
+        return Sampled(types, max(1, round(self._row_s * 1e9)), row_bytes, "; ".join(filter(None, self._notes)))
+
+    def _open(self, stack: ExitStack) -> dict[str, SplitReader]:
+        readers = {}
+        for path, piece in self._request.copies:
+            try:
+                reader = SplitReader(path, piece, self._model.signature, options_of(self._request.spec))
+            except InvalidArgument as error:
+                self._errors.append(InvalidArgument(f"{piece.files[0][0]}: {error}"))
+            else:
+                if not self._request.spec.per_file:
+                    reader.rows = reader.rows[:ROWS_MAX]
+                readers[path] = stack.enter_context(closing(reader))
+        return readers
+
+    def _try(self, path: str, reader: SplitReader, types: Types) -> None:
+        spec = self._request.spec
+        try:
+            self._tasks.in_thread(lambda: hold_to(reader, types, self._model.signature))
+            if self._plan is not None and self._findings.form != "null":
+                rows = int(OTHERS_S / len(self._request.copies) / self._row_s)
+                self._probe(path, reader, self._plan, range(reader.count())[: max(1, rows)])
+                return
+            count = Count(path, "", self._rules, self._options, True, Scoring(reader.piece, spec, types, 0))
+            counted = plan_source(self._model, count, reader, self._tasks.in_thread)
+            plan = plans.decode(counted.plan)
+            plan = replace(plan, one_call=plan.one_call or (spec.per_file and self._model.policy.whole))
+            self._row_s = self._measure(path, reader, plan)
+            self._plan = plan
+            self._notes.append(counted.note)
+        except (InvalidArgument, ModelFailed) as error:
+            if str(error) == plans.FOUND_LATE:
+                raise InvalidArgument(INTERACTING) from error
+            kind = InvalidArgument if isinstance(error, InvalidArgument) else ModelFailed
+            self._errors.append(kind(f"{reader.piece.files[0][0]}: {error}"))
+
+    def _measure(self, path: str, reader: SplitReader, plan: Plan) -> float:
+        """The seconds for a row. The first probe also pays for warming up."""
+        if plan.one_call:
+            return self._probe(path, reader, plan, range(reader.count())) / reader.count()
+        rows, times_s = range(reader.count())[:FIRST_ROWS], list[float]()
+        while True:
+            is_last = rows.stop == reader.count()
+            try:
+                times_s.append(self._probe(path, reader, plan, rows))
+            except ModelFailed:  # the first rows may all be bad
+                if is_last or len(rows) > FIRST_ROWS:
+                    raise
+            else:
+                has_shown = times_s[-1] > SLOW_S or times_s[-1] > max(PROBE_S, 2 * min(times_s))
+                if is_last or (has_shown and self._findings.form != "null"):
+                    return times_s[-1] / len(rows)
+            # Going back would decode a row group again, but a short rest measures only the call.
+            first = rows.stop if reader.count() >= GROWTH * len(rows) // 2 + rows.stop else 0
+            rows = range(reader.count())[first : first + GROWTH * len(rows)]
+
+    def _probe(self, path: str, reader: SplitReader, plan: Plan, rows: range) -> float:
+        rows = range(reader.count()) if plan.one_call else rows
+        run = Run(path, "", rows.start, rows.stop, "", self._rules, inline=1, only_timed=True)
+        run = replace(run, options=self._options, plan=plans.encode(plan))
+        began_s = time.perf_counter()
+        Task(self._tasks, self._model, run, reader, None).run(self._findings)
+        return time.perf_counter() - began_s
+
+    def _form(self, types: Types, spec: DatasetSpec, signature: Signature) -> Form:
+        """`--schema` goes before the sample, and the signature fills what that leaves open."""
+        form = self._findings.form if isinstance(self._findings.form, dict) else {}
+        inputs = {*schema_of(types.kept).names, *schema_of(types.stored).names, *(one.name for one in types.frame)}
+        inputs.update(types.positional, *((one.name, *one.columns) for one in signature.inputs))
+        given = {name: arrow_type(kind) for name, kind in spec.schema.items() if name in form or name not in inputs}
+        if unseen := [name for name in given if name not in form]:
+            self._notes.append(
+                f"--schema adds {listed(unseen)} to the sample's outputs, which are {listed(list(form))}"
+            )
+        if given:
+            form = form | cast(dict[str, Form], forms.of_schema(given))
+        try:
+            return forms.settled(
+                form, "the sample", "give it a type with --schema, as in score=float64 or tags=string[]"
+            )
+        except InvalidArgument:
+            with suppress(InvalidArgument):  # the advice above is the one for a dataset
+                if not given and not forms.misfit(declared := forms.declared(signature), form, ""):
+                    return declared
+            raise

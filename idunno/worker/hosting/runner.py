@@ -1,0 +1,151 @@
+"""What the agent needs of a model's process. process.py has the real one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from idunno.base.errors import ModelFailed
+from idunno.features.datasets.core.pieces import Scoring
+from idunno.ipc.control import (
+    Counted,
+    Inspect,
+    Inspected,
+    Loaded,
+    Ran,
+    Replayed,
+    Sample,
+    Sampled,
+    Surveyed,
+)
+from idunno.models.signature import Signature
+
+
+class ModelDied(ModelFailed):
+    """The model's process died. `killed`: by SIGKILL, which is not the model's fault."""
+
+    def __init__(self, text: str, exit_reason: str, *, killed: bool) -> None:
+        super().__init__(text)
+        self.exit_reason, self.killed = exit_reason, killed
+
+
+class Runner(Protocol):
+    """A process that holds at most one model. Every method but `close` raises ModelDied if the
+    process died, ModelFailed if it timed out and was killed, and any error that the child returned:
+    InvalidArgument for an unreadable input, ModelFailed with the model's own message."""
+
+    @property
+    def alive(self) -> bool: ...
+
+    @property
+    def memory_bytes(self) -> int:
+        """What the process has allocated. 0: unknown."""
+        ...
+
+    @property
+    def cores_used(self) -> float:
+        """How many cores the process keeps busy while it computes. 0: unknown."""
+        ...
+
+    @property
+    def last_request_s(self) -> float:
+        """When the process last received an online request, by the loop's clock; 0: never."""
+        ...
+
+    async def prepare(self, runtime: str, threads: int) -> None:
+        """Import the kind's libraries, for a later `load` with these threads."""
+        ...
+
+    async def load(
+        self,
+        model: str,
+        folder: str,
+        runtime: str,
+        *,
+        threads: int,
+        timeout_s: float,
+        signature: Signature | None = None,
+        check_batching: bool = True,
+        version: int = 0,
+        on_exit: Callable[[bool], None] = lambda had_requests: None,
+        is_private: bool = False,
+    ) -> Loaded:
+        """Load the model from the absolute `folder`. Without a signature the process derives one;
+        `check_batching` adds the batch-invariance check on synthetic rows. model.toml may override
+        `timeout_s`. `on_exit` is called on any exit, with whether the process had online
+        requests. `is_private`: it gets none."""
+        ...
+
+    async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
+        """Give the process the signature that was decided elsewhere."""
+        ...
+
+    async def survey(self, path: str, kind: str, *, timeout_s: float, rules: str, options: bytes) -> Surveyed:
+        """Find the bytes that `count` needs, of an input of which only the ends are there."""
+        ...
+
+    async def count(
+        self,
+        path: str,
+        kind: str,
+        *,
+        timeout_s: float,
+        rules: str = "",
+        options: bytes = b"",
+        may_plan: bool = False,
+        split: Scoring | None = None,
+    ) -> Counted:
+        """Count the rows of the input."""
+        ...
+
+    async def run(
+        self,
+        path: str,
+        kind: str,
+        first: int,
+        last: int,
+        out_path: str,
+        *,
+        timeout_s: float,
+        rules: str = "",
+        bad: dict[int, str] | None = None,
+        inline: int = 0,
+        more: Sequence[tuple[int, int]] = (),
+        only_timed: bool = False,
+        options: bytes = b"",
+        plan: bytes = b"",
+        split: Scoring | None = None,
+    ) -> Ran:
+        """Run the model on rows [first, last) and write JSON lines to `out_path`; rows in `bad` get
+        the errors given there. An output of at most `inline` bytes is returned instead. For `more`
+        and `only_timed`, see control.Run."""
+        ...
+
+    async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected: ...
+
+    async def sample(self, request: Sample, *, timeout_s: float) -> Sampled: ...
+
+    async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
+        """Run rows that another version has answered."""
+        ...
+
+    async def close(self) -> None:
+        """End the process; returns when it is gone."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Network:
+    """A process's access to the network, with the variables and files that it needs for it."""
+
+    variables: Mapping[str, str] = field(repr=False)  # one is a key
+    read: Sequence[str]
+
+
+class RunnerFactory(Protocol):
+    async def __call__(self, environment: str = "", network: Network | None = None, *, listens: bool = False) -> Runner:
+        """A started process with its runtimes imported and no model. `environment`: the folder with
+        its packages; "": it has the node's. `listens`: as in Kind. Raises ModelFailed when it does
+        not start."""
+        ...

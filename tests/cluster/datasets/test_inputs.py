@@ -1,0 +1,155 @@
+from __future__ import annotations
+
+import io
+
+import joblib
+import numpy as np
+import pandas as pd
+import pyarrow.parquet as pq
+import pytest
+from PIL import Image
+from sklearn.linear_model import LogisticRegression
+
+from tests.cluster.harness import TOP
+
+pytestmark = pytest.mark.cluster
+
+SUFFIXES = ["parquet", "csv", "jsonl"]
+
+
+@pytest.fixture(scope="module")
+def churn(located):
+    client, root = located
+    rng = np.random.default_rng(1)
+    table = pd.DataFrame(
+        {"a": rng.normal(size=6000).round(4), "day": np.repeat([1, 2], 3000), "b": np.arange(6000) % 7}
+    )
+    model = LogisticRegression().fit(table, table.a + table.day > 1.5)
+    joblib.dump(model, root / "churn.joblib")
+    client.deploy("churn", root / "churn.joblib")
+    return table.assign(id=[f"{row:05d}" for row in range(6000)]), model.predict_proba(table)[:, 1]
+
+
+@pytest.mark.parametrize("suffix", [*SUFFIXES, "csv.gz", "snappy"])
+def test_hive_folders_in_splits_equal_the_library(lake, churn, suffix):
+    table, expected = churn
+    for day, rows in table.groupby("day"):
+        lake.put(f"day={day}/t.{suffix}", rows.drop(columns="day"))
+    lake.put(f"day=2/z.{suffix}", table.drop(columns="day")[:0])
+    lake.put("_SUCCESS", b"x")
+    lake.put("day=1/.t.crc", b"x")
+    lake.run("churn", keep=["id", "day"], batch_size=1000)
+    assert lake.parts()[:4] == [f"day={day}/t.{suffix}.0000{n}.parquet" for day, n in ((1, 0), (1, 1), (1, 2), (2, 0))]
+    names = pq.read_schema(lake.output / lake.parts()[0]).names
+    assert names == ["id", "label", "probability_False", "probability_True", "model_version", "error"]
+    found = lake.table()
+    assert (list(found.id), list(found.day)) == (list(table.id), list(table.day))
+    np.testing.assert_allclose(found.probability_True, expected, rtol=1e-12)
+    assert (lake.info.queries, lake.info.done) == (6000, 6000)
+    assert lake.info.dataset.files_done == lake.info.dataset.files
+
+
+@pytest.mark.parametrize("suffix", SUFFIXES)
+def test_code_gets_hive_keys_and_rows_are_numbered_in_their_file(lake, suffix):
+    lake.put(f"x=4/t.{suffix}", {"z": range(30_000), "b": ['a "long",\ntext'] * 30_000})
+    lake.run(batch_size=12_000)
+    found = lake.table()
+    assert len(lake.parts()) > 2
+    assert (set(found.y - found.row), set(found.file), list(found.row)) == (
+        {8},
+        {f"x=4/t.{suffix}"},
+        list(range(30_000)),
+    )
+
+
+@pytest.mark.parametrize("name", ["_delta_log/0.json", "_temporary/0/a.parquet", "b.csv", "b.xlsx", "k=1/b.parquet"])
+def test_table_that_could_be_misread_is_refused(lake, name):
+    lake.put("a.parquet", {"x": [1]})
+    lake.put(name, b"x\n1\n")
+    lake.run(state="failed")
+    assert not lake.output.exists()
+
+
+def test_partition_of_a_delta_table_is_refused(lake):
+    lake.put("k=1/a.parquet", {"x": [1]})
+    lake.put("_delta_log/0.json", b"{}")
+    lake.run(source="in/k=1", state="failed")
+    assert "Delta" in lake.info.reason
+
+
+@pytest.mark.parametrize("suffix", SUFFIXES)
+def test_first_run_fixes_the_types(lake, suffix):
+    lake.put(f"a.{suffix}", {"x": [1, 2, 3], "z": 0})
+    lake.run()
+    for name, cells in {"fraction": [1.5, 2], "missing": [1, None], "text": ["u", "v"], "fits": [7, 8]}.items():
+        lake.put(f"{name}.{suffix}", {"x": cells, "z": 0})
+    report = lake.run(state="failed")
+    assert [one.file for one in report.failed_files] == [f"{name}.{suffix}" for name in ("fraction", "missing", "text")]
+    assert all("'x'" in one.error for one in report.failed_files)
+    assert list(lake.table().y) == [2, 4, 6, 14, 16]
+    (lake.input / f"text.{suffix}").unlink()
+    lake.run(schema={"x": "float64"})
+    np.testing.assert_array_equal(lake.table().y, [2, 4, 6, 14, 16, 3, 4, 2, np.nan])
+
+
+@pytest.mark.parametrize("suffix", SUFFIXES)
+def test_model_without_column_names_gets_one_order_from_all_files(lake, suffix):
+    (lake.folder / "first.py").write_text("def predict(batch):\n    return batch[:, 0]\n")
+    if "first" not in [one.model for one in lake.client.models()]:
+        lake.client.deploy("first", lake.folder / "first.py")
+    for name, columns in {"a": "uv", "b": "uv", "c": "vu", "d": "uw"}.items():
+        lake.put(f"{name}.{suffix}", {column: [ord(column) + 0.5] * 2 for column in columns})
+    assert [one.file for one in lake.run("first", state="failed").failed_files] == [f"d.{suffix}"]
+    assert list(lake.table().output) == [ord("u") + 0.5] * 6
+
+
+def test_interacting_rows_need_per_file(lake):
+    lake.put("a.csv", {"x": [1.0, 2.0, 6.0], "z": 0})
+    lake.put("b.csv", {"x": [10.0, 20.0], "z": 0})
+    lake.run("centre", state="failed")
+    assert "--per-file" in lake.info.reason
+    assert not lake.output.exists()
+    lake.run("centre", per_file=True, batch_size=1)
+    assert list(lake.table().iloc[:, 2]) == [-2, -1, 3, -5, 5]
+
+
+def test_interaction_that_shows_later_makes_all_parts_pending(lake):
+    lake.put("a.parquet", {"x": range(100)})
+    lake.run("late")
+    lake.put("b.parquet", {"x": range(-100, 0)})
+    lake.run("late", state="failed")
+    assert "--per-file" in lake.info.reason
+    assert "_SUCCESS" not in lake.files()
+    assert lake.run("late", dry_run=True).scored_files == ["a.parquet", "b.parquet"]
+
+
+def test_images_equal_an_ordinary_job(lake):
+    lake.client.deploy("digits", TOP / "examples" / "digits" / "digits.onnx")
+    for at, name in enumerate(["_DSC1.png", "b.png", "c.png", "more/d.png"]):
+        Image.fromarray(np.random.default_rng(at).integers(0, 255, (8, 8), np.uint8)).save(file := io.BytesIO(), "png")
+        lake.put(name, file.getvalue())
+    lake.put("labels.csv", b"x\n1\n")
+    lake.put("other/broken.png", b"no image")
+    lake.run("digits")
+    found, expected = lake.table().sort_values("file"), lake.client.infer("digits", lake.input).to_pandas()
+    assert list(found.file) == list(expected["query"])
+    assert list(found.error.notna()) == [False] * 4 + [True]
+    np.testing.assert_allclose(found.iloc[:, 2:-2].astype(float), expected.iloc[:, 1:-1].astype(float), atol=1e-5)
+
+
+def test_each_text_or_file_is_one_row(lake):
+    for name, content in {"a": "é\nb".encode("utf-16"), "b": b"", "c": b"\xff\x00\xe9"}.items():
+        lake.put(f"{name}.txt", content)
+    lake.run("length")
+    np.testing.assert_array_equal(lake.table().output, [3, 0, np.nan])
+    lake.run("size")
+    assert list(lake.table().output) == [8, 0, 3]
+
+
+def test_one_file_in_other_formats_keeps_text_as_text(lake):
+    lake.put("a.csv", b"id;x\r\n007;1\r\n=A1;2\r\n")
+    lake.run(source="in/a.csv", keep="id", format="csv")
+    assert (lake.output / "a.csv.00000.csv").read_text().splitlines()[2].startswith("'=A1,4,")
+    lake.run(source="in/a.csv", keep="id", format="jsonl")
+    assert lake.parts() == ["a.csv.00000.jsonl"]
+    assert list(pd.read_json(lake.output / lake.parts()[0], lines=True).id) == ["007", "=A1"]
