@@ -55,6 +55,7 @@ nav:
           - guides/command-line.md
           - guides/batch-jobs.md
           - guides/tables.md
+          - guides/datasets.md
           - guides/spark-dask-ray.md
           - guides/local-models.md
           - guides/postgresql.md
@@ -68,6 +69,7 @@ nav:
           - guides/fsspec.md
       - Operate a cluster:
           - guides/operations.md
+          - guides/sizing.md
           - guides/containers.md
           - guides/kubernetes.md
           - guides/tls-and-keys.md
@@ -116,6 +118,7 @@ nav:
       - reference/rollouts.md
       - reference/input-formats.md
       - reference/jobs.md
+      - reference/datasets.md
       - reference/errors.md
       - reference/metrics.md
       - reference/limits.md
@@ -131,6 +134,7 @@ nav:
       - internals/tree-kernel.md
       - internals/worker.md
       - internals/scheduler.md
+      - internals/datasets.md
       - internals/features.md
       - internals/sdfs.md
       - internals/coordinator.md

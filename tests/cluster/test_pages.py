@@ -73,3 +73,12 @@ def test_the_streaming_guide_prints_what_it_shows(
     assert shell(curl, cluster.json("members")[0]["http"]) == events + "\n"
     exec(program)
     assert capsys.readouterr().out == "TO BE "
+
+
+def test_the_dataset_guide_scores_each_day_once(cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in ("IDUNNO_CLUSTER", "IDUNNO_HOME"):
+        monkeypatch.setenv(name, cluster.environment()[name])
+    follow("guides/datasets.md", "Try it in the cluster's store")
+    parts = {row["name"]: row["version"] for row in cluster.json("ls", "species/day")}
+    assert parts == {f"species/day={day}/rows.csv.00000.parquet": 1 for day in (1, 2)}

@@ -71,5 +71,5 @@ class GetReport(msgspec.Struct, frozen=True):
     job: str
 
 
-START_DATASET: Final = Method("dataset.start", StartDataset, Empty, Role.USER)
-DATASET_REPORT: Final = Method("dataset.report", GetReport, DatasetReport, Role.USER)
+START_DATASET: Final = Method("dataset.start", StartDataset, Empty, Role.USER, known_by="job")
+DATASET_REPORT: Final = Method("dataset.report", GetReport, DatasetReport, Role.USER, provisional=True)

@@ -47,7 +47,7 @@ def schema_of(content: bytes) -> Any:
 def misfit(name: object, found: object, fixed: object) -> InvalidArgument:
     return InvalidArgument(
         f"the column {name!r} is {found} here, but {fixed} in the dataset: correct the file, give a type for all "
-        f"files with --schema {name}=TYPE, or find the types anew with --all"
+        f"files with --schema {name}=TYPE, or detect the types again with --all"
     )
 
 

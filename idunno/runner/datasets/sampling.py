@@ -18,7 +18,7 @@ from idunno.formats.arrow_types import converted
 from idunno.formats.outputs import Form
 from idunno.inputs.common.rows import RowId
 from idunno.ipc.control import Count, Run, Sample, Sampled
-from idunno.models import options, plans
+from idunno.models import options, parameters, plans
 from idunno.models.columns import listed
 from idunno.models.plans import Plan
 from idunno.models.signature import Signature, rules_of
@@ -88,6 +88,7 @@ class Sampler:
 
     def run(self) -> Sampled:
         spec, findings = self._request.spec, self._findings
+        parameters.bind(self._model.signature.parameters, spec.params)  # no file is to blame for these
         with ExitStack() as stack:
             readers = self._tasks.in_thread(lambda: self._open(stack))
             if not readers:
