@@ -80,7 +80,9 @@ def _read(path, piece):
         for chunk in read_chunks(reader, range(reader.count()), Budget()):
             groups, _ = feeds(chunk, SIGNATURE)
             values = {
-                at: repr(row) for one in groups for at, row in zip(one.indices, one.arrays()["x"].tolist(), strict=True)
+                at: repr(row)
+                for one in groups
+                for at, row in zip(one.indices, one.arrays(SIGNATURE.inputs)["x"].tolist(), strict=True)
             }
             yield from zip(chunk.ids, chunk.kept["id"].to_pylist(), map(values.get, count()), strict=False)
 
