@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import threading
+from contextlib import closing
 
 import pytest
 
@@ -17,6 +18,7 @@ from idunno.features.locations.main.objects import ObjectStore
 from idunno.features.locations.service import transfers
 from tests.connectors import seaweed
 from tests.connectors.s3.mock_aws import Handler, MockAws, error
+from tests.connectors.s3.proxy import Proxy
 from tests.support.locations import check_contract, running
 
 pytestmark = pytest.mark.slow
@@ -36,6 +38,17 @@ async def test_contract(s3, tmp_path):
     async with running(tmp_path) as nodes:
         await nodes.add(s3.url, s3.url)
         await check_contract(nodes, f"{s3.url}/")
+
+
+async def test_write_whose_response_is_lost_succeeds(s3, s3_server, tmp_path, monkeypatch):
+    with closing(Proxy(s3_server.port, ["n1"])) as proxy:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", proxy.endpoints["n1"])
+        store, version = ObjectStore(tmp_path), ABSENT
+        for content in (b"created", b"replaced"):
+            (tmp_path / "staged").write_bytes(content)
+            proxy.faults = iter([None, "lose"])  # HEAD, PUT
+            version = await store.publish(f"{s3.url}/", "a", "staged", version)
+            assert version == s3.store.head("a")["e_tag"].strip('"')
 
 
 async def test_refusal_has_no_secret(s3, tmp_path, monkeypatch, caplog):

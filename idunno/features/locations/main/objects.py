@@ -106,6 +106,12 @@ class ObjectStore:
                 try:
                     # obstore copies a buffer, but not the items of an iterator.
                     return _version(await store.put_async(key, iter([content]), mode=mode, use_multipart=False))
+                except (exceptions.PreconditionError, exceptions.AlreadyExistsError):
+                    # If a response is lost, obstore's retry meets its own write. An empty file,
+                    # such as _SUCCESS, does not show whose it is.
+                    if content and (version := await _version_if_equal(store, key, content)):
+                        return version
+                    raise
                 except exceptions.BaseError as error:
                     if mode is None or "<Code>NotImplemented</Code>" not in str(error):
                         raise
@@ -199,6 +205,22 @@ def _entry(name: str, meta: Any) -> Entry:
 
 def _version(meta: Any) -> str:
     return str(meta["e_tag"]).strip('"')
+
+
+async def _version_if_equal(store: S3Store, key: str, content: memoryview) -> str | None:
+    """Compares bytes, because the ETag of an encrypted object is not their digest."""
+    try:
+        result = await store.get_async(key)
+    except FileNotFoundError:
+        return None
+    if result.meta["size"] != len(content):
+        return None
+    version, offset = _version(result.meta), 0
+    async for piece in result.stream(BUFFER_BYTES):
+        if bytes(piece) != bytes(content[offset : offset + len(piece)]):
+            return None
+        offset += len(piece)
+    return version
 
 
 @asynccontextmanager
