@@ -96,6 +96,12 @@ def needs_version_7(what: str) -> Iterator[None]:
         ) from error
 
 
+async def schedules(client: Base) -> ScheduleList:
+    with suppress(Incompatible):  # a cluster with such a node has none
+        return await client._call(SCHEDULES, Empty())
+    return ScheduleList([])
+
+
 async def locations_and_schedules(client: Base) -> tuple[LocationList, ScheduleList]:
     with suppress(Incompatible):  # a cluster with such a node has none
         return await client._call(LOCATIONS, Empty()), await client._call(SCHEDULES, Empty())

@@ -56,8 +56,11 @@ def test_an_undeploy_names_what_it_breaks_and_the_name_does_not_bring_the_reques
     team.alice.deploy("boost", "example:echo")
     team.alice.track("boost", "classification")
     team.bob.set_application("both", ["boost"])
-    with pytest.raises(Conflict, match="both"):
+    team.alice.add_schedule("yearly", "boost", "sdfs:in/", output="sdfs:out/", cron="@yearly")
+    assert team.admin.undeploy("boost", dry_run=True).schedules == ["yearly"]
+    with pytest.raises(Conflict, match="both and the schedule yearly"):
         team.alice.undeploy("boost", if_unused=True)
+    team.alice.remove_schedule("yearly")
     with pytest.raises(PermissionDenied):
         team.bob.undeploy("boost", dry_run=True)
     assert team.alice.undeploy("boost") == idunno.Removal("boost", [1], ["accuracy"], ["both"], [])

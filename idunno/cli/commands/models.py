@@ -287,14 +287,14 @@ def rollback(name: str, to: int | None) -> None:
 
 @command("undeploy", section=Section.MODELS, brief="delete a model", example="idunno undeploy digits")
 @click.argument("name", type=MODEL)
-@click.option("--if-unused", is_flag=True, help="Refuse if an application or a stream calls the model.")
+@click.option("--if-unused", is_flag=True, help="Refuse if an application, a stream or a schedule calls the model.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be deleted, and what would break.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def undeploy(name: str, if_unused: bool, dry_run: bool, yes: bool) -> None:
     """Stop serving the model NAME, and delete all its versions, its accuracy and its drift
     references. They do not go to the trash.
 
-    Applications and streams that call it break. On a terminal, this asks first.
+    Applications, streams and schedules that call it break. On a terminal, this asks first.
     """
     from idunno.client.serving.removals import deleted_in_words, users_in_words
 

@@ -385,16 +385,19 @@ class Models(Base):
     ) -> Removal:
         """Delete a model with all its versions, and return what is deleted and what breaks.
 
-        Nothing goes to the trash. With `if_unused`, raises Conflict if an application or a stream
-        calls the model. With `dry_run`, nothing changes. `told` is called with a summary, which by
-        default is logged if something breaks. Raises NotFound, PermissionDenied, Conflict.
+        Nothing goes to the trash. With `if_unused`, raises Conflict if an application, a stream or
+        a schedule that you can see calls the model. With `dry_run`, nothing changes. `told` is
+        called with a summary, which by default is logged if something breaks. Raises NotFound,
+        PermissionDenied, Conflict.
 
         >>> (await cluster.undeploy("digits")).applications
         """
         removal = await self._removal(model)
         users = removals.users_in_words(removal)
         if if_unused and users:
-            raise Conflict(f"{model} is used by {users}, so it stays: see `idunno app ls` and `idunno stream ls`")
+            raise Conflict(
+                f"{model} is used by {users}, so it stays: see `idunno app ls`, `stream ls` and `schedule ls`"
+            )
         if not dry_run:
             await self._change_routes(UNDEPLOY, UndeployModel(model, new_request()))
             (told or (log.warning if users else log.info))(removals.in_words(removal))
@@ -405,7 +408,8 @@ class Models(Base):
         await compat.check_undeploy(self, model)
         stored = await self._call(STORED_MODEL, ByVersion(model))
         applications = [one.name for one in await applications_calling(self, model)]
-        return removals.removal_of(stored, applications, (await self._call(STREAMS, Empty())).streams)
+        streams = (await self._call(STREAMS, Empty())).streams
+        return removals.removal_of(stored, applications, streams, (await compat.schedules(self)).schedules)
 
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.

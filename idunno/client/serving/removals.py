@@ -5,12 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from idunno.base.text import some_of
+from idunno.features.schedules.api import ScheduleSpec
 from idunno.features.streams.api import StreamSpec
 from idunno.scheduler.api.applications import Removal, StoredModel
 
 
-def removal_of(stored: StoredModel, applications: Sequence[str] = (), streams: Iterable[StreamSpec] = ()) -> Removal:
-    """`applications`: those that name the model. `streams`: all."""
+def removal_of(
+    stored: StoredModel,
+    applications: Sequence[str] = (),
+    streams: Iterable[StreamSpec] = (),
+    schedules: Iterable[ScheduleSpec] = (),
+) -> Removal:
+    """`applications`: those that name the model. `streams` and `schedules`: all."""
     model = stored.settings.model
     parts = {
         "accuracy": stored.is_tracked,
@@ -18,7 +24,9 @@ def removal_of(stored: StoredModel, applications: Sequence[str] = (), streams: I
         "description": stored.has_description,
     }
     callers = [one.name for one in streams if one.model == model or one.model in applications]
-    return Removal(model, stored.versions, [part for part, has in parts.items() if has], list(applications), callers)
+    scheduled = [schedule.name for schedule in schedules if schedule.dataset.model == model]
+    also_deleted = [part for part, has in parts.items() if has]
+    return Removal(model, stored.versions, also_deleted, list(applications), callers, scheduled)
 
 
 def deleted_in_words(removal: Removal) -> str:
@@ -29,7 +37,7 @@ def deleted_in_words(removal: Removal) -> str:
 
 def users_in_words(removal: Removal) -> str:
     """Empty if nothing uses the model."""
-    users = (("application", removal.applications), ("stream", removal.streams))
+    users = (("application", removal.applications), ("stream", removal.streams), ("schedule", removal.schedules))
     return " and ".join(f"the {kind}{'s' * (len(names) > 1)} {some_of(names)}" for kind, names in users if names)
 
 

@@ -195,6 +195,7 @@ class Removal(msgspec.Struct, AsDataclass, frozen=True):
     also_deleted: list[str]  # accuracy | drift references | description
     applications: list[str]  # those that call the model
     streams: list[str]  # those that call it, or one of these applications
+    schedules: list[str] = []  # those that run it; only admins see other users'
 
 
 class ConfigureModel(msgspec.Struct, frozen=True):
