@@ -7,11 +7,14 @@ too write only its writable folders. Everybody reads `sdfs:`, which checks the o
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from idunno.base.errors import InvalidArgument, PermissionDenied
 from idunno.features.locations.api import Location
 from idunno.features.locations.core.urls import SDFS, as_folder, contains
 from idunno.wire.calls import Actor, Role
+
+_REPLACES: Final = ", and repeats each --write and --user that the location has, because this replaces it"
 
 
 def normalized(location: Location) -> Location:
@@ -42,12 +45,12 @@ def root_for(locations: Sequence[Location], actor: Actor, url: str, *, writes: b
         option = "" if actor.may(Role.ADMIN) else f" --user {actor.name}"
         raise PermissionDenied(
             f"{url} is in no location that {actor.name} may use: see `idunno location ls`; "
-            f"an admin allows it with `idunno location add URL{' --write FOLDER' if writes else ''}{option}`"
+            f"an admin allows it with `idunno location add URL{' --write FOLDER' if writes else ''}{option}`{_REPLACES}"
         )
     if writes and not any(contains(folder, url) for location in usable for folder in location.write):
         raise PermissionDenied(
             f"{actor.name} may not write {url}: see `idunno location ls`; "
-            f"an admin allows it with `idunno location add {usable[0].url} --write FOLDER`"
+            f"an admin allows it with `idunno location add {usable[0].url} --write FOLDER`{_REPLACES}"
         )
     return max((location.url for location in around), key=len)
 
