@@ -14,12 +14,11 @@ from msgspec.structs import replace
 
 from idunno.base.errors import NotFound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.names import SYSTEM
+from idunno.coordinator.state_machine.schema.names import SCHEDULES
 from idunno.features.schedules.api import ScheduleSpec
 from idunno.worker.storage.stored_files import Files
 from idunno.worker.storage.versioned_records import Versioned, VersionedRecords
 
-FOLDER: Final = f"{SYSTEM}schedules/"
 VERSIONS_KEPT: Final = 16
 CLOCKS_DIFFER_MS: Final = 30_000
 """More than the cluster's time differs between two nodes."""
@@ -75,7 +74,7 @@ class ScheduleRecords:
         self._records = VersionedRecords(files, machine)
 
     def names(self) -> list[str]:
-        return self._records.names(FOLDER)
+        return self._records.names(SCHEDULES)
 
     async def all(self) -> list[Schedule]:
         return [schedule for name in self.names() if (schedule := await self.find(name)) is not None]
@@ -113,8 +112,8 @@ class ScheduleRecords:
 
     async def remove_orphans(self) -> None:
         """Delete the runs of removed schedules."""
-        for file in self._machine.namespace.below(FOLDER):
-            name, _, suffix = file.removeprefix(FOLDER).rpartition(".")
+        for file in self._machine.namespace.below(SCHEDULES):
+            name, _, suffix = file.removeprefix(SCHEDULES).rpartition(".")
             if suffix != "json" and self._machine.namespace.find(_settings_file(name)) is None:
                 with suppress(NotFound):  # the previous leader has deleted it
                     await self._files.delete(file)
@@ -130,8 +129,8 @@ class ScheduleRecords:
 
 
 def _settings_file(name: str) -> str:
-    return f"{FOLDER}{name}.json"
+    return f"{SCHEDULES}{name}.json"
 
 
 def _runs_file(name: str, serial: int) -> str:
-    return f"{FOLDER}{name}.runs{serial % 2}"
+    return f"{SCHEDULES}{name}.runs{serial % 2}"

@@ -15,9 +15,10 @@ from idunno.base.tasks import is_set_within
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema.names import SCHEDULES
 from idunno.features.schedules.service import views
 from idunno.features.schedules.service.launcher import Launcher
-from idunno.features.schedules.service.records import FOLDER, Schedule, ScheduleRecords
+from idunno.features.schedules.service.records import Schedule, ScheduleRecords
 
 log = logging.getLogger("idunno.node")
 
@@ -57,7 +58,7 @@ class Watcher:
 
     def _matters(self, effect: e.Effect) -> bool:
         if isinstance(effect, e.VersionMade | e.FileDeleted):
-            return effect.name.startswith(FOLDER)
+            return effect.name.startswith(SCHEDULES)
         if isinstance(effect, e.JobsReplaced):
             return True
         if not self.schedules or not self._driver.is_leader:

@@ -132,7 +132,7 @@ async def test_pause_resume_run_and_remove():
         await cluster.call(REMOVE_SCHEDULE)
         await cluster.at(120)
         assert cluster.started == [15, 40, 47]
-        assert cluster.machine.namespace.below(records.FOLDER) == []
+        assert cluster.machine.namespace.below(records.SCHEDULES) == []
         with pytest.raises(NotFound, match="idunno schedule ls"):
             await cluster.run()
 
