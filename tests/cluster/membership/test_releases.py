@@ -1,10 +1,12 @@
 # Two releases in one cluster of real processes: node by node to the new one, one back, each side
-# leading; then `idunno upgrade`.
+# leading; then `idunno upgrade`. A job of the old client is unfinished all that time.
 #
 # The old release is taken from the repository's history: the last commit of the machine version
 # before, or the one that IDUNNO_OLD_COMMIT names.
 from __future__ import annotations
 
+import itertools
+import json
 import os
 import signal
 import subprocess
@@ -25,6 +27,10 @@ pytestmark = pytest.mark.cluster
 LAST_COMMIT_BEFORE = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
 """The last one on main of machine version 6: release 0.3.0."""
 assert STATE_MACHINE_VERSION == 7, "a new machine version: LAST_COMMIT_BEFORE is another one now"
+
+ROWS = 300 * max(1, (os.cpu_count() or 1) // 3)  # in proportion to the slots of a node
+MODEL = "import time\n\ndef predict(batch):\n    time.sleep(0.05)\n    return batch[:, 0] * 2\n"
+DATASET = ("double", "sdfs:rows/", "--output", "sdfs:scores/")
 
 
 def git(*words: str) -> bytes:
@@ -52,7 +58,10 @@ class Mixed(Cluster):
 
     def up(self) -> object:
         """By the old release."""
-        words = ["up", "--nodes", str(self.nodes), "--dir", str(self.directory), "--port", str(self.port)]
+        place = ("--dir", str(self.directory), "--port", str(self.port))
+        return self.old_command("up", "--nodes", str(self.nodes), *place)
+
+    def old_command(self, *words: str) -> str:
         environment = {**self.environment(), "PYTHONPATH": str(self.old)}
         done = subprocess.run(
             [sys.executable, "-m", "idunno", *words],
@@ -64,7 +73,7 @@ class Mixed(Cluster):
             check=False,
         )
         assert done.returncode == 0, done.stderr
-        return None
+        return done.stdout
 
     def restart(self, name: str, release: Path) -> None:
         """As an operator does: stop it, install, start it."""
@@ -95,10 +104,68 @@ class Mixed(Cluster):
         raise AssertionError(f"none of {names} leads")
 
 
+def on_all_nodes(cluster: Mixed, verb: str) -> None:
+    with idunno.connect(cluster.directory) as client:
+        for name in cluster.names():
+            getattr(client, verb)(name)
+
+
+def begin_job(cluster: Mixed, folder: Path) -> str:
+    """By the old client."""
+    (folder / "double.py").write_text(MODEL)
+    (folder / "rows.csv").write_text("x,z\n" + "".join(f"{row},0\n" for row in range(ROWS)))
+    cluster.old_command("deploy", "double", str(folder / "double.py"))
+    on_all_nodes(cluster, "pause")
+    words = ("infer", "double", str(folder / "rows.csv"), "--batch-size", "2", "--no-wait", "--json")
+    return json.loads(cluster.old_command(*words))["job"]
+
+
+def advance(cluster: Mixed, job: str, worker: str) -> None:
+    """By a few tasks. Otherwise all nodes are paused, so that it lasts through the upgrade."""
+    with idunno.connect(cluster.directory) as client:
+        done = client.job(job).done
+        client.resume(worker)
+        until(lambda: (info := client.job(job)).done > done or info.finished, f"a task on {worker}", timeout_s=60)
+        client.pause(worker)
+        assert client.job(job).state == "running", client.job(job).reason
+
+
+def new_commands(lake: Path) -> list[tuple[str, ...]]:
+    return [
+        ("location", "add", f"file://{lake}/", "--write", f"file://{lake}/"),
+        ("schedule", "add", "yearly", *DATASET[:-1], f"file://{lake}/scores/", "--cron", "@yearly"),
+        ("infer", *DATASET, "--no-wait"),
+    ]
+
+
+def check_refused(cluster: Mixed, lake: Path, *names: str) -> None:
+    for name, words in itertools.product(names, new_commands(lake)):
+        with pytest.raises(CommandFailed, match=r"(?s)state machine version 7.*idunno upgrade"):
+            cluster.look(*words, where=str(cluster.directory / name))
+
+
+def check_jobs_after_upgrade(cluster: Mixed, lake: Path, job: str) -> None:
+    with idunno.connect(cluster.directory, timeout_s=120) as client:
+        client.put(lake.parent / "rows.csv", "rows/a.csv")
+        for words in new_commands(lake):
+            cluster.look(*words)
+        client.run_schedule("yearly")
+        jobs = [info.job for info in client.jobs()]
+        assert [row["job"] for row in json.loads(cluster.old_command("jobs", "--json"))] == jobs
+        assert "scheduler" in cluster.old_command("status")
+        on_all_nodes(cluster, "resume")
+        assert [client.wait(started).state for started in jobs] == ["success"] * 3
+        assert cluster.old_command("jobs").count("success") == 3
+        assert [row["output"] for row in client.results(job)] == list(range(0, 2 * ROWS, 2))
+    assert (lake / "scores" / "_SUCCESS").exists()
+
+
 def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path) -> None:
     old = old_release(tmp_path / "old")
     written: dict[str, bytes] = {}
     cluster = Mixed(3, old)
+    lake = tmp_path.resolve() / "lake"
+    lake.mkdir()
 
     def work() -> None:
         """A small and a large file are put, and all are read back."""
@@ -114,12 +181,18 @@ def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path
 
     with cluster:
         work()
+        job = begin_job(cluster, tmp_path)
+        advance(cluster, job, "n2")
         cluster.restart("n1", TOP)
         cluster.led_by(["n2", "n3"], TOP)
         work()  # two old ones, one of which leads, and a new one
+        advance(cluster, job, "n1")
+        check_refused(cluster, lake, "n1", "n3")
         cluster.restart("n2", TOP)
         cluster.led_by(["n1", "n2"], old)
         work()  # a new one leads an old one
+        advance(cluster, job, "n3")
+        check_refused(cluster, lake, "n1", "n3")
         for name in ("n1", "n3"):
             where = str(cluster.directory / name)
             assert [row["version"] for row in cluster.json("members", where=where)] == [VERSION, VERSION, "0.3.0"]
@@ -143,6 +216,8 @@ def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path
         )
         with pytest.raises(CommandFailed, match="needs state machine version 7"):
             cluster.command("token", "new", "--role", "user", "--name", "alice")
+        check_refused(cluster, lake, "n1")
         assert cluster.json("upgrade")["raised"]
         assert cluster.json("upgrade", "--check")["version"] == STATE_MACHINE_VERSION
         work()
+        check_jobs_after_upgrade(cluster, lake, job)
