@@ -71,6 +71,8 @@ def _plan(machine: MachineState, command: PlanDataset, caller: Caller) -> JobRes
     if record is None or record.state != "planning":
         return JobResult(command.job, record.state if record is not None else "", changed=False)
     _check_counts(command.splits, command.files, command.rows)
+    if command.splits and not command.plan:
+        raise InvalidArgument(f"job {command.job} has splits, but no stored plan")
     run = replace(
         _run_of(record),
         plan=command.plan,

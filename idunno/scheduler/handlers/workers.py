@@ -18,8 +18,8 @@ from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
+from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
 from idunno.coordinator.state_machine.state.job_tasks import TASKS_MAX
-from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
 from idunno.models import plans
 from idunno.scheduler.core.common.messages import (
     ATTEMPT_FAILED,
@@ -165,7 +165,7 @@ class WorkerCalls:
     async def attempt_failed(self, call: Call[AttemptFailed]) -> Empty:
         request, leading = call.request, self._leader_for(call, call.request.node)
         found = leading.dispatch.poison.add(request.job, request.task, request.poison)
-        if found and request.attempt == ATTEMPTS_ALLOWED - 1:
+        if found and request.attempt >= ATTEMPTS_ALLOWED - 1:
             return Empty()  # the worker's next poll does not name the task, so it is ready again
         if not request.fatal and leading.dispatch.leave(request.job, request.task, request.node):
             return Empty()  # another worker is at the same attempt, too

@@ -20,14 +20,14 @@ from idunno.base.tasks import until_beat_s
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.coordinator.state_machine.schema.records import JobRecord, may_work
-from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED, FINISHED
+from idunno.coordinator.state_machine.state.attempts import are_used_up, was_lost
+from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.membership.core.events import Changed, MemberView
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.common.messages import Demands, Poll, PollResponse
 from idunno.scheduler.core.common.presence import Presence
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
-from idunno.scheduler.core.dispatch.health import was_lost
 from idunno.scheduler.core.dispatch.leases import EndAttempt, Output, PollInput
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from idunno.scheduler.core.dispatch.recall import HealthReplay
@@ -207,7 +207,7 @@ class SchedulerLeader:
         )
         if was_lost(attempts[-1]):
             return
-        if len(attempts) < ATTEMPTS_ALLOWED and self._ready.attempts(record.job, task) < 0:
+        if not are_used_up(attempts, record) and self._ready.attempts(record.job, task) < 0:
             return  # the task ended with this attempt: no worker can read the input
         self._set_wall_time()
         self.dispatch.verdicts.record_attempt(record.model, record.job, task, None, attempts[-1].error, self._now())

@@ -10,9 +10,15 @@ from blake3 import blake3
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema import dataset_commands as d
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.names import output_name
-from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, STATE_MACHINE_VERSION_MIN, ModelFile
+from idunno.coordinator.state_machine.schema.records import (
+    STATE_MACHINE_VERSION,
+    STATE_MACHINE_VERSION_MIN,
+    ModelFile,
+    Receipt,
+)
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.wire.calls import Actor
 from tests.support.state_machine import (
@@ -81,10 +87,24 @@ def _story(rng: random.Random, world: World, job: str) -> None:
         (c.SubmitRequest(f"r{job}", "story", 1, "json", "digest"), ALICE),
         *[(done(f"r{job}", 0, 1), SYSTEM)] * (version % 2),
     ]
+    if world.machine.roster.machine_version >= 7:
+        steps += _dataset_steps(random.Random(job), f"d{job}")
     for command, actor in steps:
         for _ in range(2):
             world.now_ms += rng.randrange(10)
             world.apply(command, actor, f"{job}-{type(command).__name__}")
+
+
+def _dataset_steps(rng: random.Random, job: str) -> list[tuple[c.Command, Actor]]:
+    """Some runs stay unfinished, and keep later ones out of their folder."""
+    reports: list[c.Command] = [d.PlanDataset(job, N1, "plan", 3, 3, 12)]
+    for task in rng.sample(range(3), 3):
+        reports += [c.FailAttempt(job, task, N1, attempt, "broke") for attempt in range(rng.randrange(4))]
+        reports.append(d.CompleteSplit(job, N1, task, Receipt(f"v{task}", 5, task), 1, 4, timing(5)))
+    commit = d.CommitDataset(job, N1, 3, b"{}", rng.choice(["", "a file failed"]))
+    reports += rng.choice([[commit], [commit], [c.CancelJob(job), commit], []])
+    submit = d.SubmitDataset(job, "story", f"sdfs:out/{rng.randrange(30)}/", b"{}")
+    return [(submit, ALICE), *((report, SYSTEM) for report in reports)]
 
 
 def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> tuple[c.Command, Actor]:

@@ -46,6 +46,8 @@ from idunno.coordinator.state_machine.schema.records import (
 )
 from idunno.coordinator.state_machine.schema.results import Done, JobResult, TaskResult
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row, runs
+from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED as ATTEMPTS_ALLOWED
+from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.coordinator.state_machine.state.job_tasks import (
     FAILED,
     READY,
@@ -65,7 +67,6 @@ REQUESTS_MAX: Final = JOBS_MAX // 2
 """The limit for durable requests, which leaves room for other jobs."""
 CUTS_MAX: Final = 32  # repartitionings per job
 QUERIES_MAX: Final = 10**12
-ATTEMPTS_ALLOWED: Final = 3
 KIND_CHARACTERS_MAX: Final = 64
 ERROR_MAX: Final = 1_000  # characters kept of an attempt's error
 KEPT_MS: Final = 30 * 86_400_000
@@ -514,7 +515,7 @@ class Ledger:
             self.finish(entry, "failed", command.error[:ERROR_MAX], now_ms)
             return TaskResult(command.job, command.task, "failed", counted=True)
         attempts = (*task.attempts, _attempt(command.node, command.error))
-        is_final = command.fatal or len(attempts) >= ATTEMPTS_ALLOWED
+        is_final = command.fatal or are_used_up(attempts, entry.record)
         self._put(
             entry, msgspec.structs.replace(task, attempts=attempts, state="failed" if is_final else "ready"), now_ms
         )
@@ -531,7 +532,7 @@ class Ledger:
         attempts = (*entry.record.plan_attempts, _attempt(command.node, command.error))
         entry = self._writable(command.job)
         entry.record = msgspec.structs.replace(entry.record, plan_attempts=attempts)
-        if not command.fatal and len(attempts) < ATTEMPTS_ALLOWED:
+        if not command.fatal and not are_used_up(attempts, entry.record):
             return TaskResult(command.job, PLANNING, "ready", counted=True)
         what = "its input could not be read: " if entry.record.dataset is None else ""
         self.finish(entry, "failed", what + attempts[-1].error, now_ms)

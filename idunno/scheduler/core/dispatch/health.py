@@ -22,6 +22,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import Attempt
+from idunno.coordinator.state_machine.state.attempts import was_lost
 
 STRIKES: Final = 3
 """The failures that exclude a worker: one may be chance, and two may be two bad tasks."""
@@ -35,12 +36,6 @@ PAUSE_MAX_MS: Final = 300_000
 """One task in five minutes is a small price for noticing that a worker was repaired."""
 
 TaskKey: TypeAlias = tuple[str, int]  # job, task
-
-
-def was_lost(attempt: Attempt) -> bool:
-    """Whether the attempt ended because its worker was lost, not because the worker failed at the
-    task. Only the scheduler's own errors begin with this word."""
-    return attempt.error.startswith("worker ")
 
 
 def failed_at(attempts: Iterable[Attempt]) -> frozenset[NodeId]:

@@ -25,7 +25,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import Cut
-from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE, FairClock
 
 PLAN: Final = -1
@@ -41,7 +41,7 @@ class History(NamedTuple):
     """The failures of a queued task so far."""
 
     failed_on: FailedOn
-    is_last: bool  # one more failure ends the task
+    is_last: bool  # one more failure may end the task
     version: int  # of the model, as in JobHead
 
     @property
@@ -258,7 +258,7 @@ class Queues:
         job.unlist(task)
         attempts = self._ready.attempts(job.head.job, task)
         if attempts >= 0:
-            failed_on, is_last = self._ready.failed_on(job.head.job, task), attempts == ATTEMPTS_ALLOWED - 1
+            failed_on, is_last = self._ready.failed_on(job.head.job, task), attempts >= ATTEMPTS_ALLOWED - 1
             history = History(failed_on, is_last, job.head.version)
             job.requeue(task, history, attempts)
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
 from idunno.scheduler.core.dispatch.health import Exclusion, Health
 from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
 from idunno.scheduler.core.dispatch.queues import PATIENCE_MS, PLAN, Ready
@@ -66,7 +66,7 @@ class Verdicts:
         attempts = self._ready.attempts(job, task)
         if attempts < 0:
             return "it is not tried again"
-        if attempts == ATTEMPTS_ALLOWED - 1:
+        if attempts >= ATTEMPTS_ALLOWED - 1:
             return "its last attempt is for another worker, if one has the model"
         return f"another worker may take it, or the same one if no other does within {PATIENCE_MS // 1000} s"
 

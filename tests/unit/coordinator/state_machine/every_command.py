@@ -2,8 +2,9 @@
 from __future__ import annotations
 
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema import dataset_commands as d
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
-from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.coordinator.state_machine.schema.records import ModelFile, Receipt
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.support.state_machine import (
     N1,
@@ -65,6 +66,10 @@ COMMANDS: list[c.Command] = [
     c.CutJob("job1", 0, 0, 1),
     done("job1", 0, 4),
     c.FailAttempt("job1", 0, N1, 0, ""),
+    d.SubmitDataset("job2", "digits", "sdfs:out/", b"{}"),
+    d.PlanDataset("job1", N1, "plan", 1),
+    d.CompleteSplit("job1", N1, 0, Receipt("v1", 4), 1, 4, timing(4)),
+    d.CommitDataset("job1", N1, 0, b"{}"),
     c.CancelJob("job1"),
     c.ForgetJob("job1"),
     c.ExpireJob("job1", 9, 10**12),

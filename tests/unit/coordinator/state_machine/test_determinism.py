@@ -39,9 +39,9 @@ def test_the_random_log_does_something_of_every_kind() -> None:
     assert not missing
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_two_machines_and_one_restored_half_way_are_equal(seed: int) -> None:
-    world = history(seed, 600)
+@pytest.mark.parametrize(("seed", "length"), [(0, 600), (1, 600), (2, 2_000)])  # the last reaches the newest version
+def test_two_machines_and_one_restored_half_way_are_equal(seed: int, length: int) -> None:
+    world = history(seed, length)
     other = ClusterStateMachine()
     for index, payload in enumerate(world.log, 1):
         if index % 97 == 0:
