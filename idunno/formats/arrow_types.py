@@ -16,6 +16,9 @@ def common_type(one: Any, other: Any) -> Any:
     if _is_list(one) and _is_list(other):
         items = common_type(one.value_type, other.value_type)
         return None if items is None else pa.list_(items)
+    if pa.types.is_struct(one) and pa.types.is_struct(other) and [a.name for a in one] == [b.name for b in other]:
+        fields = {a.name: common_type(a.type, b.type) for a, b in zip(one, other, strict=True)}
+        return None if any(kind is None for kind in fields.values()) else pa.struct(fields)
     widens = _family(one) != "" and _family(one) == _family(other)
     try:
         schemas = [pa.schema([("x", kind)]) for kind in (one, other)]

@@ -69,7 +69,7 @@ class Count(msgspec.Struct, frozen=True, tag="count"):
     rules: str = ""  # the rules for reading the input; "": the first release's
     options: bytes = b""  # the job's
     may_plan: bool = False  # the job's tasks will get the plan of the response
-    split: Scoring | None = None  # the input is a split of a dataset
+    split: Scoring | None = None  # the input is a split of a dataset; without `may_plan`, no row is run
 
 
 class Run(msgspec.Struct, frozen=True, tag="run"):
@@ -103,6 +103,7 @@ class Sample(msgspec.Struct, frozen=True, tag="sample"):
 
     copies: list[tuple[str, Piece]]  # each with its path; with an empty span, only a footer is there
     spec: DatasetSpec
+    crashes: int = 0  # how many processes this sample has killed
 
 
 class Replay(msgspec.Struct, frozen=True, tag="replay"):

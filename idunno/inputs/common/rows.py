@@ -33,6 +33,10 @@ RowId: TypeAlias = str | int
 class NoRows(InvalidArgument):
     """The input is a valid table, but empty."""
 
+    def __init__(self, header: Sequence[str] = ()) -> None:
+        super().__init__("the input has a header and no rows" if header else "the input has no rows")
+        self.header = header
+
 
 @dataclass(frozen=True, slots=True)
 class EncodedImage:

@@ -94,6 +94,10 @@ class NativeEvidence:
                 self._dictionary, self._dictionaries = chunk.dictionary, self._dictionaries + 1
                 self._categories |= dict.fromkeys(chunk.dictionary.to_pylist())
 
+    @property
+    def categories(self) -> tuple[str | int | float, ...]:
+        return tuple(self._categories) if all(isinstance(one, str | int | float) for one in self._categories) else ()
+
     def as_part(self, fixed: Column, rows: int) -> Column:
         """The column of a part of a table. Known categories keep their codes."""
         own, _ = self.column(rows)
@@ -104,8 +108,8 @@ class NativeEvidence:
 
     def column(self, rows: int) -> tuple[Column, str]:
         column = self._column
-        if self._dictionaries > 1 and all(isinstance(one, str | int | float) for one in self._categories):
-            column = replace(column, categories=tuple(self._categories))
+        if self._dictionaries > 1:
+            column = replace(column, categories=self.categories)
         return replace(column, format=EXACT) if column.nullable and self._largest > 2**53 else column, ""
 
 

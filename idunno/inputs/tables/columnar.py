@@ -61,7 +61,7 @@ class Columnar:
             index, self._metadata = index_columns(schema), _without_index(schema)
         self._starts = [0, *accumulate(sizes)]
         if not self.count():
-            raise NoRows("the input has no rows")
+            raise NoRows
         if len(set(schema.names)) < len(schema.names):
             raise InvalidArgument("several columns have the same name: give each a unique name")
         self._constants = {name: pyarrow.scalar(value) for name, value in want.constants if name not in schema.names}

@@ -189,6 +189,9 @@ def _parse(lines: Sequence[str], dialect: Dialect, *, at_eof: bool) -> _Sample:
 
 def _choose_for_table(samples: dict[str, _Sample], want: ColumnSpec) -> tuple[str, Layout]:
     """The separator with which the sample is a table of numbers, or of several columns."""
+    if want.text_mask == (True,) and NO_SEP in samples and samples[NO_SEP].records[:1] == [list(want.names)]:
+        # Below the name of the only column, two words are one text, and not an index and a text.
+        samples = {separator: sample for separator, sample in samples.items() if separator != BLANKS}
     found: dict[str, Layout] = {}
     errors: dict[str, InvalidArgument] = {}
     for separator, sample in samples.items():

@@ -48,7 +48,7 @@ class JsonLines(RecordFile):
                 if len(head) == HEAD_ROWS or size > HEAD_BYTES:
                     break
         if not head:
-            raise NoRows("the input has no rows")
+            raise NoRows
         self._objects = Objects(head, signature, want)
         self._arrow_types, self._fields = self._objects.arrow_types(head, want)
         self.note, self.used = self._objects.note, self._objects.keys
@@ -108,7 +108,7 @@ class JsonDocument:
         values = _values(content)
         found = rows(values[0], signature) if len(values) == 1 else values
         if not found:
-            raise NoRows("the input has no rows")
+            raise NoRows
         if want.constants:
             found = [_with_constants(value, want) for value in found]
         objects = Objects(found[:HEAD_ROWS], signature, want)

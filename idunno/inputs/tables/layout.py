@@ -56,7 +56,7 @@ class Layout:
 def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
     """Detect the table's layout. Raises InvalidArgument if the model cannot use it."""
     if all(is_blank(record) for record in records):
-        raise NoRows("the input has no rows")
+        raise NoRows
     if want.is_one_text:
         return _text_layout(records, want)
     records = _trim_separators(records)
@@ -66,7 +66,7 @@ def detect_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
     first, header, warning = _find_header(records, width, want)
     body = [record for record in records[first:] if not is_blank(record)]
     if not body:
-        raise NoRows("the input has a header and no rows")
+        raise NoRows(header or ())
     if header is None:
         found = _without_header(body, width, want)
     else:
@@ -161,7 +161,7 @@ def _find_header(records: Sequence[Record], width: int, want: ColumnSpec) -> tup
         start = next(i for i, record in enumerate(records) if len(record) == width and not is_blank(record))
         if len(want.text_mask) == 1 and not want.text_mask[0]:
             if len(records) == start + 1:
-                raise NoRows("the input has a header and no rows")
+                raise NoRows(names_of(records[start]))
             return start + 1, names_of(records[start]), ""
     above = _header_index(records[:start], width)
     commented = _comment_header(records[:start], width)
@@ -465,7 +465,7 @@ def _text_layout(records: Sequence[Record], want: ColumnSpec) -> Layout:
     word = str(top[0]).strip()
     if is_text_header(word, want):
         if not body:
-            raise NoRows("the input has a header and no rows")
+            raise NoRows([word])
         return Layout(first + 1, (0,), 1, header=(word,))
     if body and (len(word.split()) == 1 or is_text_name(word)):
         if word == "0" and not all(is_number(row[0]) for row in body):  # pandas' name of the only column

@@ -178,7 +178,7 @@ def _rows_of_object(value: dict[str, Any], signature: Signature) -> list[object]
         if all(isinstance(part, dict) for part in value.values()):
             return _by_index(value, signature)
         if all(_is_row(parts[spec.name], spec) for spec in specs):
-            return [parts]
+            return [value]
         return _transposed(parts)
     for name in WRAPPERS:
         if name in value and isinstance(value[name], list | dict) and value.keys() - {name} <= SIBLING_KEYS:

@@ -31,7 +31,7 @@ def infer_columns(records: Sequence[Record], want: ColumnSpec, signature: Signat
     """`want` with the columns in these first records. Raises InvalidArgument."""
     filled = [record for record in records if not is_blank(record)]
     if not filled:
-        raise NoRows("the input has no rows")
+        raise NoRows
     width = max(map(len, filled[: HEAD_ROWS // 20]), key=[len(record) for record in filled].count)
     if want.names:
         named = (i for i, record in enumerate(records[:TITLES_MAX]) if len(record) in (width, width - 1))

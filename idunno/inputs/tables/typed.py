@@ -142,7 +142,8 @@ class Typed:
             return Chunk(chunk.ids, Converted({self._signature.inputs[0].name: frame}, bad), chunk.kept)
         columns = [self._values(_listed(cells, column.name), column, errors) for column in schema]
         by_row = zip(*columns, strict=True)
-        rows = [dict(zip(self._names, row, strict=True)) if self._names else list(row) for row in by_row]
+        names = [column.name for column in schema]
+        rows = [dict(zip(names, row, strict=True)) if self._names else list(row) for row in by_row]
         found = cells.bad | {index: Bad(errors[at]) if at in errors else rows[at] for at, index in enumerate(good)}
         return Chunk(chunk.ids, [found[index] for index in range(len(chunk.ids))], chunk.kept)
 

@@ -1,11 +1,9 @@
-"""Fixes the types of a dataset's input columns from a sample, and holds every file to them."""
+"""Holds every file of a dataset to the types that its first run has fixed."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from functools import partial, reduce
+from collections.abc import Container, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -14,18 +12,19 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.datasets.core.pieces import TYPE, Types
+from idunno.formats import cells
 from idunno.formats.arrow_types import common_type, converted
-from idunno.inputs.common.rows import HEAD_ROWS, Budget, read_fast
+from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.tables.arrow_columns import NATIVE
 from idunno.inputs.tables.columnar import Columnar
 from idunno.inputs.tables.delimited import Delimited
 from idunno.inputs.tables.schemas import dtype_of
 from idunno.models.columns import listed
-from idunno.models.signature import TEXT, Column, Signature, takes_frame
-from idunno.runner.datasets.reading import SplitReader
+from idunno.models.results import ESTIMATORS
+from idunno.models.signature import TEXT, Signature, takes_frame
+from idunno.runner.datasets.reading import SplitReader, check_columns
 
-CATEGORIES_MAX: Final = 1_000
-"""Of one column in the manifest."""
+_SHOWN: Final = {"double": "float64", "float": "float32", "large_string": "string", TEXT: "string"}
 
 
 def arrow_type(name: str) -> Any:
@@ -45,132 +44,110 @@ def schema_of(content: bytes) -> Any:
 
 
 def misfit(name: object, found: object, fixed: object) -> InvalidArgument:
+    found, fixed = (_SHOWN.get(str(kind), kind) for kind in (found, fixed))
     return InvalidArgument(
         f"the column {name!r} is {found} here, but {fixed} in the dataset: correct the file, give a type for all "
         f"files with --schema {name}=TYPE, or detect the types again with --all"
     )
 
 
-def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple[Types, list[str]]:
-    """The types, and notes for the user. Where the files cannot agree, most of them decide."""
-    footers = [reader.opened.base for reader in readers if isinstance(reader.opened.base, Columnar)]
-    stored = _unified([footer.schemas()[0] for footer in footers], given)
-    kept, evidence, rows = [footer.schemas()[1] for footer in footers], dict[Any, Any](), 0
-    seen: Counter[Any] = Counter()
-    for reader in filter(SplitReader.count, readers):
-        with suppress(InvalidArgument):  # the file's own task reports it
-            head = read_fast(reader.opened.base, 0, min(reader.count(), HEAD_ROWS), Budget())
-            kept += [] if head.kept is None or footers else [head.kept.schema]
-            if (typed := reader.opened.typed) is not None:
-                _hold_parquet(reader, stored)
-                rows += typed.observe(reader.rows, evidence)
-                if isinstance(reader.opened.base, Columnar | Delimited):
-                    typed.observe(reader.rows[:HEAD_ROWS], own := dict[Any, Any]())
-                    seen[frozenset(own)] += 1
-    names = seen.most_common(1)[0][0] if seen else evidence
-    settled = [one.column(rows) for name, one in evidence.items() if name in names]
-    nullable = {name for footer in footers for name in _with_missing_values(footer)} if settled else set()
-    types = Types(
-        positional=Counter(reader.positional for reader in readers).most_common(1)[0][0],
-        stored=stored.serialize().to_pybytes(),
-        frame=tuple(_fixed(column, given.get(str(column.name)), column.name in nullable) for column, _ in settled),
-        kept=pa.schema(map(_portable, _unified(kept, given))).serialize().to_pybytes(),
-    )
-    return types, [note for _, note in settled]
+def as_fixed(name: str, column: Any, kind: Any, *, may_cast: bool) -> Any:
+    """`may_cast`: between text and other types too. Raises InvalidArgument."""
+    if (result := converted(column, kind)) is not None:
+        return result
+    if not may_cast:
+        raise misfit(name, column.type, kind)
+    text = cells.to_text(column.combine_chunks())
+    try:
+        return text if cells.is_text(kind) else cells.without_blanks(text).cast(kind)
+    except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
+        raise InvalidArgument(f"the column {name!r} does not have the type that --schema gives it: {error}") from None
 
 
-def _unified(schemas: Sequence[Any], given: Mapping[str, str]) -> Any:
-    if not schemas:
-        return pa.schema([])
-    names = Counter(frozenset(schema.names) for schema in schemas).most_common(1)[0][0]
-    schemas = [schema for schema in schemas if set(schema.names) == names]
-    types = {
-        name: arrow_type(given[name]) if name in given else _widest([schema.field(name).type for schema in schemas])
-        for name in schemas[0].names
-    }
-    # pandas' metadata names the types that the columns had.
-    return pa.schema(types, schemas[0].metadata if list(types.values()) == schemas[0].types else None)
+def has_optional_columns(reader: SplitReader) -> bool:
+    """JSON may leave out missing values."""
+    return not isinstance(reader.opened.base, Columnar | Delimited)
 
 
-def _widest(kinds: list[Any]) -> Any:
-    def widened(one: Any, other: Any) -> Any:
-        return one if (common := common_type(one, other)) is None else common
-
-    return reduce(widened, kinds, max(kinds, key=kinds.count))
+def pandas_types(schema: Any) -> dict[str, str]:
+    return {column["name"]: column["numpy_type"] for column in (schema.pandas_metadata or {}).get("columns", ())}
 
 
-def _portable(field: Any) -> Any:
-    """A kept column, with a type that holds the values of other files too."""
-    kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
-    return pa.field(field.name, pa.string() if pa.types.is_null(kind) else kind)
+def null_counts(table: Columnar) -> Counter[str]:
+    """As far as the footer has them."""
+    counts: Counter[str] = Counter()
+    for chunk in (chunk for _, group in table.row_groups() for chunk in group):
+        counts[chunk.path_in_schema] += (chunk.statistics and chunk.statistics.null_count) or 0
+    return counts
 
 
-def _with_missing_values(footer: Columnar) -> set[str]:
-    chunks = (chunk for _, group in footer.row_groups() for chunk in group)
-    return {chunk.path_in_schema for chunk in chunks if chunk.statistics is not None and chunk.statistics.null_count}
-
-
-def _fixed(column: Column, given: str | None, is_nullable: bool) -> Column:
-    if given is not None and column.type != NATIVE and "[" not in given:
-        column = Column(column.name, TEXT if given == "string" else given, nullable=column.nullable)
-    categories = column.categories if len(column.categories) <= CATEGORIES_MAX else ()
-    return replace(column, nullable=column.nullable or is_nullable or given == "bool", categories=categories)
-
-
-def hold_to(reader: SplitReader, types: Types, signature: Signature) -> None:
-    """Make it read with these types. Raises InvalidArgument if its rows do not fit them."""
+def hold_to(reader: SplitReader, types: Types, signature: Signature, given: Container[str]) -> None:
+    """Make it read with these types. `given`: the names in `--schema`. Raises InvalidArgument if
+    its rows do not fit."""
     if not reader.count():
+        _check_header(reader.lone_header, types, signature)
         return
     reader.order_as(types.positional)
     stored = schema_of(types.stored)
-    _hold_parquet(reader, stored)
+    hold_parquet(reader, stored, given)
     if (typed := reader.opened.typed) is None:
         return
-    rows = typed.observe(reader.rows, evidence := dict[Any, Any]())
-    names = {column.name for column in types.frame}
-    has_header = isinstance(reader.opened.base, Columnar | Delimited)  # JSON may leave out missing values
-    if rows and (different := evidence.keys() ^ names if has_header else evidence.keys() - names):
-        raise InvalidArgument(f"it differs from the other files in the columns {listed(sorted(map(str, different)))}")
-    own = [
+    if rows := typed.observe(reader.rows, evidence := dict[Any, Any]()):
+        check_columns(evidence, [column.name for column in types.frame], may_lack=has_optional_columns(reader))
+    reader.schema = tuple(
         evidence[fixed.name].as_part(fixed, rows) if fixed.name in evidence else replace(fixed, nullable=True)
         for fixed in types.frame
-    ]
-    for at, (column, fixed) in enumerate(zip(own, types.frame, strict=True)):
-        _check(column, fixed, stored.types[at] if fixed.type == NATIVE else None, takes_frame(signature))
-    reader.schema = tuple(own)
+    )
+    for at, (column, fixed) in enumerate(zip(reader.schema, types.frame, strict=True)):
+        if column.type != fixed.type and not (takes_frame(signature) and dtype_of(column) == dtype_of(fixed)):
+            raise misfit(column.name, column.type, fixed.type)
+        if column.offset_s != fixed.offset_s:
+            raise InvalidArgument(f"the column {column.name!r} has a time zone in only some of the files")
+        if column.nullable != fixed.nullable and takes_frame(signature) and signature.kind not in ESTIMATORS:
+            _check_nullable(column.name, _native_type(stored, at) if fixed.type == NATIVE else fixed.type)
     typed.adopt(reader.schema)
 
 
-def _check(column: Column, fixed: Column, native: Any, is_frame: bool) -> None:
-    if column.type != fixed.type and not (is_frame and dtype_of(column) == dtype_of(fixed)):
-        raise misfit(column.name, column.type, fixed.type)
-    if column.offset_s != fixed.offset_s:
-        raise InvalidArgument(f"the column {column.name!r} has a time zone in only some of the files")
-    kind = fixed.type if native is None else str(native)
-    if is_frame and column.nullable != fixed.nullable and kind.startswith(("int", "uint", "bool")):
+def _check_header(header: Sequence[str], types: Types, signature: Signature) -> None:
+    """An error message that was saved as a table looks like a header without rows."""
+    names = (*column_spec(signature).names, *types.positional, *(str(column.name) for column in types.frame))
+    line = fold_name("".join(header))
+    if header and 2 * sum(fold_name(name) in line for name in names) < len(names):
+        raise InvalidArgument(f"its only line, {listed(header)}, is not the header of the other files")
+
+
+def _native_type(stored: Any, at: int) -> str:
+    kind = pandas_types(stored).get(stored.names[at], "")
+    return kind if kind.startswith(("Int", "UInt", "boolean")) else str(stored.types[at])
+
+
+def _check_nullable(name: object, kind: str) -> None:
+    """Beside a missing value, code would get floats for integers, and objects for booleans."""
+    if kind == "bool" or kind.startswith(("int", "uint")):
         raise InvalidArgument(
-            f"the column {column.name!r} has missing values here, which would change its type {kind} for the model: "
-            f"allow them in all files with --schema {column.name}={'bool' if kind == 'bool' else 'float64'}"
+            f"the column {name!r} has missing values here, which would change its type {kind} for the model: allow "
+            f"them in all files with --schema {name}={'bool' if kind == 'bool' else 'float64'}"
         )
 
 
-def _hold_parquet(reader: SplitReader, stored: Any) -> None:
-    table = reader.opened.base
-    if not isinstance(table, Columnar):
+def hold_parquet(reader: SplitReader, stored: Any, given: Container[str]) -> None:
+    """A column without a value in the sample keeps the type that each file gives it."""
+    source = reader.opened.base
+    if not isinstance(source, Columnar):
         return
-    fixed = dict(zip(stored.names, stored.types, strict=True))
+    fixed = {field.name: field.type for field in stored if not pa.types.is_null(field.type)}
+
+    def convert(table: Any) -> Any:
+        columns = {
+            name: as_fixed(name, column, fixed.get(name, column.type), may_cast=name in given)
+            for name, column in zip(table.column_names, table.columns, strict=True)
+        }
+        return pa.table(columns, metadata=stored.metadata)
+
     if reader.opened.typed is not None:
-        table.convert = partial(_converted, fixed=fixed, metadata=stored.metadata)
+        source.convert = convert
         return
-    for field in table.schemas()[0]:  # the signature has the exact types
-        if field.name in fixed and common_type(field.type, fixed[field.name]) is None:
+    for field in source.schemas()[0]:  # the signature has the exact types
+        is_other = field.name not in given and common_type(field.type, fixed.get(field.name, field.type)) is None
+        if is_other and null_counts(source)[field.name] < source.count():
             raise misfit(field.name, field.type, fixed[field.name])
-
-
-def _converted(table: Any, fixed: Mapping[str, Any], metadata: Any) -> Any:
-    columns = {}
-    for name, column in zip(table.column_names, table.columns, strict=True):
-        columns[name] = converted(column, fixed.get(name, column.type))
-        if columns[name] is None:
-            raise misfit(name, column.type, fixed[name])
-    return pa.table(columns, metadata=metadata)

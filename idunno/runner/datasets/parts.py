@@ -13,16 +13,15 @@ import pyarrow as pa
 from idunno.base.errors import InvalidArgument
 from idunno.features.datasets.core.pieces import Scoring
 from idunno.formats import arrow_arrays, cells, forms, outputs, writers
-from idunno.formats.arrow_types import converted
 from idunno.formats.outputs import Form, Values, Vector
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
-from idunno.models.columns import listed
 from idunno.models.results import Block, column_labels
 from idunno.models.signature import Signature
-from idunno.runner.datasets.input_types import misfit, schema_of
+from idunno.runner.datasets.input_types import as_fixed, schema_of
+from idunno.runner.datasets.reading import check_columns
 from idunno.runner.encoders.blocks import output_columns
-from idunno.runner.interface.model import Results
+from idunno.runner.interface.model import Rejected, Results
 
 LINES_CELLS: Final = 100_000
 """So many cells of JSON Lines are Python objects at once."""
@@ -58,7 +57,8 @@ class PartEncoder:
         self._tables: list[Any] = []
         self._sink = io.BytesIO()
         self._writer: Any = None
-        self.first_error = ""
+        self.unread = 0  # rows that never reached the model
+        self.first_error = ""  # of those
         if scoring.spec.format == "parquet":
             self._writer = writers.parquet_writer(self._sink, self._schema)
         elif scoring.spec.format == "csv":
@@ -69,7 +69,9 @@ class PartEncoder:
         count = len(ids)
         values, errors = self._outputs(count, found), pa.nulls(count, pa.string())
         if found.errors:
-            self.first_error = self.first_error or found.errors[min(found.errors)].error
+            unread = [bad.error for _, bad in sorted(found.errors.items()) if not isinstance(bad, Rejected)]
+            self.unread += len(unread)
+            self.first_error = self.first_error or next(iter(unread), "")
             values, errors = outputs.with_errors(values, {at: bad.error for at, bad in found.errors.items()}, count)
         version = arrow_arrays.of_numbers(np.full(count, self._scoring.model_version))
         columns = [*(self._kept_columns(kept) if self._kept else self._ids(ids)), *values, version, errors]
@@ -105,20 +107,18 @@ class PartEncoder:
         fixed = [field.name for field in self._kept]
         if self._scoring.spec.keep and list(map(fold_name, names)) == list(map(fold_name, fixed)):
             kept, names = kept.select(names).rename_columns(fixed), fixed
-        if different := sorted(set(names) ^ set(fixed)):
-            raise InvalidArgument(f"it differs from the other files in the columns {listed(different)}")
-        return [self._kept_column(kept[field.name], field) for field in self._kept]
+        check_columns(names, fixed, may_lack=self._scoring.piece.kind == "jsonl")
+        present = set(names)
+        return [
+            self._kept_column(kept[one.name] if one.name in present else pa.nulls(len(kept)), one) for one in self._kept
+        ]
 
     def _kept_column(self, column: Any, field: Any) -> Any:
-        if (result := converted(column, field.type)) is not None:
-            return result
-        if field.name not in self._scoring.spec.schema:
-            raise misfit(field.name, column.type, field.type)
-        text = cells.to_text(column.combine_chunks())
-        try:
-            return text if cells.is_text(field.type) else cells.without_blanks(text).cast(field.type)
-        except (pa.ArrowInvalid, pa.ArrowNotImplementedError) as error:
-            raise InvalidArgument(f"the column {field.name!r} is not {field.type}, as --schema says: {error}") from None
+        """JSON's cells of several types are text, and a chunk may have only the numbers of them."""
+        is_json_text = self._scoring.piece.kind == "jsonl" and cells.is_text(field.type)
+        return as_fixed(
+            field.name, column, field.type, may_cast=is_json_text or field.name in self._scoring.spec.schema
+        )
 
     def _write_group(self) -> None:
         table = pa.concat_tables(self._tables)

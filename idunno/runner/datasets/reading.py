@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from itertools import accumulate
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import document_text
 from idunno.features.datasets.core.pieces import GROUPED, Piece
+from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.inputs.common.record_file import RecordFile
 from idunno.inputs.common.rows import Bad, Budget, Chunk, EncodedImage, NoRows
@@ -55,6 +56,9 @@ class FileGroup:
 
 def open_table(path: str, piece: Piece, signature: Signature, options: Options, names: tuple[str, ...] = ()) -> Opened:
     """`names`: the order of columns for a model that names none. Raises InvalidArgument."""
+    with open(path, "rb") as file:
+        if piece.kind and (piece.kind == "parquet") != (kind_of_bytes(file.read(HEAD_BYTES)) == "parquet"):
+            raise InvalidArgument(f"its content is not {piece.kind}")
     signature = as_read(signature)
     want = column_spec(signature, options)
     takes_all = takes_raw(signature) and not want.names and not signature.stepwise
@@ -62,13 +66,23 @@ def open_table(path: str, piece: Piece, signature: Signature, options: Options, 
     constants = tuple(pair for pair in piece.partition.items() if takes_all or fold_name(pair[0]) in named)
     want = replace(want, names=names or want.names, constants=constants)
     opened = open_by_content(path, piece.kind, signature, want, Plan())
-    is_expected = piece.kind == "" or (piece.kind == "parquet") == isinstance(opened.base, Columnar)
-    if not is_expected or not isinstance(opened.base, Columnar | RecordFile | JsonDocument):
+    if not isinstance(opened.base, Columnar | RecordFile | JsonDocument):
         opened.reader.close()
         raise InvalidArgument(f"its content is not {piece.kind or 'Parquet, CSV or JSON Lines'}")
     if piece.span is not None and piece.span.text is not None and isinstance(opened.base, RecordFile):
         opened.base.begin_at(piece.span.text.head)
     return opened
+
+
+def check_columns(own: Collection[object], fixed: Collection[object], *, may_lack: bool = False) -> None:
+    """Raises InvalidArgument unless a file has the dataset's columns."""
+    if not may_lack and (missing := sorted(map(str, set(fixed) - set(own)))):
+        raise InvalidArgument(f"it lacks {listed(missing)}, which the other files have: correct or remove it")
+    if extra := sorted(map(str, set(own) - set(fixed))):
+        raise InvalidArgument(
+            f"it has {listed(extra)}, which the other files lack: name the needed columns in model.toml and --keep, "
+            "or detect them again with --all"
+        )
 
 
 class SplitReader:
@@ -82,12 +96,15 @@ class SplitReader:
             takes_raw(signature) or column_spec(signature, options).names
         )
         self.schema: tuple[Column, ...] | None = None
+        self.lone_header: Sequence[str] = ()
+        """The only line of a text file without rows."""
         self.opened = self._open()
         self.note = self.opened.reader.note
         span, count = piece.span, self.opened.reader.count()
         self._skipped = span.text.row if span is not None and span.text is not None else 0
         self.rows = range(count) if span is None else range(span.first - self._skipped, span.last - self._skipped)
         """Of `opened`."""
+        self.first_row = span.first if span is not None else 0
         if not 0 <= self.rows.start <= self.rows.stop <= count:
             self.close()
             raise InvalidArgument("it has other rows than the manifest says: score all files again with --all")
@@ -99,7 +116,8 @@ class SplitReader:
             return Opened(group, None, group)
         try:
             return open_table(*self._arguments)
-        except NoRows:  # as Spark writes for an empty partition
+        except NoRows as empty:  # as Spark writes for an empty partition
+            self.lone_header = empty.header
             nothing = FileGroup(path, [])
             return Opened(nothing, None, nothing)
 
@@ -113,8 +131,7 @@ class SplitReader:
 
     def order_as(self, names: tuple[str, ...]) -> None:
         """Raises InvalidArgument unless they are the `positional` ones."""
-        if different := sorted(set(names) ^ set(self.positional)):
-            raise InvalidArgument(f"it differs from the other files in the columns {listed(different)}")
+        check_columns(self.positional, names)
         if names != self.positional:
             self.close()
             self.opened = open_table(*self._arguments, names)

@@ -16,16 +16,20 @@ from idunno.features.datasets.core.pieces import INTERACTING, Scoring, Types, op
 from idunno.formats import forms, outputs
 from idunno.formats.arrow_types import converted
 from idunno.formats.outputs import Form
+from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
 from idunno.ipc.control import Count, Run, Sample, Sampled
 from idunno.models import options, parameters, plans
+from idunno.models.batching import BatchPolicy
 from idunno.models.columns import listed
 from idunno.models.plans import Plan
 from idunno.models.signature import Signature, rules_of
 from idunno.runner.batching.batched_model import BatchedModel
-from idunno.runner.datasets.input_types import arrow_type, fix_types, hold_to, schema_of
+from idunno.runner.datasets.input_types import arrow_type, hold_to, schema_of
+from idunno.runner.datasets.interaction import checked_across, plan_of
 from idunno.runner.datasets.parts import outputs_of
 from idunno.runner.datasets.reading import SplitReader
+from idunno.runner.datasets.type_detection import fix_types
 from idunno.runner.interface.model import Results
 from idunno.runner.jobs.planning import plan_source
 from idunno.runner.jobs.tasks import Task, Tasks
@@ -33,6 +37,7 @@ from idunno.runner.jobs.tasks import Task, Tasks
 ROWS_MAX: Final = 32_768
 """Of each file."""
 FIRST_ROWS: Final = 4
+CAUTIOUS_ROWS: Final = 64
 GROWTH: Final = 8
 PROBE_S: Final = 0.04
 """Probes grow until their rows take this long, and as long as a call's fixed cost."""
@@ -85,25 +90,20 @@ class Sampler:
         self._notes: list[str] = []
         self._plan: Plan | None = None
         self._row_s = 0.0
+        self._good: list[SplitReader] = []  # those that fit the types
 
     def run(self) -> Sampled:
         spec, findings = self._request.spec, self._findings
         parameters.bind(self._model.signature.parameters, spec.params)  # no file is to blame for these
-        with ExitStack() as stack:
-            readers = self._tasks.in_thread(lambda: self._open(stack))
-            if not readers:
-                raise self._errors[0]
-            types, self._notes = self._tasks.in_thread(lambda: fix_types(list(readers.values()), spec.schema))
-            for path, reader in sorted(readers.items(), key=lambda pair: -pair[1].count()):
-                if reader.count() and (findings.form == "null" or self._row_s < SLOW_S):
-                    self._try(path, reader, types)
-                reader.close()
+        try:
+            with ExitStack() as stack:
+                types = self._try_all(self._tasks.in_thread(lambda: self._open(stack)))
+        except InvalidArgument as error:
+            raise InvalidArgument(INTERACTING if str(error) == plans.FOUND_LATE else str(error)) from error
         if self._plan is None or (findings.form == "null" and (self._errors or findings.first_error)):
             raise (
                 self._errors or [InvalidArgument(f"no sampled row fits the model; the first {findings.first_error}")]
             )[0]
-        if self._plan.one_call and not spec.per_file:
-            raise InvalidArgument(INTERACTING)
         if self._plan.verdict is not None and self._plan.verdict.batched is None and findings.rows > FIRST_ROWS:
             self._notes.append(
                 "the sample does not show whether rows affect each other, so they run one by one until that is "
@@ -128,24 +128,45 @@ class Sampler:
                 readers[path] = stack.enter_context(closing(reader))
         return readers
 
+    def _try_all(self, readers: dict[str, SplitReader]) -> Types:
+        spec, crashes = self._request.spec, self._request.crashes
+        if not readers:
+            raise self._errors[0]
+        fixed: tuple[Types, list[str]] = self._tasks.in_thread(lambda: fix_types(list(readers.values()), spec.schema))
+        types, self._notes = fixed
+        filled = sorted((pair for pair in readers.items() if pair[1].count()), key=lambda pair: -pair[1].count())
+        for path, reader in (filled[crashes - 1 :: 2] or filled) if crashes else filled:
+            if crashes:  # few rows, and other ones each time
+                rows = min(CAUTIOUS_ROWS, -(-reader.count() // 2))
+                reader.rows = reader.rows[:rows] if crashes == 1 else reader.rows[-rows:]
+            if self._findings.form == "null" or self._row_s < SLOW_S:
+                self._try(path, reader, types)
+        if self._plan is not None and len(self._good) > 1 and not spec.per_file and self._model.policy.whole:
+            policy = checked_across(self._model, self._policy(self._plan), spec, self._good)
+            self._plan = plan_of(self._model, policy, spec, self._good[0])
+        return types
+
+    def _policy(self, plan: Plan) -> BatchPolicy:
+        return self._model.policy if plan.verdict is None else plan.verdict.applied_to(self._model.policy)
+
     def _try(self, path: str, reader: SplitReader, types: Types) -> None:
         spec = self._request.spec
         try:
-            self._tasks.in_thread(lambda: hold_to(reader, types, self._model.signature))
+            self._tasks.in_thread(lambda: hold_to(reader, types, self._model.signature, spec.schema))
+            self._good.append(reader)
             if self._plan is not None and self._findings.form != "null":
                 rows = int(OTHERS_S / len(self._request.copies) / self._row_s)
                 self._probe(path, reader, self._plan, range(reader.count())[: max(1, rows)])
                 return
             count = Count(path, "", self._rules, self._options, True, Scoring(reader.piece, spec, types, 0))
             counted = plan_source(self._model, count, reader, self._tasks.in_thread)
-            plan = plans.decode(counted.plan)
-            plan = replace(plan, one_call=plan.one_call or (spec.per_file and self._model.policy.whole))
+            plan = plan_of(self._model, self._policy(plans.decode(counted.plan)), spec, reader)
             self._row_s = self._measure(path, reader, plan)
             self._plan = plan
-            self._notes.append(counted.note)
+            self._notes.append("" if plan.one_call else counted.note)
         except (InvalidArgument, ModelFailed) as error:
             if str(error) == plans.FOUND_LATE:
-                raise InvalidArgument(INTERACTING) from error
+                raise
             kind = InvalidArgument if isinstance(error, InvalidArgument) else ModelFailed
             self._errors.append(kind(f"{reader.piece.files[0][0]}: {error}"))
 
@@ -184,6 +205,9 @@ class Sampler:
         inputs.update(types.positional, *((one.name, *one.columns) for one in signature.inputs))
         given = {name: arrow_type(kind) for name, kind in spec.schema.items() if name in form or name not in inputs}
         if unseen := [name for name in given if name not in form]:
+            known = {fold_name(str(name)): name for name in (*inputs, *form)}
+            for name in (name for name in unseen if fold_name(name) in known):
+                raise InvalidArgument(f"--schema names {name!r}, but the column is spelt {known[fold_name(name)]!r}")
             self._notes.append(
                 f"--schema adds {listed(unseen)} to the sample's outputs, which are {listed(list(form))}"
             )

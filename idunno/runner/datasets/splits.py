@@ -3,28 +3,22 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
-
-from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.datasets.core.pieces import GROUPED, Scoring, options_of
-from idunno.inputs.common.rows import Budget, Chunk
 from idunno.ipc.control import Count, Counted, Ran, Run
-from idunno.models import parameters, plans
-from idunno.models.batching import Reason
-from idunno.models.plans import FOUND_LATE, Plan
+from idunno.models import plans
+from idunno.models.plans import Plan
 from idunno.models.signature import rules_of
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.datasets.input_types import hold_to
+from idunno.runner.datasets.interaction import checked, plan_of
 from idunno.runner.datasets.parts import PartEncoder
 from idunno.runner.datasets.reading import SplitReader
 from idunno.runner.interface.model import Observer
 from idunno.runner.jobs import verdicts
-from idunno.runner.jobs.sources import read_chunks, row_width
+from idunno.runner.jobs.sources import row_width
 from idunno.runner.jobs.tasks import Task, Tasks
-
-SORTS = "the model seems to sort its rows and reset their index, so outputs would get the wrong rows: keep the index in its code"
 
 
 class Splits:
@@ -36,7 +30,7 @@ class Splits:
 
     def count(self, model: BatchedModel, request: Count, scoring: Scoring) -> Counted:
         reader = self._reader(model, request.path, scoring)
-        plan, rows = self._plan(model, reader, scoring), reader.count()
+        plan, rows = self._plan(model, reader, scoring, checks=request.may_plan), reader.count()
         if plan.one_call:
             most = verdicts.one_call_rows(rows, row_width(plan, model.signature), os.path.getsize(request.path))
             if rows > most:
@@ -48,30 +42,23 @@ class Splits:
         ran = Task(self._tasks, model, request, reader, observer).run(encoder)
         if (request.first, request.last) == (0, reader.count()):  # else poison rows are being searched
             self._close()
-            if not ran.done and ran.errors > 1 and scoring.piece.kind not in GROUPED:
+            if encoder.unread == reader.count() > 1 and not reader.first_row and scoring.piece.kind not in GROUPED:
                 raise InvalidArgument(f"no row fits the model; the first {encoder.first_error}")
         return ran
 
-    def _plan(self, model: BatchedModel, reader: SplitReader, scoring: Scoring) -> Plan:
+    def _plan(self, model: BatchedModel, reader: SplitReader, scoring: Scoring, *, checks: bool) -> Plan:
         """Code for tables is checked on each file, since its rows may interact only in some."""
-
-        def read(spans: Sequence[range]) -> list[Chunk]:
-            return [chunk for rows in spans for chunk in read_chunks(reader, rows, Budget())]
-
-        spec, span, verdict = scoring.spec, scoring.piece.span, scoring.types.verdict
-        policy = model.policy if verdict is None else verdict.applied_to(model.policy)
-        if policy.whole and reader.count() and (span is None or not span.first):
-            context = model.context(params=parameters.bind(model.signature.parameters, spec.params))
-            policy = verdicts.check_job(model, context.with_policy(policy), reader.count(), read, is_part=True)
-        plan = verdicts.with_verdict(reader.plan(), policy)
-        if plan.one_call and (not spec.per_file or policy.reason is Reason.SORTS):
-            raise InvalidArgument(SORTS if spec.per_file else FOUND_LATE)
-        return replace(plan, one_call=spec.per_file and policy.whole)
+        spec, verdict = scoring.spec, scoring.types.verdict
+        is_own_job = spec.per_file and model.policy.whole
+        policy = model.policy if verdict is None or is_own_job else verdict.applied_to(model.policy)
+        if checks and policy.whole and reader.count() and not reader.first_row:
+            policy = checked(model, policy, spec, reader)
+        return plan_of(model, policy, spec, reader)
 
     def _reader(self, model: BatchedModel, path: str, scoring: Scoring) -> SplitReader:
         def open_split() -> None:
             self._open[path] = SplitReader(path, scoring.piece, model.signature, options_of(scoring.spec))
-            hold_to(self._open[path], scoring.types, model.signature)
+            hold_to(self._open[path], scoring.types, model.signature, scoring.spec.schema)
 
         if path not in self._open:
             self._close()

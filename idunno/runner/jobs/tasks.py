@@ -117,7 +117,10 @@ class Task:
                     break
             for block in encoder.finish():
                 out.write(block)
-        tally.check(() if signature.inputs[0].columns else self._chosen.keep)
+        # A small file may have only bad rows. The sample has shown that the model takes others.
+        is_split = task.split is not None and task.last - task.first == self._source.count()
+        if tally.is_hopeless or tally.out_of_memory or not is_split:
+            tally.check(() if signature.inputs[0].columns else self._chosen.keep)
         return Ran(
             tally.done, tally.errors, out.size, timing.record(), self._for_version, tally.out_of_memory, out.content
         )

@@ -66,20 +66,25 @@ class Processes:
         """Whether the task has taken too long, or the present process has."""
         return self._clock() >= self._ends_s or not self.alive
 
-    async def run(self, first: int, last: int, bad: dict[int, str]) -> Ran:
-        """Run rows [first, last); those in `bad` get the errors given there. Raises ModelDied and
-        other ModelFailed, NotReady."""
+    async def living(self) -> Runner:
+        """The present process, or a new one if that has died."""
         if self.runner is None:
             raise AssertionError("a task goes on without a process")
         if not self.runner.alive:
             dead, self.runner = self.runner, None
             self.runner = await self._host.renew(dead)
+        return self.runner
+
+    async def run(self, first: int, last: int, bad: dict[int, str]) -> Ran:
+        """Run rows [first, last); those in `bad` get the errors given there. Raises ModelDied and
+        other ModelFailed, NotReady."""
+        runner = await self.living()
         left_s = self._ends_s - self._clock()
         if left_s <= 0:
             raise ModelFailed(
                 f"the task was not finished within {self._limit_s:g} s, including the search for poison rows"
             )
-        return await self._run(self.runner, first, last, bad, left_s)
+        return await self._run(runner, first, last, bad, left_s)
 
 
 async def run_task(processes: Processes, first: int, last: int, suspects: Collection[int]) -> Ran:

@@ -16,6 +16,10 @@ MODELS = {
     "double": "def predict(batch: pd.DataFrame):\n    return pd.DataFrame({'y': batch['x'] * 2 + batch.get('z', 0)})",
     "centre": "def predict(batch: pd.DataFrame):\n    return batch['x'] - batch['x'].mean()",
     "late": "def predict(batch: pd.DataFrame):\n    return batch['x'] + (batch['x'] < 0) * len(batch)",
+    "sums": "def predict(batch: pd.DataFrame):\n    return batch.groupby('z')['x'].transform('sum')",
+    "codes": "def predict(batch: pd.DataFrame):\n    return batch['x'].cat.codes",
+    "inverse": "import os\ndef predict(batch: list[dict]):\n"
+    "    return [1 / r['x'] if r['x'] != 13 else os._exit(9) for r in batch]",
     "length": "def predict(batch: list[str]):\n    return [len(text) for text in batch]",
     "size": "def predict(batch: list[bytes]):\n    return [len(content) for content in batch]",
 }

@@ -153,3 +153,53 @@ def test_one_file_in_other_formats_keeps_text_as_text(lake):
     lake.run(source="in/a.csv", keep="id", format="jsonl")
     assert lake.parts() == ["a.csv.00000.jsonl"]
     assert list(pd.read_json(lake.output / lake.parts()[0], lines=True).id) == ["007", "=A1"]
+
+
+def test_rows_that_interact_only_across_files_are_refused(lake):
+    for day in (1, 2):
+        lake.put(f"{day}.parquet", {"x": [day, 5, 7, 9], "z": list("abcd")})
+    lake.run("sums", state="failed")
+    assert "--per-file" in lake.info.reason
+
+
+@pytest.mark.parametrize(
+    ("suffix", "content"), [("csv", b"x,z\noops,0\nbad,0\n"), ("csv", b"Access Denied"), ("parquet", b"PAR1")]
+)
+def test_bad_file_in_the_sample_fails_alone(lake, suffix, content):
+    lake.put(f"a.{suffix}", content)
+    lake.put(f"b.{suffix}", {"x": [1, 2], "z": 0})
+    assert [one.file for one in lake.run(state="failed").failed_files] == [f"a.{suffix}"]
+    assert list(lake.table().y) == [2, 4]
+
+
+def test_rows_that_raise_or_crash_get_errors_and_columns_go_by_name(lake):
+    lake.put("a.csv", {"x": [1, 2, 13], "z": 5})
+    lake.put("b.csv", {"z": 5, "x": [4, 8]})
+    lake.put("c.csv", {"z": 5, "x": [0]})
+    lake.run("inverse")
+    np.testing.assert_array_equal(lake.table().output, [1, 0.5, np.nan, 0.25, 0.125, np.nan])
+
+
+def test_categories_keep_their_codes_and_an_empty_column_stays_open(lake):
+    lake.put("a.parquet", {"x": pd.Categorical(["a", "b"]), "note": np.nan, "n": pd.array([1, 2], "Int64")})
+    lake.run("codes")
+    lake.put("b.parquet", {"x": pd.Categorical(["b", "c"]), "note": "text", "n": pd.array([1, None], "Int64")})
+    lake.run("codes")
+    assert list(lake.table().output) == [0, 1, 1, 2]
+
+
+def test_all_samples_the_file_that_did_not_fit(lake):
+    for at in range(20):
+        lake.put(f"{at}.parquet", {"x": [at, 0.5 if at == 3 else 1]})
+    assert lake.run(state="failed").failed == 1
+    assert lake.run(all=True).scored == 20
+
+
+def test_chosen_column_is_not_cut_at_blanks_and_json_keeps_optional_keys(lake):
+    lake.put("csv/a.csv", b"title\nhello there\nyo you\nNew York\n")
+    lake.run("length", source="in/csv/", output="texts/", column="title")
+    assert list(pd.read_parquet(lake.folder / "texts").output) == [11, 6, 8]
+    lake.put("json/a.jsonl", {"x": [1, 2]})
+    lake.put("json/b.jsonl", {"x": [3], "tag": "new"})
+    lake.run(source="in/json/", keep_all=True)
+    assert list(lake.table().tag.fillna("")) == ["", "", "new"]

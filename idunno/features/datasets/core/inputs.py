@@ -12,6 +12,7 @@ from idunno.features.locations.core.store import SPECIAL, Entry
 from idunno.formats import members, table_parts
 from idunno.formats.detection import kind_of_name
 from idunno.formats.table_parts import Value
+from idunno.models.columns import listed
 from idunno.models.signature import IMAGE, SPEECH, Signature, takes_files, takes_text
 
 
@@ -27,6 +28,13 @@ class Inputs(NamedTuple):
     files: list[Entry]
     partitions: dict[str, dict[str, Value]]  # by relative folder
     note: str = ""
+
+    @property
+    def keys(self) -> dict[str, str]:
+        """Of the partitions, each with the name of its type."""
+        cells = (cell for values in self.partitions.values() for cell in values.items())
+        types = {key: type(value).__name__ for key, value in cells if value is not None}
+        return {key: types.get(key, "") for key in next(iter(self.partitions.values()))}
 
 
 def folder_of(name: str) -> str:
@@ -49,13 +57,21 @@ def select_inputs(listing: Listing, signature: Signature | None) -> Inputs:
     if kind == "media" and (not takes_files(signature) or media_of(signature) is members.RECORDINGS):
         places, note = members.choose([file.name for file in files], media_of(signature))
         files = [files[place] for place in places]
+    elif kind == "documents":
+        others = [file.name for file in files if not _is_text(file)]
+        files, note = (
+            list(filter(_is_text, files)),
+            f"skipped files that are not .txt: {listed(others)}" if others else "",
+        )
     elif not kind:
         files = files if is_one else _tables(listing)
         kind = _table_kind(url, files)
     for file in files:
         urls.join(url, file.name)
         if file.version == SPECIAL:
-            raise InvalidArgument(f"{url}{file.name} is a link or a special file, which is never read: replace it")
+            raise InvalidArgument(
+                f"{url}{file.name} is a link, a special file, or has a name that is not UTF-8: replace it"
+            )
     examples = {folder_of(file.name): file.name for file in files}
     partitions = table_parts.partitions(url, list(examples.values()))
     return Inputs(url, kind, files, dict(zip(examples, partitions, strict=True)), note)
@@ -69,8 +85,12 @@ def _grouped_kind(files: Sequence[Entry], signature: Signature | None, is_one: b
     has_images = "image" in kinds or (kinds == {None} and signature.inputs[0].meaning == IMAGE)
     if takes_files(signature) or (has_images and "parquet" not in kinds):
         return "media"
-    are_texts = not is_one and takes_text(signature) and all(file.name.lower().endswith(".txt") for file in files)
-    return "documents" if are_texts else ""
+    are_texts = kinds != {None} and all(_is_text(file) or not kind_of_name(file.name) for file in files)
+    return "documents" if are_texts and not is_one and takes_text(signature) else ""
+
+
+def _is_text(file: Entry) -> bool:
+    return file.name.lower().endswith(".txt")
 
 
 def _tables(listing: Listing) -> list[Entry]:
@@ -86,8 +106,9 @@ def _table_kind(url: str, files: Sequence[Entry]) -> Kind:
     kinds = {file.name: kind for file in files if (kind := kind_of_name(file.name))}
     for name, kind in kinds.items():
         if kind not in ("parquet", "csv", "json", "jsonl"):
+            beside = next((f" beside {other}" for other in kinds if kinds[other] != kind), "")
             raise InvalidArgument(
-                f"{url}{name} cannot be part of this dataset: give a folder of only Parquet, CSV or JSON Lines files, "
-                "or of images, recordings or texts"
+                f"{url}{name} cannot be part of a dataset{beside}: give a folder of only Parquet, CSV or JSON Lines "
+                "files, or of only images, recordings or texts"
             )
     return cast(Kind, table_parts.common_kind(url, kinds))

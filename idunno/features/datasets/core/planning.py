@@ -103,6 +103,11 @@ class Planner:
             is_same = present == [file for file in part.inputs if self._spec.delete or file.name not in gone]
             if is_same and self._is_current(part):
                 yield replace(part, is_orphan=False)
+            elif gone and not self._spec.delete and part.name in self._output:
+                raise InvalidArgument(
+                    f"{part.name} must be scored again, and would lose the row of {min(gone)}, which is gone: move "
+                    "that part elsewhere to keep it, or leave out --no-delete"
+                )
             else:
                 self.dropped |= gone
                 yield self._pending(f"{_stem(part.name)}.{self._spec.format}", present)

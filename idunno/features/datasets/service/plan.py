@@ -35,16 +35,17 @@ async def plan_run(run: Run, signature: Signature | None, run_sample: RunSample)
     spec, offload = run.spec, run.runs.offload
     listing, output = await list_input(run.store, spec.input), await run.output.files()
     inputs = await offload(lambda: select_inputs(listing, signature))
-    if inputs.kind in GROUPED and (spec.column or set(spec.keep) - {"file", *_keys(inputs)}):
+    if inputs.kind in GROUPED and (spec.column or set(spec.keep) - {"file", *inputs.keys}):
         raise InvalidArgument("each file of this input is one row, which has no columns: leave out --keep and --column")
     source, last = run.source(inputs.folder, inputs.kind, signature), await _last_manifest(run, output)
     model, slots = _model_and_slots(run)
-    options = manifests.options_of_parts(spec, inputs.kind, _keys(inputs))
+    options = manifests.options_of_parts(spec, inputs.kind, (f"{key}: {kind}" for key, kind in inputs.keys.items()))
     if last is not None and not spec.all and (last.model, last.options) == (model, options) and last.is_fixed:
         types, cost, note = last.types, last.cost, ""
         is_fixed = True
     else:
-        sampled, cost = await sample(source, inputs, spec, run.lease.attempt, run_sample)
+        failed = {part.inputs[0].name for part in last.parts if part.error} if last else set()
+        sampled, cost = await sample(source, inputs, spec, failed, run_sample)
         types, note = sampled.types, sampled.note
         is_fixed = False
     manifest = Manifest(
@@ -73,10 +74,6 @@ async def plan_run(run: Run, signature: Signature | None, run_sample: RunSample)
     await _store(run, inputs, plan, output.get(MANIFEST))
     rows = sum(split.rows for split in plan.splits)
     return replace(done, plan=manifest.plan, splits=len(plan.splits), files=plan.report.scored, rows=rows)
-
-
-def _keys(inputs: Inputs) -> list[str]:
-    return list(next(iter(inputs.partitions.values())))
 
 
 def _model_and_slots(run: Run) -> tuple[str, int]:

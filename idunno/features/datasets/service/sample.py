@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from contextlib import AsyncExitStack
 from itertools import islice
 from typing import Final
@@ -27,19 +27,20 @@ BYTES: Final = 4 * 1024**2
 RunSample = Callable[[Sample], Awaitable[Sampled]]
 
 
-def spread(files: Sequence[Entry], attempt: int) -> Iterator[Entry]:
-    """The first, the last, the middle, the quarters and so on. A later attempt begins elsewhere, in
-    case a file has killed the process."""
+def spread(files: Sequence[Entry], failed: Container[str]) -> Iterator[Entry]:
+    """The first, the last, the middle, the quarters and so on. Before them come two that have
+    failed, since they may need wider types."""
     fractions = [0.0, 1.0, *(odd / 2**depth for depth in range(1, 7) for odd in range(1, 2**depth, 2))]
     places = list(dict.fromkeys(round(fraction * (len(files) - 1)) for fraction in fractions))
-    return (files[place] for place in (places[attempt:] or places)[:FILES])
+    suspects = islice((file for file in files if file.name in failed), 2)
+    return islice(dict.fromkeys([*suspects, *(files[place] for place in places)]), FILES)
 
 
 async def sample(
-    source: Source, inputs: Inputs, spec: DatasetSpec, attempt: int, run: RunSample
+    source: Source, inputs: Inputs, spec: DatasetSpec, failed: Container[str], run: RunSample
 ) -> tuple[Sampled, RowCost]:
     """Raises the first file's error if none is of use."""
-    files, errors = spread(inputs.files, attempt), list[IdunnoError]()
+    files, errors = spread(inputs.files, failed), list[IdunnoError]()
     while True:
         async with AsyncExitStack() as stack:
             copies = _Copies(source, inputs, stack)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from msgspec.structs import replace
+
 from idunno.base.errors import InvalidArgument
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.schema.records import Receipt
@@ -16,9 +18,11 @@ from idunno.ipc.control import Counted, Ran, Sample, Sampled
 from idunno.models import plans
 from idunno.scheduler.core.common.messages import DATASET_TASK_DONE, DatasetTaskDone, Held, Lease
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.hosting.runner import ModelDied, Runner
 from idunno.worker.tasks.leased_task import CALLS_S, PLAN, JobFailed, LeasedTask, Report, TaskContext
 
+CRASHES_MAX: Final = 2
+"""After which a sample is tried on other rows."""
 SLOWDOWN_MAX: Final = 10
 """A split may take this many times as long as the sample predicts, beyond any task's timeout."""
 
@@ -62,8 +66,14 @@ class DatasetTask(LeasedTask):
     async def _sample(self, request: Sample) -> Sampled:
         host = self._held_host()
         limit_s = self._timeout_s(host, is_one_call=request.spec.per_file, has_steps=host.is_stepwise)
-        async with self._slot(host), self._process(host, _no_rows, limit_s) as (runner, _):
-            return await runner.sample(request, timeout_s=limit_s)
+        async with self._slot(host), self._process(host, _no_rows, limit_s) as (_, processes):
+            while True:
+                try:
+                    return await (await processes.living()).sample(request, timeout_s=limit_s)
+                except ModelDied as death:
+                    if death.killed or request.crashes == CRASHES_MAX:
+                        raise
+                    request = replace(request, crashes=request.crashes + 1)
 
     async def _split(self, run: Run) -> CompleteSplit:
         lease, plan = self.lease, await self._runs.plan(self.lease.job, run.dataset.plan)
@@ -114,7 +124,12 @@ class DatasetTask(LeasedTask):
         limit_s = self._timeout_s(host, is_one_call=run.spec.per_file, has_steps=host.is_stepwise)
         async with self._process(host, run_rows, limit_s) as (runner, processes):
             self._computing_from_s = asyncio.get_running_loop().time()
-            counted = await runner.count(path, kind, timeout_s=limit_s, split=scoring)
+            try:
+                counted = await runner.count(path, kind, timeout_s=limit_s, may_plan=True, split=scoring)
+            except ModelDied as death:  # perhaps of a row in the batch-invariance check, which the run will find
+                if death.killed:
+                    raise
+                counted = await (await processes.living()).count(path, kind, timeout_s=limit_s, split=scoring)
             self.times.queries = counted.queries
             processes.extend(min(CALLS_S, SLOWDOWN_MAX * row_s * counted.queries))
             return await self._run_rows(host, processes, range(counted.queries), plans.decode(counted.plan))

@@ -1,0 +1,67 @@
+"""Whether the rows of a dataset may be split, and how a split is divided into calls."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.errors import InvalidArgument
+from idunno.features.datasets.api import DatasetSpec
+from idunno.features.datasets.core.pieces import GROUPED
+from idunno.inputs.common.rows import Budget, Chunk
+from idunno.models import parameters
+from idunno.models.batching import BatchPolicy, Reason
+from idunno.models.kinds import kind
+from idunno.models.plans import FOUND_LATE, Plan
+from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.datasets.reading import SplitReader
+from idunno.runner.jobs import verdicts
+from idunno.runner.jobs.sources import read_chunks
+
+HEAD_ROWS: Final = 7
+
+
+def checked(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, reader: SplitReader) -> BatchPolicy:
+    def read(spans: Sequence[range]) -> list[Chunk]:
+        return [chunk for rows in spans for chunk in read_chunks(reader, rows, Budget())]
+
+    return _check(model, policy, spec, reader.count(), read)
+
+
+def checked_across(
+    model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, readers: Sequence[SplitReader]
+) -> BatchPolicy:
+    """On the first rows of several files: code may group by a key that each file has only once. The
+    check parts even from odd rows, so each file gives an odd number."""
+    places = [
+        (reader, row) for reader in readers for row in range(min(HEAD_ROWS, reader.count() - 1 + reader.count() % 2))
+    ]
+
+    def read(spans: Sequence[range]) -> list[Chunk]:
+        return [reader.read(row, row + 1, Budget()) for rows in spans for reader, row in places[rows.start : rows.stop]]
+
+    return _check(model, policy, spec, len(places), read)
+
+
+def _check(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, count: int, read: verdicts.Read) -> BatchPolicy:
+    context = model.context(params=parameters.bind(model.signature.parameters, spec.params))
+    return verdicts.check_job(model, context.with_policy(policy), count, read, is_part=True)
+
+
+def plan_of(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, reader: SplitReader) -> Plan:
+    """Raises InvalidArgument, with FOUND_LATE if the rows may not be split. A graph whose rows
+    interact, as by dynamic quantization, runs each alone."""
+    plan = verdicts.with_verdict(reader.plan(), policy)
+    is_sorting = policy.reason is Reason.SORTS
+    interact = plan.one_call or (policy.rows_interact and not is_sorting and kind(model.signature.kind).runs_code)
+    if interact and not spec.per_file:
+        raise InvalidArgument(FOUND_LATE)
+    is_one_call = spec.per_file and reader.piece.kind not in GROUPED and (interact or model.policy.whole)
+    if is_one_call and is_sorting:
+        raise InvalidArgument(
+            "the model seems to sort its rows and reset their index, so outputs would get the wrong rows: keep the "
+            "index in its code"
+        )
+    return replace(plan, one_call=is_one_call)

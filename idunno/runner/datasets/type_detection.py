@@ -1,0 +1,132 @@
+"""Fixes the types of a dataset's input columns from a sample. Where files cannot agree, most of
+them decide, and the others fail later."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import reduce
+from typing import Any, Final
+
+import pyarrow as pa
+from msgspec.structs import replace
+
+from idunno.base.errors import InvalidArgument
+from idunno.features.datasets.core.pieces import Types
+from idunno.formats.arrow_types import common_type
+from idunno.inputs.common.rows import HEAD_ROWS, Budget, read_fast
+from idunno.inputs.tables.arrow_columns import NativeEvidence
+from idunno.inputs.tables.columnar import Columnar
+from idunno.inputs.tables.schemas import Evidence
+from idunno.models.signature import TEXT, Column
+from idunno.runner.datasets.input_types import arrow_type, has_optional_columns, hold_parquet, null_counts
+from idunno.runner.datasets.reading import SplitReader
+
+CATEGORIES_MAX: Final = 1_000
+"""Of one column in the manifest."""
+
+
+def fix_types(readers: Sequence[SplitReader], given: Mapping[str, str]) -> tuple[Types, list[str]]:
+    """The types, and notes for the user. `given`: by `--schema`."""
+    footers = {base: null_counts(base) for reader in readers if isinstance(base := reader.opened.base, Columnar)}
+    stored = _unified([_without_empty(footer.schemas()[0], footer, nulls) for footer, nulls in footers.items()], given)
+    kept = [footer.schemas()[1] for footer in footers]
+    by_file: dict[SplitReader, dict[Any, Any]] = {}
+    for reader in filter(SplitReader.count, readers):
+        with suppress(InvalidArgument):  # the file's own task reports it
+            if not footers and (
+                head := read_fast(reader.opened.base, 0, min(reader.count(), HEAD_ROWS), Budget()).kept
+            ):
+                kept.append(head.schema)
+            if reader.opened.typed is not None:
+                hold_parquet(reader, stored, given)
+                reader.opened.typed.observe(reader.rows, own := dict[Any, Any]())
+                by_file[reader] = own
+    nullable = {name for nulls in footers.values() for name in +nulls}
+    frame = _frame(_agreeing(by_file) or list(by_file), given, nullable)
+    kept_schema = _unified(kept, given, is_union=all(map(has_optional_columns, readers)))
+    types = Types(
+        positional=Counter(reader.positional for reader in readers).most_common(1)[0][0],
+        stored=stored.serialize().to_pybytes(),
+        frame=tuple(frame),
+        kept=pa.schema(map(_portable, kept_schema)).serialize().to_pybytes(),
+    )
+    return types, list(frame.values())
+
+
+def _usual(names: Iterable[Collection[Any]]) -> frozenset[Any]:
+    return next((usual for usual, _ in Counter(map(frozenset, names)).most_common(1)), frozenset())
+
+
+def _agreeing(by_file: Mapping[SplitReader, Mapping[Any, Any]]) -> list[SplitReader]:
+    """One file with words in a column of numbers must not make it text in all."""
+    with_words: dict[Any, list[SplitReader]] = defaultdict(list)
+    numeric: Counter[Any] = Counter()
+    for reader, columns in by_file.items():
+        for name, evidence in columns.items():
+            if isinstance(evidence, Evidence) and evidence.kinds[str]:
+                with_words[name].append(reader)
+            elif isinstance(evidence, Evidence) and evidence.kinds[int] + evidence.kinds[float]:
+                numeric[name] += 1
+    odd = {reader for name, readers in with_words.items() if len(readers) <= numeric[name] for reader in readers}
+    usual = _usual(by_file.values())
+    return [
+        one for one, own in by_file.items() if one not in odd and (own.keys() == usual or has_optional_columns(one))
+    ]
+
+
+def _frame(readers: Sequence[SplitReader], given: Mapping[str, str], nullable: Collection[str]) -> dict[Column, str]:
+    """The columns of these files as one table, each with a note."""
+    pooled: dict[Any, Any] = {}
+    rows = sum(typed.observe(reader.rows, pooled) for reader in readers if (typed := reader.opened.typed))
+    columns = {}
+    for name, evidence in pooled.items():
+        (column, note), kind = evidence.column(rows), given.get(str(name), "")
+        if isinstance(evidence, NativeEvidence):
+            column = replace(
+                column, categories=evidence.categories if len(evidence.categories) <= CATEGORIES_MAX else ()
+            )
+        elif kind and "[" not in kind:
+            column, note = Column(name, TEXT if kind == "string" else kind, nullable=column.nullable), ""
+        columns[replace(column, nullable=column.nullable or name in nullable or kind == "bool")] = note
+    return columns
+
+
+def _without_empty(schema: Any, table: Columnar, nulls: Mapping[str, int]) -> Any:
+    """pandas stores a column without a value as floats, whatever it has in other files."""
+    return pa.schema(
+        (
+            one.with_type(pa.null()) if nulls[one.name] == table.count() and one.type == pa.float64() else one
+            for one in schema
+        ),
+        schema.metadata,
+    )
+
+
+def _unified(schemas: Sequence[Any], given: Mapping[str, str], *, is_union: bool = False) -> Any:
+    usual = _usual(schema.names for schema in schemas)
+    schemas = [schema for schema in schemas if is_union or set(schema.names) == usual]
+    kinds: dict[str, list[Any]] = defaultdict(list)
+    for field in (field for schema in schemas for field in schema):
+        kinds[field.name].append(field.type)
+    types = {name: arrow_type(given[name]) if name in given else _widest(kinds[name]) for name in kinds}
+    if not schemas or not (pandas := schemas[0].pandas_metadata):
+        return pa.schema(types)
+    changed = {field.name for field in schemas[0] if field.type != types[field.name] or pa.types.is_null(field.type)}
+    pandas["columns"] = [column for column in pandas["columns"] if column["name"] not in changed]
+    return pa.schema(types, {"pandas": json.dumps(pandas)})
+
+
+def _widest(kinds: list[Any]) -> Any:
+    def widened(one: Any, other: Any) -> Any:
+        return one if (common := common_type(one, other)) is None else common
+
+    return reduce(widened, kinds, max(kinds, key=kinds.count))
+
+
+def _portable(field: Any) -> Any:
+    """A kept column, with a type that holds the values of other files too."""
+    kind = field.type.value_type if pa.types.is_dictionary(field.type) else field.type
+    return pa.field(field.name, pa.string() if pa.types.is_null(kind) else kind)
