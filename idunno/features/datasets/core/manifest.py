@@ -6,6 +6,7 @@ Whoever may write the folder may have written this file, so nothing in it is tru
 from __future__ import annotations
 
 import hashlib
+import io
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, Literal
@@ -85,8 +86,12 @@ def first_bytes(job: str) -> bytes:
 
 def encode(manifest: Manifest) -> bytes:
     """Each part is a line, and a step of its own, between which other threads can run."""
-    head = msgspec.json.encode(replace(manifest, parts=[])).removesuffix(b"]}")
-    return b"%b\n%b\n]}\n" % (head, b",\n".join(msgspec.json.encode(part) for part in manifest.parts))
+    content = io.BytesIO()  # a join would need three times the memory
+    content.write(msgspec.json.encode(replace(manifest, parts=[])).removesuffix(b"]}"))
+    for number, part in enumerate(manifest.parts):
+        content.writelines((b",\n" if number else b"\n", msgspec.json.encode(part)))
+    content.write(b"\n]}\n")
+    return content.getvalue()
 
 
 def decode(content: bytes, folder: str) -> Manifest:
