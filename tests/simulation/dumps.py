@@ -29,7 +29,7 @@ from idunno.node.services.dump import MACHINE_FILE
 from idunno.wire.certificates import fingerprint
 from tests.simulation.fakes.disk import DiskView
 from tests.simulation.fakes.signatures import CA_KEY
-from tests.simulation.machine import BOOT_FILE, CLUSTER, EPOCH_MS, SEGMENT_BYTES, certificate_of
+from tests.simulation.machine import BOOT_FILE, CLUSTER, EPOCH_MS, SEGMENT_BYTES, Machine, certificate_of
 from tests.simulation.world import _TOKEN, World
 from tests.support.state_machine import machine_from
 
@@ -92,15 +92,20 @@ class DumpedWorld(World):
         records = machine.roster.nodes()
         addresses = {host.id: host.config.address for host in self.machines}
         peers = KnownPeers([MemberAddress(r.node, r.name, addresses[r.node], r.fingerprint, r.voter) for r in records])
-        voters = tuple(sorted(NodeId(r.node) for r in records if r.voter))
-        head = snapshot_file.Head(machine.index, Term(max(1, self.loaded.term)), voters, machine.index)
         for host, record in zip(self.machines, records, strict=True):
             host.prepare(peers, machine.roster.cluster_key, CA_KEY if host.voter else None)
             host.disk.put(BOOT_FILE, b"%d" % record.boot)
-            disk = DiskView(host.disk, serial=False)
-            await Log.create(disk, None, segment_bytes=SEGMENT_BYTES)
-            await snapshot_file.write(disk, snapshot_file.NEW_PATH, head, _pages(machine))
-            await snapshot_file.replace(disk, snapshot_file.NEW_PATH)
+            await begin_from(machine, host, max(1, self.loaded.term))
+
+
+async def begin_from(machine: ClusterStateMachine, host: Machine, term: int) -> None:
+    """Give a host without a log this state as its snapshot."""
+    voters = tuple(sorted(NodeId(r.node) for r in machine.roster.nodes() if r.voter))
+    head = snapshot_file.Head(machine.index, Term(term), voters, machine.index)
+    disk = DiskView(host.disk, serial=False)
+    await Log.create(disk, None, segment_bytes=SEGMENT_BYTES)
+    await snapshot_file.write(disk, snapshot_file.NEW_PATH, head, _pages(machine))
+    await snapshot_file.replace(disk, snapshot_file.NEW_PATH)
 
 
 async def _pages(machine: ClusterStateMachine) -> AsyncIterator[bytes]:

@@ -37,6 +37,7 @@ from tests.simulation.fakes.network import Host, Network
 from tests.simulation.fakes.packets import pair
 from tests.simulation.fakes.requests import Generated, SimChannel
 from tests.simulation.fakes.signatures import CA
+from tests.simulation.fakes.stores import Lake, SimExternal
 
 if TYPE_CHECKING:
     from tests.simulation.trace import Trace
@@ -109,6 +110,9 @@ class Machine:
         """Whether its node serves predictions and durable requests, from the next start."""
         self.stream_processes: Processes | None = None
         """None: its node ignores streams, from the next start."""
+        self.lake: Lake | None = None
+        """None: its node reaches only sdfs:, from the next start."""
+        self.cluster = CLUSTER
         self.generated: list[Generated] = []
         """The streams that its models have started."""
         self._gateway: SimGateway | None = None
@@ -248,7 +252,7 @@ class Machine:
         except msgspec.MsgspecError as error:
             raise Corrupt(f"{PEERS_FILE} is damaged ({error})") from None
         return Platform(
-            identity=Identity(1, CLUSTER, self.id),
+            identity=Identity(1, self.cluster, self.id),
             boot=self.boot,
             boot_salt=rng.randbytes(16),
             secrets=secrets,
@@ -263,6 +267,7 @@ class Machine:
             spawn_search=self._spawn_search,
             spawn_gateway=self._spawn_gateway if self.has_gateway else None,
             stream_processes=self.stream_processes,
+            external=None if self.lake is None else SimExternal(self.lake, disk),
             packet_pair=lambda: pair(loop),
             channels=self._channels,
             server_tls=TLS,

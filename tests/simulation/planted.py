@@ -1,5 +1,5 @@
-# Mistakes that somebody could make in the file store or in streaming, and worlds in which they cost
-# something.
+# Mistakes that somebody could make in the file store, in streaming or in dataset jobs, and worlds
+# in which they cost something.
 #
 # Rule 1: a mistake is the product with one thing changed; its world is one in which that matters
 #         often. The same world without it must find nothing.
@@ -37,6 +37,8 @@ from idunno.sdfs.service import FileService
 from idunno.sdfs.store.blocks import BlockStore
 from idunno.sdfs.store.sweep import Sweeper
 from tests.simulation.checks.copies import MOMENT_S, watch_copies
+from tests.simulation.datasets.planted import BUGS
+from tests.simulation.datasets.trials import try_case
 from tests.simulation.fakes.disk import DiskView, SimFile
 from tests.simulation.losses import losses
 from tests.simulation.machine import Machine
@@ -372,6 +374,10 @@ MISTAKES: Final = {
         r"is acknowledged with \d copies, \d or more were possible",
         1,
     ),
+    **{
+        name: Mistake(plant, lambda seed, case=case: try_case(case._replace(seed=int(seed))), says, 1)
+        for name, (plant, case, says) in BUGS.items()
+    },
 }
 
 

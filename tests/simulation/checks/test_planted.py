@@ -1,4 +1,4 @@
-# Mistakes in the file store and in streaming, planted one by one: each is found by the checks that
+# The mistakes of planted.py, planted one by one: each is found by the checks that
 # are there for it, in few worlds. `python -m tests.simulation.planted` counts how many worlds find
 # each.
 from __future__ import annotations

@@ -126,6 +126,8 @@ class Scheduler:
     def _close_dropped(self, generator: Any) -> None:
         """As asyncio does: an asynchronous generator that was dropped half-way is closed by a task.
         One that is collected during a later world must not affect that world."""
+        if generator.ag_running:  # its machine was killed while it awaited something
+            return
         loop = events._get_running_loop()
         if isinstance(loop, SimLoop) and loop.scheduler is self and loop.state is State.RUNNING:
             loop.create_task(generator.aclose())
@@ -270,6 +272,8 @@ class SimLoop(asyncio.AbstractEventLoop):
         self.scheduler.at(handle)
 
     def create_future(self) -> Any:
+        if self.state is State.DEAD and events._get_running_loop() is self:
+            raise GeneratorExit  # a `finally` in `bury` is about to wait, and would go on when it is collected
         return SimFuture(self)
 
     def create_task(self, coro: Any, *, name: str | None = None, context: Any = None) -> Any:

@@ -19,7 +19,8 @@ import msgspec
 from idunno.base.disk import Disk
 from idunno.base.errors import ModelFailed
 from idunno.base.latency import TimingTotal
-from idunno.ipc.control import Counted, Loaded, Ran
+from idunno.features.datasets.core.pieces import GROUPED, Layout, Scoring, TextRange, Types
+from idunno.ipc.control import Counted, Inspect, Inspected, Loaded, Ran, Sample, Sampled
 from idunno.models.signature import Signature
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.runner import ModelDied
@@ -31,6 +32,8 @@ END_S = 0.02
 BROKEN, SIGNS = b"broken", b"signed "
 """How the weights of a model begin that cannot be loaded, and of one that signs its answers with
 them."""
+SLOWER = b"slower "
+"""Weights of this and a number make a model whose rows take so many times as long."""
 
 
 @dataclass(slots=True)
@@ -55,6 +58,7 @@ class SimRunner:
         self._prefix, self._disk, self._cost, self._rng, self._counts = prefix, disk, cost, rng, counts
         self._alive = True
         self._signature: dict[str, str] = {}
+        self._slowdown = 1
 
     @property
     def alive(self) -> bool:
@@ -77,14 +81,28 @@ class SimRunner:
             raise ModelFailed(f"model {model} cannot be read")
         if weights.startswith(SIGNS):
             self._signature = {"by": weights.decode()}
+        if weights.startswith(SLOWER):
+            self._slowdown = int(weights.removeprefix(SLOWER))
         return Loaded("line -> number")
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
         raise AssertionError("these models have no contract")
 
-    async def count(self, path: str, kind: str, *, timeout_s: float, rules: str = "", **job: object) -> Counted:
+    async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected:
+        """Of a whole file. Each line is a block."""
         await self._take(0.01, timeout_s)
-        return Counted(len(await self._lines(path)), rules)
+        sizes = [len(line) + 1 for line in await self._lines(request.path)]
+        return Inspected(Layout([1] * len(sizes), sizes, TextRange(0, 0, sum(sizes), 0)))
+
+    async def sample(self, request: Sample, *, timeout_s: float) -> Sampled:
+        await self._take(0.05, timeout_s)
+        return Sampled(Types(), int(self._cost.query_s * self._slowdown * 1e9), 80)
+
+    async def count(
+        self, path: str, kind: str, *, timeout_s: float, rules: str = "", split: Scoring | None = None, **job: object
+    ) -> Counted:
+        await self._take(0.01, timeout_s)
+        return Counted(len(await self._lines(path, split)), rules)
 
     async def run(
         self,
@@ -100,13 +118,14 @@ class SimRunner:
         inline: int = 0,
         only_timed: bool = False,
         more: Sequence[tuple[int, int]] = (),
+        split: Scoring | None = None,
         **job: object,
     ) -> Ran:
-        lines = (await self._lines(path))[first:last]
+        lines = (await self._lines(path, split))[first:last]
         if self._cost.refuses:
             self._counts["task refused"] += 1
             raise ModelFailed("Failed to allocate memory for requested buffer of size 3200000000")
-        took_s = self._cost.query_s * len(lines) * (1.0 + self._cost.noise * self._rng.random())
+        took_s = self._cost.query_s * self._slowdown * len(lines) * (1.0 + self._cost.noise * self._rng.random())
         if only_timed:  # the tries meet a busy machine, so jobs without a batch size are cut anew
             took_s *= 10
         await self._take(took_s, timeout_s)
@@ -116,7 +135,7 @@ class SimRunner:
             raise ModelDied("model died: signal 9 (killed)", "signal 9 (killed)", killed=True)
         encode = msgspec.json.encode
         out = b"".join(
-            encode({"query": number, "output": answer_to(line), **self._signature}) + b"\n"
+            encode({**_row_key(number, split), "output": answer_to(line), **self._signature}) + b"\n"
             for number, line in enumerate(lines, first)
         )
         file = await self._disk.open(self._path(out_path), create=True)
@@ -133,8 +152,11 @@ class SimRunner:
     def die(self) -> None:
         self._alive = False
 
-    async def _lines(self, path: str) -> list[bytes]:
-        return (await self._disk.read_all(self._path(path), bytes_max=READ_MAX)).splitlines()
+    async def _lines(self, path: str, split: Scoring | None = None) -> list[bytes]:
+        lines = (await self._disk.read_all(self._path(path), bytes_max=READ_MAX)).splitlines()
+        if split is None or (span := split.piece.span) is None:
+            return lines
+        return lines[span.first - span.text.row : span.last - span.text.row]
 
     async def _take(self, seconds: float, timeout_s: float) -> None:
         try:
@@ -149,6 +171,16 @@ class SimRunner:
     def _path(self, absolute: str) -> str:
         assert absolute.startswith(self._prefix), f"{absolute} is not below {self._prefix}"
         return absolute[len(self._prefix) :]
+
+
+def _row_key(number: int, split: Scoring | None) -> dict[str, object]:
+    if split is None:
+        return {"query": number}
+    piece = split.piece
+    if piece.kind in GROUPED:
+        return {"file": piece.files[number][0], "row": 0, "model_version": split.model_version}
+    first = piece.span.first if piece.span else 0
+    return {"file": piece.files[0][0], "row": first + number, "model_version": split.model_version}
 
 
 class ServingRunner(SimRunner):
