@@ -23,6 +23,8 @@ GROUP_BYTES: Final = 16 * 1024 * 1024
 """Of a row group in Parquet, before compression."""
 GROUP_ROWS: Final = 131_072
 """Of a row group of results. The user waits while the last one is encoded."""
+DICTIONARY_BYTES: Final = 64 * 1024
+"""Beyond this, a column is written plainly. Hashing unique ids took 40 % of the time."""
 SHEET_ROWS_MAX: Final = 1_048_576
 SHEET_COLUMNS_MAX: Final = 16_384
 SHEET_CELLS_AT_ONCE: Final = 500_000
@@ -156,7 +158,9 @@ def parquet_writer(file: IO[bytes], schema: Any) -> Any:
 
     # Searching numbers for repetitions would take most of the time.
     repeating = [field.name for field in schema if not cells.is_number(field.type)]
-    return pyarrow.parquet.ParquetWriter(file, schema, use_dictionary=repeating)
+    return pyarrow.parquet.ParquetWriter(
+        file, schema, use_dictionary=repeating, dictionary_pagesize_limit=DICTIONARY_BYTES
+    )
 
 
 class _ParquetWriter:

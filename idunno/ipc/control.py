@@ -69,7 +69,7 @@ class Count(msgspec.Struct, frozen=True, tag="count"):
     rules: str = ""  # the rules for reading the input; "": the first release's
     options: bytes = b""  # the job's
     may_plan: bool = False  # the job's tasks will get the plan of the response
-    split: Scoring | None = None  # the input is a split of a dataset; without `may_plan`, no row is run
+    split: Scoring | None = None  # the input is a split of a dataset
 
 
 class Run(msgspec.Struct, frozen=True, tag="run"):

@@ -2,25 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.datasets.api import DatasetSpec
 from idunno.features.datasets.core.pieces import GROUPED
-from idunno.inputs.common.rows import Budget, Chunk
+from idunno.inputs.common.rows import Budget, Chunk, RowId
 from idunno.models import parameters
 from idunno.models.batching import BatchPolicy, Reason
 from idunno.models.kinds import kind
 from idunno.models.plans import FOUND_LATE, Plan
+from idunno.models.signature import RULES
 from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.batching.comparison import columns_differ
 from idunno.runner.datasets.reading import SplitReader
+from idunno.runner.encoders.blocks import Encoder
+from idunno.runner.interface.model import BatchRejected, Results
+from idunno.runner.interface.outputs import Columns
 from idunno.runner.jobs import verdicts
+from idunno.runner.jobs.chunks import run_chunk
 from idunno.runner.jobs.sources import read_chunks
+from idunno.runner.jobs.tasks import Task
 
 HEAD_ROWS: Final = 7
+SPOT_ROWS: Final = 3
 
 
 def checked(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, reader: SplitReader) -> BatchPolicy:
@@ -65,3 +73,42 @@ def plan_of(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, reader:
             "index in its code"
         )
     return replace(plan, one_call=is_one_call)
+
+
+class SpotChecks:
+    """An Encoder around another. Code for tables may mix rows only in some files, so a few rows of
+    each split must get the same outputs in a call of their own."""
+
+    def __init__(self, encoder: Encoder, task: Task, model: BatchedModel, reader: SplitReader) -> None:
+        self._encoder, self._task, self._model, self._reader = encoder, task, model, reader
+        self._least_rows = 2  # of the next chunk that is checked
+
+    def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any) -> Iterable[bytes]:
+        """Raises InvalidArgument with FOUND_LATE."""
+        policy, count = self._task.context.policy, len(ids)
+        if policy.whole and verdicts.is_provisional(policy) and not found.errors and count >= self._least_rows:
+            self._least_rows, rows = 4 * count, min(SPOT_ROWS, count // 2)
+            # One difference may be rounding at a threshold.
+            if all(self._differ(first, found, range(at, at + rows)) for at in (count // 2, 0)):
+                raise InvalidArgument(FOUND_LATE)
+        return self._encoder.add(first, ids, found, kept)
+
+    def finish(self) -> Iterable[bytes]:
+        return self._encoder.finish()
+
+    def _differ(self, first: int, found: Results, rows: range) -> bool:
+        together = {name: column[rows.start : rows.stop] for name, column in found.columns.items()}
+        rows = range(first + rows.start, first + rows.stop)
+        if (alone := self._run(rows)) is None or not columns_differ(together, alone):
+            return False
+        again = self._run(rows)
+        return again is not None and not columns_differ(alone, again)  # else the outputs are random
+
+    def _run(self, rows: range) -> Columns | None:
+        """None: they fail, as code may on a column without a value."""
+        chunk = self._reader.read(rows.start, rows.stop, Budget())
+        try:
+            results = run_chunk(self._model, chunk, RULES, replace(self._task.context, observer=None))
+        except BatchRejected:
+            return None
+        return None if results.errors or len(chunk.ids) < len(rows) else results.columns

@@ -12,7 +12,7 @@ from idunno.models.plans import Plan
 from idunno.models.signature import rules_of
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.datasets.input_types import hold_to
-from idunno.runner.datasets.interaction import checked, plan_of
+from idunno.runner.datasets.interaction import SpotChecks, checked, plan_of
 from idunno.runner.datasets.parts import PartEncoder
 from idunno.runner.datasets.reading import SplitReader
 from idunno.runner.interface.model import Observer
@@ -30,7 +30,7 @@ class Splits:
 
     def count(self, model: BatchedModel, request: Count, scoring: Scoring) -> Counted:
         reader = self._reader(model, request.path, scoring)
-        plan, rows = self._plan(model, reader, scoring, checks=request.may_plan), reader.count()
+        plan, rows = self._plan(model, reader, scoring), reader.count()
         if plan.one_call:
             most = verdicts.one_call_rows(rows, row_width(plan, model.signature), os.path.getsize(request.path))
             if rows > most:
@@ -39,20 +39,19 @@ class Splits:
 
     def run(self, model: BatchedModel, request: Run, scoring: Scoring, observer: Observer | None) -> Ran:
         reader, encoder = self._reader(model, request.path, scoring), PartEncoder(scoring, model.signature)
-        ran = Task(self._tasks, model, request, reader, observer).run(encoder)
+        task = Task(self._tasks, model, request, reader, observer)
+        ran = task.run(encoder if scoring.spec.per_file else SpotChecks(encoder, task, model, reader))
         if (request.first, request.last) == (0, reader.count()):  # else poison rows are being searched
             self._close()
             if encoder.unread == reader.count() > 1 and not reader.first_row and scoring.piece.kind not in GROUPED:
                 raise InvalidArgument(f"no row fits the model; the first {encoder.first_error}")
         return ran
 
-    def _plan(self, model: BatchedModel, reader: SplitReader, scoring: Scoring, *, checks: bool) -> Plan:
-        """Code for tables is checked on each file, since its rows may interact only in some."""
+    def _plan(self, model: BatchedModel, reader: SplitReader, scoring: Scoring) -> Plan:
         spec, verdict = scoring.spec, scoring.types.verdict
-        is_own_job = spec.per_file and model.policy.whole
-        policy = model.policy if verdict is None or is_own_job else verdict.applied_to(model.policy)
-        if checks and policy.whole and reader.count() and not reader.first_row:
-            policy = checked(model, policy, spec, reader)
+        policy = model.policy if verdict is None else verdict.applied_to(model.policy)
+        if spec.per_file and model.policy.whole and reader.count():  # each file is checked like a job
+            policy = checked(model, model.policy, spec, reader)
         return plan_of(model, policy, spec, reader)
 
     def _reader(self, model: BatchedModel, path: str, scoring: Scoring) -> SplitReader:

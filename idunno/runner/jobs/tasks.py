@@ -90,7 +90,7 @@ class Task:
         self._for_version: Signature | None = None
         params = parameters.bind(model.signature.parameters, self._chosen.params)
         unit = Unit.ONE_CALL if self._plan.one_call else Unit.CHUNK
-        self._context = CallContext(model.signature, self._first_policy(), params, unit, observer=observer)
+        self.context = CallContext(model.signature, self._first_policy(), params, unit, observer=observer)
 
     def run(self, encoder: Encoder) -> Ran:
         task, signature, first = self._task, self._model.signature, self._task.first
@@ -142,7 +142,7 @@ class Task:
         return len(chunk.ids), chunk, found
 
     def _chunk_rows(self, left: int) -> int:
-        policy = self._context.policy
+        policy = self.context.policy
         # More rows make the check more reliable, and a stepwise model pauses within a chunk.
         if self._task.only_timed or not policy.is_decided or self._model.signature.stepwise:
             return self._model.chunk_rows(policy)
@@ -152,8 +152,8 @@ class Task:
         return min(self._model.chunk_rows(policy), -(-count // size) * size)
 
     def _run_chunk(self, chunk: Chunk) -> Results:
-        found = run_chunk(self._model, chunk, self._task.rules, self._context)
-        if found.policy is not None and found.policy is not self._context.policy:
+        found = run_chunk(self._model, chunk, self._task.rules, self.context)
+        if found.policy is not None and found.policy is not self.context.policy:
             self._keep(found.policy)
         return found
 
@@ -163,7 +163,7 @@ class Task:
             self._pause()
 
         groups, bad = self._tasks.in_thread(lambda: feeds(chunk, self._model.signature))
-        found = stepwise.Rows(self._model, groups, self._context).run(between)
+        found = stepwise.Rows(self._model, groups, self.context).run(between)
         return join([([position for group in groups for position in group.indices], found)], errors=bad)
 
     def _run_whole(self) -> tuple[int, Chunk, Results]:
@@ -176,11 +176,11 @@ class Task:
                 raise InvalidArgument(f"the model needs all rows in one call, but row {chunk.ids[index]} {error.error}")
             parts += [(group, group.indices) for group in groups]
             chunks.append(Chunk(chunk.ids, (), chunk.kept))
-        whole, parts = Chunk.joined(chunks), merging.merge([parts], self._context.policy)
+        whole, parts = Chunk.joined(chunks), merging.merge([parts], self.context.policy)
         if len(parts) > 1:
             raise InvalidArgument("the model needs all rows in one call, but they have different shapes")
         try:
-            return len(rows), whole, self._model.run(parts[0][0], self._context)
+            return len(rows), whole, self._model.run(parts[0][0], self.context)
         except Resized as resized:
             if whole.kept is not None or rows != range(self._source.count()):
                 raise InvalidArgument(
@@ -217,7 +217,7 @@ class Task:
 
     def _keep(self, found: BatchPolicy) -> None:
         """Raises InvalidArgument if this shows too late that the job's rows belong together."""
-        before, self._context = self._context.policy, self._context.with_policy(found)
+        before, self.context = self.context.policy, self.context.with_policy(found)
         if found.mode is before.mode and found.axes == before.axes:
             return
         if self._plan.verdict is None or verdicts.applies_to_version(self._model.policy, found):

@@ -46,12 +46,12 @@ def checked_rows(model: BatchedModel, count: int) -> list[range]:
     return [*_sample_rows(model, model.policy, count), range(min(count, SPLIT_ROWS[-1]))]
 
 
-def _is_provisional(policy: BatchPolicy) -> bool:
+def is_provisional(policy: BatchPolicy) -> bool:
     return policy.is_batched and not policy.merged and not policy.size
 
 
 def _needs_check(policy: BatchPolicy, count: int) -> bool:
-    return (count > 1 or policy.whole) and (not policy.is_decided or _is_provisional(policy))
+    return (count > 1 or policy.whole) and (not policy.is_decided or is_provisional(policy))
 
 
 def _sample_rows(model: BatchedModel, policy: BatchPolicy, count: int) -> list[range]:
@@ -77,7 +77,7 @@ def check_job(
         head = _group(read([range(min(count, SPLIT_ROWS[-1]))]), context)
         if head is not None and _resizes(model, head, context):
             found = stored.interacting("the number of outputs")
-    if _is_provisional(stored) and found.mode is not Mode.ALONE:
+    if is_provisional(stored) and found.mode is not Mode.ALONE:
         return replace(stored, mode=found.mode) if found.mode is Mode.MISSING_ALONE else stored
     return found
 

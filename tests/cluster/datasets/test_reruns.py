@@ -72,7 +72,8 @@ def test_parts_of_inputs_that_are_gone_are_deleted_unless_asked(scored):
 def test_file_that_shrinks_loses_its_last_parts_in_any_case(scored):
     scored.run(all=True, batch_size=2)
     scored.put("c.csv", {"x": [8], "z": 0})
-    scored.run(delete=False)
+    scored.put("d.csv", b"\0 no table")
+    scored.run(delete=False, state="failed")
     assert list(scored.table().y) == list(range(0, 18, 2))
 
 

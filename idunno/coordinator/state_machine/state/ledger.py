@@ -46,7 +46,6 @@ from idunno.coordinator.state_machine.schema.records import (
 )
 from idunno.coordinator.state_machine.schema.results import Done, JobResult, TaskResult
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row, runs
-from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED as ATTEMPTS_ALLOWED
 from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.coordinator.state_machine.state.job_tasks import (
     FAILED,

@@ -32,12 +32,11 @@ async def commit_run(run: Run, signature: Signature | None) -> CommitDataset:
     failed, deleted = await offload(lambda: outcome.failed_files(manifest)), list[Entry]()
     # Readers see the reasons of all jobs, and a file's error may quote its data.
     error = f"{len(failed):,} of the input's files failed: `idunno results {job}` names them" if failed else ""
-    if not error:
-        try:
-            await offload(lambda: manifests.check_owns(manifest, run.spec.output, output.values()))
-            manifest, deleted = await _delete_obsolete(run, manifest, output, signature)
-        except InvalidArgument as refusal:
-            error = str(refusal)
+    try:
+        await offload(lambda: manifests.check_owns(manifest, run.spec.output, output.values()))
+        manifest, deleted = await _delete_obsolete(run, manifest, output, failed.keys(), signature)
+    except InvalidArgument as refusal:
+        error = error or str(refusal)
     if error and SUCCESS in output:  # of an earlier attempt, or of a worker that was frozen
         await run.output.delete([output[SUCCESS]])
     content = await offload(lambda: manifests.encode(replace(manifest, plan="")))
@@ -85,9 +84,11 @@ async def _planned_manifest(run: Run) -> Manifest:
 
 
 async def _delete_obsolete(
-    run: Run, manifest: Manifest, output: Mapping[str, Entry], signature: Signature | None
+    run: Run, manifest: Manifest, output: Mapping[str, Entry], failed: Set[str], signature: Signature | None
 ) -> tuple[Manifest, list[Entry]]:
-    obsolete = outcome.obsolete_parts(manifest, delete=run.spec.delete)
+    """After a failure, only what would leave the rows of a scored file there twice."""
+    obsolete = outcome.obsolete_parts(manifest, delete=run.spec.delete and not failed)
+    obsolete = [part for part in obsolete if failed.isdisjoint(file.name for file in part.inputs)]
     await check_gone(run, {file.name for part in obsolete if part.is_orphan for file in part.inputs}, signature)
     files = [output[name] for name in (*manifest.removed, *(part.name for part in obsolete)) if name in output]
     await run.output.delete(files)

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
-from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.coordinator.state_machine.schema.records import Attempt
+from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.features.datasets.core import manifest as manifests
 from idunno.features.datasets.core.inputs import Inputs, folder_of, select_inputs
 from idunno.features.datasets.core.manifest import MANIFEST, SUCCESS, Manifest
@@ -112,6 +113,7 @@ async def _layouts(run: Run, source: Source, inputs: Inputs, files: Sequence[Ent
     layouts: dict[str, Layout | str] = {}
     transient: list[IdunnoError] = []
     left = iter(files)
+    is_last_attempt = are_used_up([*run.record.plan_attempts, Attempt(run.node, "")], run.record)
 
     async def work() -> None:
         while not transient and (file := next(left, None)) is not None:
@@ -121,7 +123,7 @@ async def _layouts(run: Run, source: Source, inputs: Inputs, files: Sequence[Ent
                 )
             except IdunnoError as error:
                 layouts[file.name] = str(error)
-                if not isinstance(error, InvalidArgument) and run.lease.attempt < ATTEMPTS_ALLOWED - 1:
+                if not isinstance(error, InvalidArgument) and not is_last_attempt:
                     transient.append(error)
 
     async with asyncio.TaskGroup() as group:

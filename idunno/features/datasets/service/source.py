@@ -24,6 +24,8 @@ from idunno.models.signature import Signature
 
 TAIL_BYTES: Final = 64 * 1024
 """Most footers of Parquet fit."""
+SMALL_BYTES: Final = 4 * TAIL_BYTES
+"""Such a file arrives sooner in one request than its needed columns in three."""
 SAMPLE_BYTES: Final = 1024**2
 WINDOW_BYTES: Final = 64 * 1024**2
 """So much of a text file is scanned at a time."""
@@ -78,8 +80,9 @@ class Source(NamedTuple):
             await self._fetch([Copy(one, 0, one.size, at) for one, at in zip(wanted, offsets, strict=False)], path)
         elif piece.span is not None and (text := piece.span.text) is not None:
             await self._fetch([Copy(file, 0, text.head, 0), Copy(file, text.start, text.end, text.head)], path)
-        elif file.size > TAIL_BYTES and (footer := await self._footer(file, piece, path)) is not None:
-            await self._fetch_ranges(file, footer.ranges, path)
+        elif file.size > SMALL_BYTES and (footer := await self._footer(file, piece, path)) is not None:
+            tail = file.size - TAIL_BYTES  # which is there already
+            await self._fetch_ranges(file, [(min(start, tail), min(end, tail)) for start, end in footer.ranges], path)
         else:
             await self._fetch_ranges(file, [(0, file.size)], path)
 

@@ -124,12 +124,7 @@ class DatasetTask(LeasedTask):
         limit_s = self._timeout_s(host, is_one_call=run.spec.per_file, has_steps=host.is_stepwise)
         async with self._process(host, run_rows, limit_s) as (runner, processes):
             self._computing_from_s = asyncio.get_running_loop().time()
-            try:
-                counted = await runner.count(path, kind, timeout_s=limit_s, may_plan=True, split=scoring)
-            except ModelDied as death:  # perhaps of a row in the batch-invariance check, which the run will find
-                if death.killed:
-                    raise
-                counted = await (await processes.living()).count(path, kind, timeout_s=limit_s, split=scoring)
+            counted = await runner.count(path, kind, timeout_s=limit_s, split=scoring)
             self.times.queries = counted.queries
             processes.extend(min(CALLS_S, SLOWDOWN_MAX * row_s * counted.queries))
             return await self._run_rows(host, processes, range(counted.queries), plans.decode(counted.plan))

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
 from idunno.scheduler.core.common.decisions import Decisions
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.health import PAUSE_FIRST_MS, PAUSE_MAX_MS, STRIKES, Health

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.state.ledger import ATTEMPTS_ALLOWED
+from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
 from idunno.scheduler.core.dispatch import model_turns
 from idunno.scheduler.core.dispatch.fairness import FairClock
 from idunno.scheduler.core.dispatch.model_turns import ModelSwitching
