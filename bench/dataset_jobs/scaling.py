@@ -87,11 +87,12 @@ def check(store, folder: str, expected: pd.Series) -> None:
     np.testing.assert_array_equal(table.sort_values("id")["y"], expected)
 
 
-def scale(data: Path, lake: Path, limits=("model", "links"), workers=8, seconds=150, files=100, mbit=16) -> None:
+def scale(data: Path, lake: Path, limits=("model", "links"), workers=8, seconds=300, files=200, mbit=16) -> None:
     """Many workers against one, from S3 to S3.
 
     The input takes one worker about SECONDS. Either the model sleeps 1 ms for each row and the
     links have 1 Gbit/s, or it does not sleep and they have MBIT. The store's link has no limit.
+    The timed runs meet started processes, since here all nodes start theirs on the same two cores.
     """
     add_bridge()
     client, hosts = Host(100), [Host(number + 1) for number in range(workers + 1)]
@@ -107,6 +108,9 @@ def scale(data: Path, lake: Path, limits=("model", "links"), workers=8, seconds=
                 with cluster_on(hosts[: count + 1]) as (cluster, address):
                     cluster.deploy("sleeper", inputs.sleeper(lake, row_s))
                     words = ("sleeper", f"{BUCKET}{limit}/", "--keep", "id", "--output", BUCKET + output)
+                    first = f"{BUCKET}{limit}/" + ("0000.parquet" if count == 1 else "")
+                    cold = ("sleeper", first, "--keep", "id", "--output", f"{BUCKET}out/cold-{limit}-{count}/")
+                    runs.infer("  warm-up" if count == 1 else f"  {count} working, cold", cluster, address, *cold)
                     before = {host: host.traffic() for host in (client, *hosts[: count + 1])}
                     with client.inside():
                         times.append(runs.infer(f"  {count} working", cluster, address, *words))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import accumulate, pairwise
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -43,14 +44,17 @@ def checked_across(
 ) -> BatchPolicy:
     """On the first rows of several files: code may group by a key that each file has only once. The
     check parts even from odd rows, so each file gives an odd number."""
-    places = [
-        (reader, row) for reader in readers for row in range(min(HEAD_ROWS, reader.count() - 1 + reader.count() % 2))
-    ]
+    starts = [0, *accumulate(min(HEAD_ROWS, reader.count() - 1 + reader.count() % 2) for reader in readers)]
 
     def read(spans: Sequence[range]) -> list[Chunk]:
-        return [reader.read(row, row + 1, Budget()) for rows in spans for reader, row in places[rows.start : rows.stop]]
+        return [
+            chunk
+            for rows in spans
+            for reader, (start, end) in zip(readers, pairwise(starts), strict=True)
+            for chunk in read_chunks(reader, range(max(0, rows.start - start), min(rows.stop, end) - start), Budget())
+        ]
 
-    return _check(model, policy, spec, len(places), read)
+    return _check(model, policy, spec, starts[-1], read)
 
 
 def _check(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, count: int, read: verdicts.Read) -> BatchPolicy:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument
 from idunno.coordinator.state_machine.schema.records import Receipt
 from idunno.features.datasets.api import DatasetSpec
-from idunno.features.datasets.core.pieces import Count, Span, Types
+from idunno.features.datasets.core.pieces import Natural, Span, Types
 from idunno.features.datasets.core.sizing import RowCost
 from idunno.features.locations.core import urls
 from idunno.features.locations.core.store import SPECIAL, STAGED, Entry
@@ -42,8 +42,8 @@ class Part(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     options: str  # a hash of them, and of the types
     span: Span | None = None  # None: all rows
     version: str = ""  # its own, if it is done
-    rows: Count = 0
-    row_errors: Count = 0
+    rows: Natural = 0
+    row_errors: Natural = 0
     error: str = ""  # why it is still pending
     task: int | None = None  # that writes it, until the run has committed
     is_orphan: bool = False  # its inputs are gone

@@ -14,7 +14,7 @@ from idunno.models.options import Options
 from idunno.models.plans import Verdict
 from idunno.models.signature import Column
 
-Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 50)]
+Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 50)]
 Kind: TypeAlias = Literal["", "parquet", "csv", "jsonl", "media", "documents"]
 """Of an input's files. "": tables whose names do not show their format."""
 GROUPED: Final = ("media", "documents")
@@ -31,17 +31,17 @@ class TextRange(msgspec.Struct, frozen=True, gc=False):
     """Whole records of a text file. Their copy has the file's first `head` bytes before them, so
     that every split detects the same format."""
 
-    head: Count
-    start: Count
-    end: Count
-    row: Count  # the number of the first record
+    head: Natural
+    start: Natural
+    end: Natural
+    row: Natural  # the number of the first record
 
 
 class Span(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The rows [first, last) of a file."""
 
-    first: Count
-    last: Count
+    first: Natural
+    last: Natural
     text: TextRange | None = None
 
 
@@ -77,8 +77,8 @@ class Scoring(msgspec.Struct, frozen=True):
 class Layout(msgspec.Struct, frozen=True):
     """The blocks of a table that can be read alone: row groups, or runs of records."""
 
-    rows: list[Count] = []  # of each block
-    sizes: list[Count] = []  # the bytes to fetch for each
+    rows: list[Natural] = []  # of each block
+    sizes: list[Natural] = []  # the bytes to fetch for each
     text: TextRange | None = None  # all blocks together, of text that can be divided by bytes
 
 
