@@ -4,7 +4,7 @@
 
 They run in network namespaces without a route out, and so need root. `prepare` comes first.
 The peers and SeaweedFS come from the environments that `.ci/run` makes. Daft needs one of its own,
-with `daft xgboost-cpu onnxruntime pillow`. The phases of a run are sampled every 50 ms.
+with `daft xgboost-cpu onnxruntime pillow`. The phases of a run are sampled, to 1 % or 50 ms.
 """
 
 from __future__ import annotations

@@ -58,7 +58,7 @@ def infer(label: str, cluster: idunno.Cluster, where: object, *words: object) ->
     earlier, states = len(cluster.jobs(all=True)), []
     with ThreadPoolExecutor(1) as pool:
         command = pool.submit(timed, IDUNNO, "infer", *words, "--cluster", where)
-        while wait([command], POLL_S).not_done:
+        while wait([command], max(POLL_S, states[-1].seconds / 100 if states else 0)).not_done:
             states += cluster.jobs(all=True)[earlier:]
     seconds, _ = command.result()
     states += cluster.jobs(all=True)[earlier:]
