@@ -15,19 +15,9 @@ from idunno.base.errors import Conflict, PermissionDenied
 from idunno.models.examples import example_or_path
 from tests.cluster.harness import Cluster, CommandFailed
 from tests.cluster.terminal import Terminals
+from tests.cluster.users import log_in
 
 pytestmark = pytest.mark.cluster
-
-
-def log_in(cluster, name, *options):
-    """Each user has a home of their own."""
-    token = cluster.json("token", "new", "--role", "user", *options)["token"]
-    address = f"127.0.0.1:{cluster.port}"
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(cluster, "home", cluster.directory / f"home-{name}")
-        patch.setenv("IDUNNO_HOME", str(cluster.home))
-        cluster.look("login", address, "--token", token, "--name", name)
-        return idunno.connect(address)
 
 
 @pytest.fixture(scope="module")

@@ -34,9 +34,7 @@ class Schedules(Base):
         are those of `infer`. An updated schedule keeps its owner, and stays paused if it is.
         Raises InvalidArgument, NotFound, PermissionDenied, Conflict.
 
-        >>> await cluster.add_schedule(
-        ...     "nightly", "churn", "sdfs:customers/", output="sdfs:scores/", cron="0 2 * * *"
-        ... )
+        >>> await cluster.add_schedule("day", "iris", "sdfs:in/", output="sdfs:out/", cron="@daily")
         """
         spec = ScheduleSpec(name=name, dataset=spec_of(model, data, output, **options), cron=cron, time_zone=time_zone)
         return await _call(self, ADD_SCHEDULE, AddSchedule(spec))

@@ -18,7 +18,7 @@ from onnx import parser
 from idunno.base.errors import PermissionDenied
 from idunno.sandbox.child import confine
 from tests.cluster.harness import until
-from tests.cluster.test_team import log_in
+from tests.cluster.users import log_in
 from tests.connectors import seaweed
 from tests.connectors.s3.lakes import Lake, running
 from tests.connectors.s3.proxy import Hold

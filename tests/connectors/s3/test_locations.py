@@ -19,7 +19,7 @@ from idunno.features.locations.service import transfers
 from tests.connectors import seaweed
 from tests.connectors.s3.mock_aws import Handler, MockAws, error
 from tests.connectors.s3.proxy import Proxy
-from tests.support.locations import check_contract, running
+from tests.integration.features.locations.support import check_contract, running
 
 pytestmark = pytest.mark.slow
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.integration.features.locations.support import check_contract, running
 from tests.simulation.fakes.stores import Lake, SimExternal
-from tests.support.locations import check_contract, running
 
 
 @pytest.mark.parametrize("root", ["s3://lake/", "file:///lake/"])

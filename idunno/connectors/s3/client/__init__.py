@@ -1,4 +1,4 @@
-"""S3 and the object stores that speak its API (docs/guides/object-stores.md).
+"""S3 and the object stores that speak its API (`idunno docs object-stores`).
 
 The connector's functions are imported on first use: they need NumPy, and a node's transfer helper
 uses only buckets.py.

@@ -1,4 +1,4 @@
-"""Chooses the size of splits (docs/internals/datasets.md)."""
+"""Chooses the size of splits (`idunno docs internals/datasets`)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """The output folder of a run. Each change is confirmed first, and names the version that it
-replaces (docs/internals/datasets.md)."""
+replaces (`idunno docs internals/datasets`)."""
 
 from __future__ import annotations
 

@@ -71,11 +71,18 @@ class _Copies:
         group = list(islice(files, 1))
         while sum(file.size for file in group) < BYTES and (more := next(files, None)) is not None:
             group.append(more)
-        if group:
-            await self._copy(group, self._source.piece(group, {}))
+        errors = []
+        while group and not self.pieces:
+            try:
+                await self._copy(group, self._source.piece(group, {}))
+            except IdunnoError as error:  # the file's own task reports it
+                errors.append(error)
+                # The error names its file, unless the whole store has failed.
+                others = [file for file in group if self._source.folder + file.name not in str(error)]
+                group = others if len(others) < len(group) else []
         self.rows = len(group)
         self.file_bytes = self.fetched_bytes = sum(file.size for file in group)
-        return []
+        return errors
 
     async def add_tables(self, files: Iterator[Entry], spec: DatasetSpec) -> list[IdunnoError]:
         errors = []

@@ -18,7 +18,7 @@ from idunno.features.locations.main.walking import NODE_KEYS
 from idunno.features.locations.service import transfers
 from idunno.node.directory.identity import KEYS
 from idunno.wire.calls import Empty
-from tests.support.locations import ADMIN, check_contract, running
+from tests.integration.features.locations.support import ADMIN, check_contract, running
 from tests.support.state_machine import ALICE, BOB, SYSTEM, user
 from tests.unit.sdfs.world import content_of
 
