@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from idunno.base.errors import IdunnoError, InvalidArgument, from_code
+from idunno.base.errors import IdunnoError, InvalidArgument, Unavailable, from_code
 from idunno.features.datasets.api import DatasetSpec
 from idunno.features.datasets.core.inputs import Inputs, folder_of
 from idunno.features.datasets.core.pieces import GROUPED, Layout, Piece, Span
@@ -21,6 +21,8 @@ from idunno.ipc.control import Sample, Sampled
 TABLES: Final = 8
 FILES: Final = 36
 """Of those that are one row each; also the most tables that are tried."""
+OUTAGES_MAX: Final = 3
+"""After so many files, the store counts as down. Each has taken all its retries."""
 BYTES: Final = 4 * 1024**2
 """Beyond the first file, rows are copied only up to here: all workers wait for this one link."""
 
@@ -72,16 +74,15 @@ class _Copies:
         while sum(file.size for file in group) < BYTES and (more := next(files, None)) is not None:
             group.append(more)
         errors = []
-        while group and not self.pieces:
+        for chosen in filter(None, (group, group[::2], group[1::2])):  # one half lacks a bad file
             try:
-                await self._copy(group, self._source.piece(group, {}))
+                await self._copy(chosen, self._source.piece(chosen, {}))
             except IdunnoError as error:  # the file's own task reports it
                 errors.append(error)
-                # The error names its file, unless the whole store has failed.
-                others = [file for file in group if self._source.folder + file.name not in str(error)]
-                group = others if len(others) < len(group) else []
-        self.rows = len(group)
-        self.file_bytes = self.fetched_bytes = sum(file.size for file in group)
+            else:
+                self.rows = len(chosen)
+                self.file_bytes = self.fetched_bytes = sum(file.size for file in chosen)
+                break
         return errors
 
     async def add_tables(self, files: Iterator[Entry], spec: DatasetSpec) -> list[IdunnoError]:
@@ -94,6 +95,8 @@ class _Copies:
                     await self._add_table(file, piece, layout, spec)
             except IdunnoError as error:  # the file's own task reports it
                 errors.append(from_code(error.code, f"{file.name}: {error}"))
+                if sum(isinstance(one, Unavailable) for one in errors) == OUTAGES_MAX:
+                    raise
             if len(self.pieces) == TABLES or (self._copied_bytes > BYTES and self._inputs.kind != "parquet"):
                 break
         return errors
