@@ -195,7 +195,7 @@ def _summary(info: JobInfo, report: DatasetReport | None) -> list[str]:
     if report is not None and (has_succeeded or report.failed):
         files = f"{render.counted(report.scored, 'file')} scored, {report.unchanged} unchanged"
         files += f", {report.failed} failed" if report.failed else ""
-        files += f", {render.counted(report.deleted, 'part')} deleted" if has_succeeded and report.deleted else ""
+        files += f", {render.counted(report.deleted, 'part')} deleted" if report.deleted else ""
         facts.insert(0, files)
     if has_succeeded:
         facts.append(f"results in {output}")

@@ -62,15 +62,20 @@ async def check_gone(run: Run, names: Set[str], signature: Signature | None) -> 
 
 async def _settled_output(run: Run) -> dict[str, Entry]:
     """Its files, once no staged one can be published any more."""
+    output = await _own_output(run)
+    if staged := manifests.staged_files(output.values()):
+        await run.output.delete(staged)
+        return await _own_output(run)
+    return output
+
+
+async def _own_output(run: Run) -> dict[str, Entry]:
     output = await run.output.files()
     if not await _is_own(run, output.get(MANIFEST)):
         raise Conflict(
             f"{run.spec.output}{MANIFEST} was deleted or replaced during the run: is the folder mounted, and "
             "does another cluster write it?"
         )
-    if staged := manifests.staged_files(output.values()):
-        await run.output.delete(staged)
-        return output | await run.output.files()
     return output
 
 
