@@ -57,12 +57,14 @@ class Runs(msgspec.Struct, kw_only=True):
 
     async def plan(self, job: str, plan: str) -> StoredPlan:
         name = splits_file(job, plan)
-        async with self._fetching:
-            if (stored := self._plans.pop(name, None)) is None:
-                stored = msgspec.msgpack.decode((await stored_files.read(self.files, name))[0], type=StoredPlan)
-            self._plans[name] = stored
-            if len(self._plans) > PLANS_KEPT:
-                del self._plans[next(iter(self._plans))]
+        if name not in self._plans:  # else it must not wait for the plan of another job
+            async with self._fetching:
+                if name not in self._plans:
+                    content, _ = await stored_files.read(self.files, name)
+                    self._plans[name] = msgspec.msgpack.decode(content, type=StoredPlan)
+        stored = self._plans[name] = self._plans.pop(name)
+        if len(self._plans) > PLANS_KEPT:
+            del self._plans[next(iter(self._plans))]
         return stored
 
     async def outcomes(self, record: JobRecord) -> Outcomes:
