@@ -17,7 +17,7 @@ from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.features.datasets.core import manifest as manifests
 from idunno.features.datasets.core.inputs import Inputs, folder_of, select_inputs
 from idunno.features.datasets.core.manifest import MANIFEST, SUCCESS, Manifest
-from idunno.features.datasets.core.pieces import GROUPED, INTERACTING, Layout
+from idunno.features.datasets.core.pieces import GROUPED, Layout
 from idunno.features.datasets.core.planning import Planner, RunPlan
 from idunno.features.datasets.core.stored_plan import StoredPlan, manifest_file, pages_of, splits_file
 from idunno.features.datasets.service.commit import check_gone
@@ -101,7 +101,7 @@ async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | No
     await offload(lambda: manifests.check_owns(last, folder, output.values()))
     record, outcomes = run.runs.coordinator.machine.ledger.find(last.job), None
     if last.plan and record is not None and record.dataset is not None and record.dataset.output == folder:
-        if record.reason == INTERACTING:
+        if record.discarded:
             return await offload(lambda: manifests.all_pending(last))
         if record.dataset.plan == last.plan:
             outcomes = await run.runs.outcomes(record)

@@ -137,8 +137,6 @@ class Source(NamedTuple):
         await self._fetch([Copy(file, start, end, start) for start, end in ranges if start != end], path)
 
     async def _fetch(self, copies: Sequence[Copy], path: str) -> None:
-        if not all(0 <= copy.start <= copy.end <= copy.file.size for copy in copies):
-            raise InvalidArgument("it is damaged: its rows are said to lie outside it")
         if sum(copy.end - copy.start for copy in copies) > COPY_BYTES_MAX:
             raise InvalidArgument(
                 f"more than {COPY_BYTES_MAX >> 30} GiB of it can only be read together: write smaller files or row "

@@ -45,7 +45,7 @@ class Store(Protocol):
     another node may get past, such as a location's folder that is not there."""
 
     async def list(self, folder: str) -> Sequence[Entry]:
-        """All files below it, hidden ones too, sorted by name. None if there is no such folder.
+        """All files below it, hidden ones too, sorted by name. Empty if there is no such folder.
         Raises TooLarge above FILES_MAX."""
         ...
 
