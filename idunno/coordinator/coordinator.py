@@ -161,7 +161,8 @@ class Coordinator:
             await self.driver.applied(index, _remaining_s(end_s))
             self._check_rights(command, actor)
             timeout_s = _remaining_s(end_s)
-        entry = c.Entry(c.FORMAT, max(0, self.now_ms()), actor.name, actor.role.value, request, command)
+        key = actor.key if self.machine.roster.machine_version >= 7 else ""
+        entry = c.Entry(c.FORMAT, max(0, self.now_ms()), actor.name, actor.role.value, request, command, key)
         index, copies, applied = await self.driver.propose(c.encode_entry(entry), timeout_s)
         if not isinstance(applied, Applied):
             raise InternalError(f"entry {index} was applied by something that is not a state machine: {applied!r:.80}")

@@ -52,6 +52,8 @@ class Actor:
 
     name: str
     role: Role
+    key: str = ""
+    """The public id of the HTTP key with which the user acts, if any."""
 
     def may(self, access: Role) -> bool:
         """Whether this actor may call a method of that `access`: reader < user < admin < node."""

@@ -208,7 +208,9 @@ class Connection:
             raise Unavailable(f"{what} was not sent to {self.label}: there was no time left")
         on_behalf = None if actor is None else (actor.name, actor.role)
         try:
-            header = encode_request(what, min(left_ms, DEADLINE_MS_MAX), request, pending.is_stream, on_behalf)
+            header = encode_request(
+                what, min(left_ms, DEADLINE_MS_MAX), request, pending.is_stream, on_behalf, actor.key if actor else ""
+            )
         except (ValueError, OverflowError) as error:
             # Text that is not Unicode, a number of more than 64 bits.
             raise InvalidArgument(f"{what} cannot be sent: {error}") from None

@@ -34,6 +34,7 @@ class RequestHead(msgspec.Struct, frozen=True, array_like=True, gc=False):
     request: msgspec.Raw  # the method's request message
     stream: bool = False  # items of the caller follow, up to its END
     actor: tuple[str, Role] | None = None  # on whose behalf a node asks
+    key: str = ""  # of that actor
 
 
 class ErrorHead(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -83,10 +84,11 @@ def encode_request(
     request: msgspec.Struct | msgspec.Raw,
     stream: bool = False,
     actor: tuple[str, Role] | None = None,
+    key: str = "",
 ) -> bytes:
     """Bytes that decode to a RequestHead. The request is written in its place, not first into bytes
     of its own."""
-    return encode((method, left_ms, request, stream, actor))
+    return encode((method, left_ms, request, stream, actor, key))
 
 
 def encode_error(error: IdunnoError) -> bytes:

@@ -233,7 +233,7 @@ class Serving:
         if known is None:
             return False
         method, listener = known
-        actor = self.peer.actor if head.actor is None else acting(self.peer, head.actor)
+        actor = self.peer.actor if head.actor is None else acting(self.peer, head.actor, head.key)
         if not actor.may(method.access):
             raise _denied(method, actor)
         if not self._dispatch.stopping:
@@ -262,7 +262,7 @@ class Serving:
         if known is None:
             raise Incompatible(f"node {dispatch.name} has no method {head.method[:64]!r}: it may run an older release")
         method, handler = known
-        actor = self.peer.actor if head.actor is None else acting(self.peer, head.actor)
+        actor = self.peer.actor if head.actor is None else acting(self.peer, head.actor, head.key)
         if not actor.may(method.access):
             raise _denied(method, actor)
         request = decode(head.request, method.request)
@@ -368,7 +368,7 @@ class Serving:
         call.end_items()
 
 
-def acting(peer: Peer, named: tuple[str, Role]) -> Actor:
+def acting(peer: Peer, named: tuple[str, Role], key: str = "") -> Actor:
     """The actor of a request in which `peer` names one. Raises PermissionDenied.
 
     Only nodes act for others, and no node acts as another node: a node that was taken over must not
@@ -380,7 +380,7 @@ def acting(peer: Peer, named: tuple[str, Role]) -> Actor:
         raise PermissionDenied(f"{peer.actor.name!r} may not act for {named[0]!r}: only nodes act for others")
     if named[1] is Role.NODE:
         raise PermissionDenied(f"node {peer.actor.name} may not act as node {named[0]}")
-    return Actor(*named)
+    return Actor(*named, key)
 
 
 def _denied(method: Method[Any, Any], actor: Actor) -> PermissionDenied:

@@ -56,9 +56,9 @@ class Applied(msgspec.Struct, frozen=True):
 
 
 @lru_cache(maxsize=1_024)
-def _actor(name: str, role: str) -> Actor:
+def _actor(name: str, role: str, key: str) -> Actor:
     """Raises ValueError for a role that this version lacks."""
-    return Actor(name, Role(role))
+    return Actor(name, Role(role), key)
 
 
 class ClusterStateMachine(MachineState):
@@ -86,7 +86,7 @@ class ClusterStateMachine(MachineState):
         entry = c.decode_entry(payload)
         command = entry.command
         try:
-            caller = Caller(_actor(entry.actor, entry.role), entry.request)
+            caller = Caller(_actor(entry.actor, entry.role, entry.key), entry.request)
         except ValueError:
             raise DecodeError(
                 f"log entry {index} was asked for by role {entry.role[:40]!r}, which this version lacks"

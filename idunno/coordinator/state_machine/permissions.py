@@ -91,6 +91,12 @@ def present_actor(roster: Roster, owner: str) -> Actor:
     return Actor(owner, Role.ADMIN if owner.endswith("@local") else Role.ANYONE)
 
 
+def owns(machine: ClusterStateMachine, actor: Actor, name: str) -> bool:
+    """Whether `actor` has the owner's rights to the model of this name, or else the application."""
+    record = machine.registry.find(name) or machine.applications.find(name)
+    return _may_ignore_owner(actor) or (record is not None and record.owner == actor.name)
+
+
 def _may_ignore_owner(actor: Actor) -> bool:
     return actor.may(Role.ADMIN)
 

@@ -577,6 +577,7 @@ class Entry(Record, frozen=True):
     role: str
     request: str  # the request id; "" for the system's own commands
     command: Command
+    key: str = ""  # as in Actor; written from state machine version 7 on
 
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
