@@ -19,7 +19,7 @@ from idunno.features.canary.cli import NO_RULE, check_rule
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
     from idunno.client.declarations.steps import Change
-    from idunno.scheduler.api.applications import Application, ApplicationStats, Variant, VariantStats
+    from idunno.scheduler.api.applications import Application, ApplicationStats, Stage, Variant, VariantStats
 
 SIGNS = {"add": "+", "change": "~", "remove": "-"}
 
@@ -103,6 +103,8 @@ def app_set(
     digits@1=90,digits@2=10  a weighted traffic split
     digits,new=shadow        new also gets each request, for comparison
     forest+boost             both models, their outputs as one object
+    vote:forest,boost,svm    the class that most models predict
+    mean:forest=2,boost=1    the weighted mean of numbers or probabilities
     cat:cats,else:others     routed by the previous stage's output
     animals/label            only this field of the output
     """
@@ -273,7 +275,7 @@ def _show(application: Application, stats: ApplicationStats) -> None:
     for number, stage in enumerate(application.stages, 1):
         for variant in stage.variants:
             key = number, variant.model, variant.version
-            rows.append(_row(variant, counted.get(key) or VariantStats(*key), stage.mode))
+            rows.append(_row(variant, counted.get(key) or VariantStats(*key), stage))
     columns = ["stage", "variant", "gets", "served", "failed", "skipped", "mean ms"]
     columns += ["compared", "different", "deviating"] if any(one.compared for one in stats.variants) else []
     if rows:
@@ -286,8 +288,10 @@ def _show(application: Application, stats: ApplicationStats) -> None:
         )
 
 
-def _row(variant: Variant, one: VariantStats, mode: str) -> tuple[object, ...]:
-    gets = {"join": "all", "choose": variant.when or "else"}.get(mode, f"weight {variant.weight}")
+def _row(variant: Variant, one: VariantStats, stage: Stage) -> tuple[object, ...]:
+    gets = {"split": f"weight {variant.weight}", "choose": variant.when or "else"}.get(stage.mode, "all")
+    if stage.weights:
+        gets += f", weight {stage.weights[stage.variants.index(variant)]:g}"
     mean_ms = round(1000 * one.seconds / one.answered, 2) if one.answered else None
     counts = one.answered, one.failed, one.skipped, mean_ms, one.compared, one.different, one.deviating
     return one.stage, str(variant), "shadow" if variant.shadow else gets, *counts

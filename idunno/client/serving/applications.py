@@ -42,7 +42,8 @@ class Applications(Base):
 
         Call it with `predict`, like a model. Each stage's output is the next stage's input. A stage
         is a Stage or a string: "digits", "digits@1=90,digits@2=10", "a,b=shadow", "a+b" (joined),
-        "cat:a,else:b" (routed by the previous output), "a/label" (one field of the output).
+        "cat:a,else:b" (routed by the previous output), "a/label" (one field of the output),
+        "vote:a,b,c" (the majority's class), "mean:a=0.7,b=0.3" (of numbers or probabilities).
         `default` is returned after `latency_ms`, and while a model is unavailable. `input_type`
         rejects other inputs, `cache_s` caches responses, `durable` stores each request, and
         `labels` are your own metadata. Raises InvalidArgument, NotFound (a model or version).

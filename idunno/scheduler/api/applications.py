@@ -34,9 +34,13 @@ class Stage(msgspec.Struct, AsDataclass, frozen=True):
     variants: list[Variant]
     mode: str = "split"
     """split: one variant is picked by weight. join: all run, and their outputs for a row become one
-    object. choose: the previous stage's output selects the variant that gets that stage's input."""
+    object. choose: the previous stage's output selects the variant that gets that stage's input.
+    vote: all run, and the class with the most weight wins. mean: all run, and their numbers or
+    probabilities are averaged."""
     output: str = ""
     """The part of each output that is passed on, such as "label". "": all of it."""
+    weights: list[float] = []
+    """Of a vote or a mean, one for each variant. Empty: they count equally."""
 
 
 class Application(msgspec.Struct, AsDataclass, frozen=True):

@@ -13,7 +13,7 @@ from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.model_changes import check_undeploy
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema.applications import variants
+from idunno.coordinator.state_machine.schema.applications import check_modes, variants
 from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.coordinator.state_machine.state.registry_state import reason_of
@@ -71,6 +71,7 @@ class ApplicationCalls:
         request = call.request
         record = record_of(request.application)
         machine = await self._cluster.read(left_s(call))
+        check_modes(record, machine.roster.machine_version)
         for variant in variants(record):
             if machine.registry.find(variant.model) is None and not request.missing_models:
                 is_application = machine.applications.find(variant.model) is not None

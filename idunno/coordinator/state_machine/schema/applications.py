@@ -10,6 +10,7 @@
 # Rule 4: Every method either raises and has changed nothing, or has done all of it.
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -19,6 +20,7 @@ from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound
 from idunno.base.ids import check_label
 from idunno.coordinator.state_machine.schema.records import Record
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
+from idunno.formats import ensembles
 
 APPLICATIONS_MAX: Final = 2_000
 STAGES_MAX: Final = 16
@@ -30,8 +32,10 @@ DEFAULT_MAX: Final = 1_024
 WEIGHT_MAX: Final = 1_000_000
 LATENCY_MAX_US: Final = 300_000_000
 CACHE_MAX_S: Final = 30 * 86_400
-MODES: Final = ("split", "join", "choose")
+MODES: Final = ("split", "join", "choose", *ensembles.MODES)
+ENSEMBLES_SINCE: Final = 7
 INPUT_TYPES: Final = ("bytes", "integers", "floats", "doubles", "strings")
+_is_weight: Final = re.compile(r"[0-9]{1,9}(\.[0-9]{1,24})?(e-[0-9]{2})?").fullmatch
 
 
 class VariantRecord(Record, frozen=True):
@@ -46,6 +50,7 @@ class StageRecord(Record, frozen=True):
     variants: tuple[VariantRecord, ...]
     mode: str = "split"
     output: str = ""
+    weights: tuple[str, ...] = ()  # as `repr` writes floats
 
 
 class ApplicationRecord(Record, frozen=True):
@@ -175,6 +180,12 @@ def _pinned_versions(record: ApplicationRecord) -> Iterable[tuple[str, int]]:
     return dict.fromkeys((variant.model, variant.version) for variant in variants(record) if variant.version)
 
 
+def check_modes(record: ApplicationRecord, machine_version: int) -> None:
+    """Raises Conflict while older nodes may run, which would take an ensemble for a split."""
+    if machine_version < ENSEMBLES_SINCE and any(stage.mode in ensembles.MODES for stage in record.stages):
+        raise Conflict(f"state machine version {machine_version} has no vote or mean: run `idunno upgrade`")
+
+
 def check_application(record: ApplicationRecord) -> None:
     """Check everything that does not depend on the models. Raises InvalidArgument."""
     check_label("application", record.name)
@@ -205,6 +216,7 @@ def _check_stage(stage: StageRecord, number: int) -> None:
         raise InvalidArgument(f"{what} has the mode {stage.mode[:40]!r}: use one of {', '.join(MODES)}")
     _check_range(f"the number of variants in {what}", len(stage.variants), 1, VARIANTS_MAX)
     _check_range(f"the length of the output of {what}", len(stage.output), 0, TEXT_MAX)
+    _check_weights(stage, what)
     for variant in stage.variants:
         check_label("model", variant.model)
         _check_range(f"the version of {variant.model}", variant.version, 0, 1 << 62)
@@ -223,6 +235,18 @@ def _check_stage(stage: StageRecord, number: int) -> None:
             raise InvalidArgument(f"two variants of {what} have the same `when`, or none")
     elif len({(variant.model, variant.version) for variant in stage.variants}) < len(stage.variants):
         raise InvalidArgument(f"{what} names a version twice")
+
+
+def _check_weights(stage: StageRecord, what: str) -> None:
+    if stage.mode not in ensembles.MODES:
+        if stage.weights:
+            raise InvalidArgument(f"{what} has the mode {stage.mode}: only vote and mean have `weights`")
+    elif any(variant.shadow for variant in stage.variants):
+        raise InvalidArgument(f"{what} has the mode {stage.mode}: only a split has shadows")
+    elif len(stage.weights) not in (0, len(stage.variants)) or any(variant.weight != 1 for variant in stage.variants):
+        raise InvalidArgument(f"{what} has the mode {stage.mode}: give the stage `weights`, with one for each model")
+    elif not all(map(_is_weight, stage.weights)) or set(stage.weights) == {"0.0"}:
+        raise InvalidArgument(f"the weights of {what} must be from 0 to below a billion, and one must be above 0")
 
 
 def _check_range(what: str, value: int, low: int, high: int) -> None:

@@ -32,6 +32,7 @@ from idunno.features.dashboard.core.traffic import Traffic, together
 from idunno.features.dashboard.service.datasets import dataset_row, shown_runs
 from idunno.features.dashboard.service.vitals import Vitals
 from idunno.features.schedules.api import ScheduleInfo
+from idunno.formats import ensembles
 from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, BOUNDS_S
 from idunno.membership.core.messages import State
 from idunno.membership.core.ring import Ring
@@ -251,4 +252,7 @@ def _stage(stage: StageRecord) -> str:
             return f"{name} for {variant.when}"
         return f"{name} {variant.weight / weights:.0%}" if stage.mode == "split" and variant.weight < weights else name
 
+    if stage.mode in ensembles.MODES:
+        factors = (f" (weight {float(weight):g})" for weight in stage.weights)
+        return f"{stage.mode} of " + ", ".join(describe(variant) + next(factors, "") for variant in stage.variants)
     return (" and " if stage.mode == "join" else ", ").join(map(describe, stage.variants))

@@ -15,7 +15,7 @@ def record_of(application: Application) -> ApplicationRecord:
     """Raises InvalidArgument."""
     record = ApplicationRecord(
         name=application.name,
-        stages=msgspec.convert(msgspec.to_builtins(application.stages), tuple[StageRecord, ...]),
+        stages=tuple(map(_stage_record, application.stages)),
         labels=tuple(sorted(application.labels.items())),
         input_type=application.input_type,
         latency_us=thousandths("the latency SLO", application.latency_ms),
@@ -27,10 +27,15 @@ def record_of(application: Application) -> ApplicationRecord:
     return record
 
 
+def _stage_record(stage: Stage) -> StageRecord:
+    weights = [repr(float(weight)) for weight in stage.weights]
+    return msgspec.convert(msgspec.to_builtins(stage) | {"weights": weights}, StageRecord)
+
+
 def application_of(record: ApplicationRecord) -> Application:
     return Application(
         name=record.name,
-        stages=msgspec.convert(msgspec.to_builtins(record.stages), list[Stage]),
+        stages=msgspec.convert(msgspec.to_builtins(record.stages), list[Stage], strict=False),
         labels=dict(record.labels),
         input_type=record.input_type,
         latency_ms=record.latency_us / 1000,
