@@ -236,6 +236,9 @@ class Deploy(Record, frozen=True, tag="deploy"):
     strict: bool = False  # as in ModelRecord; only from state machine version 6 on
     rule: bytes = b""  # as in Rollout; only from state machine version 6 on
     keep_owner: bool = False  # the version belongs to the model's owner; only from state machine version 7 on
+    source: str = ""  # as in ModelRecord; these three only from state machine version 7 on
+    fingerprint: str = ""  # these two as in PastDeploy
+    followed: str = ""
 
 
 class Promote(Record, frozen=True, tag="promote"):
@@ -369,6 +372,8 @@ class SubmitJob(Record, frozen=True, tag="submit-job"):
     input_kind: str
     batch_size: int = 0  # 0: use the model's batch size
     options: bytes = b""  # as in JobRecord; only from state machine version 6 on
+    kept_ms: int = 0  # 0: the cluster's retention; these two only from state machine version 7 on
+    drops_input: bool = False
 
 
 class SubmitRequest(Record, frozen=True, tag="submit-request"):

@@ -13,6 +13,7 @@ class SubmitDataset(Record, frozen=True, tag="submit-dataset"):
     output: str  # these as in DatasetRun
     spec: bytes
     schedule: str = ""
+    kept_ms: int = 0  # as in SubmitJob
 
 
 class PlanDataset(Record, frozen=True, tag="plan-dataset"):

@@ -219,6 +219,7 @@ class ModelRecord(Record, frozen=True):
     reference: bytes = b""  # the profile of its training table (features/drift/core/reference.py)
     is_upstream: bool = False  # an admin has deployed it as kind UPSTREAM, so its process may use the network
     deployer: str = ""  # if that is not the owner; written from state machine version 7 on
+    source: str = ""  # where the client got it, such as "models:/churn/3"; written from state machine version 7 on
 
 
 def deployer_of(record: ModelRecord) -> str:
@@ -328,3 +329,9 @@ class JobRecord(Record, frozen=True):
     whole: bool = False  # the rows of a task belong together, so the job is never repartitioned
     discarded: bool = False  # it failed in a way that makes all its results wrong
     dataset: DatasetRun | None = None  # written from state machine version 7 on
+    drops_input: bool = False  # once it has succeeded; written from state machine version 7 on
+
+
+def held_input(job: JobRecord) -> tuple[Block, ...]:
+    """The blocks that the job keeps in the store. Of a dropped input, only the hashes remain."""
+    return () if job.drops_input and job.state == "success" else job.input_blocks
