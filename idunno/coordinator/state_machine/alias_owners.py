@@ -32,6 +32,7 @@ def check_aliases(command: c.Command, actor: Actor, machine: ClusterStateMachine
     elif isinstance(command, c.SetApplication) and machine.applications.find(command.application.name) is None:
         name = command.application.name
         ahead = aliases_of(name)
+        actor = Actor(machine.application_owner(name, actor), actor.role)
     else:
         return
     for other in (*ahead, *hidden_by(name)):

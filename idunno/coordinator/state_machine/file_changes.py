@@ -8,9 +8,10 @@ import msgspec
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, only_reader
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
-from idunno.coordinator.state_machine.schema.names import ACCURACY, job_of, lines_name
+from idunno.coordinator.state_machine.schema.names import ACCURACY, SCHEDULES, SYSTEM, job_of, lines_name
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.coordinator.state_machine.schema.results import Done, FileGone, Purged, PutDone, Restored
+from idunno.coordinator.state_machine.schema.team_commands import SCHEDULE, USER
 from idunno.coordinator.state_machine.state.trash import RetentionRule
 from idunno.wire.calls import Role
 
@@ -20,6 +21,12 @@ def _owner(machine: MachineState, name: str, caller: Caller) -> str:
     them, and only a job of state machine version 6 has options."""
     job = machine.ledger.find(job_of(name) or "")
     return job.client if job is not None and job.options and name.startswith(lines_name(job.job)) else caller.actor.name
+
+
+def _kept_owner(machine: MachineState, name: str, caller: Caller) -> str:
+    """A co-owner's put leaves a file to its owner. Empty for any other put."""
+    current = None if name.startswith(SYSTEM) else machine.namespace.find(name)
+    return current.owner if current and caller.actor.name in machine.shares.of(USER, current.owner).users else ""
 
 
 def _drop_earlier(machine: MachineState, name: str) -> None:
@@ -34,7 +41,8 @@ def _begin_put(machine: MachineState, command: c.BeginPut, caller: Caller) -> ms
 
 def _commit_put(machine: MachineState, command: c.CommitPut, caller: Caller) -> PutDone:
     put = machine.namespace.open_put(command.put)
-    done = machine.namespace.commit(command, _owner(machine, command.name, caller), machine.now_ms)
+    kept = _kept_owner(machine, command.name, caller)
+    done = machine.namespace.commit(command, _owner(machine, command.name, caller), machine.now_ms, kept)
     if put is not None:
         machine.references.add(command.blocks, only_reader(put.name, put.owner))
         machine.emit(e.VersionMade(command.name, done.version, command.blocks))
@@ -48,7 +56,8 @@ def _abort_put(machine: MachineState, command: c.AbortPut, caller: Caller) -> Do
 
 def _put_small(machine: MachineState, command: c.PutSmall, caller: Caller) -> PutDone:
     retry = machine.namespace.made(command.put) is not None
-    done = machine.namespace.put_small(command, _owner(machine, command.name, caller), machine.now_ms)
+    kept = _kept_owner(machine, command.name, caller)
+    done = machine.namespace.put_small(command, _owner(machine, command.name, caller), machine.now_ms, kept)
     if not retry:
         block = Block(command.block, len(command.content))  # `put_small` has checked the block
         made = e.VersionMade(command.name, done.version, (block,))
@@ -72,6 +81,8 @@ def _delete_file(machine: MachineState, command: c.DeleteFile, caller: Caller) -
     machine.recent.add(kind, command.name, "", last_request)
     machine.emit(e.FileDeleted(command.name, versions))
     machine.release_blocks(gone, command.name)
+    if command.name.startswith(SCHEDULES) and command.name.endswith(".json"):
+        machine.shares.forget(SCHEDULE, command.name.removeprefix(SCHEDULES).removesuffix(".json"))
     return done
 
 

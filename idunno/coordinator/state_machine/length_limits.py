@@ -12,13 +12,14 @@ from typing import Any, Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema import dataset_commands
+from idunno.coordinator.state_machine.schema import dataset_commands, team_commands
 from idunno.coordinator.state_machine.schema.names import check_request
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
 JOB_BYTES_MAX: Final = 32 * 1024
 REPLAY_BYTES_MAX: Final = 4 * 1024
 VERSION_BYTES_MAX: Final = 256
+NAME_BYTES_MAX: Final = 128
 RULE_BYTES_MAX: Final = 1024
 EVIDENCE_BYTES_MAX: Final = 32 * 1024
 REFERENCE_BYTES_MAX: Final = 256 * 1024
@@ -82,6 +83,17 @@ def _dataset_commit(command: dataset_commands.CommitDataset) -> None:
     _check_size("the report of a dataset job", len(command.report), JOB_BYTES_MAX)
 
 
+def _ownership(command: team_commands.Transfer | team_commands.Share) -> None:
+    if len(command.objects) > team_commands.OBJECTS_MAX:
+        raise InvalidArgument(f"a command names {len(command.objects)} objects: at most {team_commands.OBJECTS_MAX}")
+    for user in (command.owner, command.to if isinstance(command, team_commands.Transfer) else command.user):
+        _check_size("a user name", len(user), NAME_BYTES_MAX)
+
+
+def _change(command: team_commands.RecordChange) -> None:
+    _check_size("the action and owner of a change", len(command.action) + len(command.owner), 2 * NAME_BYTES_MAX)
+
+
 def _report(command: c.ReportWorker) -> None:
     _check_size("the result of a replay", len(command.replay), REPLAY_BYTES_MAX)
 
@@ -119,4 +131,7 @@ _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     dataset_commands.PlanDataset: _dataset_plan,
     dataset_commands.CompleteSplit: _split,
     dataset_commands.CommitDataset: _dataset_commit,
+    team_commands.Transfer: _ownership,
+    team_commands.Share: _ownership,
+    team_commands.RecordChange: _change,
 }

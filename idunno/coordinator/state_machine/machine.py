@@ -23,10 +23,12 @@ from idunno.base.errors import Conflict, DecodeError, IdunnoError, Incompatible
 from idunno.base.ids import Index
 from idunno.consensus.core.voters import decode_voters, names_voters
 from idunno.coordinator.state_machine import (
+    audit_rules,
     dataset_changes,
     file_changes,
     job_changes,
     model_changes,
+    ownership,
     permissions,
     roster_changes,
 )
@@ -37,12 +39,14 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old
+from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References, model_blocks
 from idunno.coordinator.state_machine.state.ledger import Ledger
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.recent_requests import RecentRequests
 from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.roster import Roster
+from idunno.coordinator.state_machine.state.shares import Shares
 from idunno.wire.calls import Actor, Role
 
 
@@ -101,7 +105,10 @@ class ClusterStateMachine(MachineState):
             check_lengths(command, caller.request)
             permissions.check(command, caller.actor, self)
             self._check_cluster_version(since)
+            changes = audit_rules.changes_of(self, command, caller.actor)
             result = _APPLY[kind](self, command, caller)
+            if changes:
+                audit_rules.record(self, command, caller.actor, changes, result)
             if freed := self.references.freed():
                 self.emit(e.BlocksFreed(freed))
             applied = Applied(result, None, tuple(self.effects))
@@ -149,7 +156,7 @@ class ClusterStateMachine(MachineState):
             snapshots.FORMAT, self.roster.machine_version, self.index, self.now_ms, self.leaps, self.void_from_ms
         )
         parts = (self.roster, self.namespace, self.registry, self.applications, self.ledger, self.recent)
-        rows = [part.capture() for part in parts]
+        rows = [part.capture() for part in (*parts, self.shares, self.audit)]
         return snapshots.encode(head, chain.from_iterable(rows), seen)
 
     @classmethod
@@ -171,6 +178,8 @@ class ClusterStateMachine(MachineState):
         machine.applications = Applications(reader.rows["application"])
         machine.ledger = Ledger(reader.ledger())
         machine.recent = RecentRequests(reader.recent())
+        machine.shares = Shares(reader.rows["share"])
+        machine.audit = AuditLog(reader.rows["audit"])
         machine.references = machine.recount()
         return machine
 
@@ -216,4 +225,6 @@ _APPLY: Final[Handlers] = {
     **model_changes.HANDLERS,
     **job_changes.HANDLERS,
     **dataset_changes.HANDLERS,
+    **ownership.HANDLERS,
+    **audit_rules.HANDLERS,
 }

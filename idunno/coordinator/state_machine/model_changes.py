@@ -15,6 +15,7 @@ from idunno.coordinator.state_machine.schema.applications import ApplicationReco
 from idunno.coordinator.state_machine.schema.names import model_directory, tracking_name
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
 from idunno.coordinator.state_machine.schema.results import Done
+from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, MODEL
 from idunno.coordinator.state_machine.state.block_references import model_blocks
 
 
@@ -26,6 +27,8 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
     for node in command.assign:
         machine.roster.node(node)
     old = machine.registry.versions(command.model)
+    if old and machine.shares.co_owners(MODEL, command.model, old[0].owner):
+        command = msgspec.structs.replace(command, keep_owner=True)
     done = machine.registry.deploy(
         command,
         caller.actor.name,
@@ -75,6 +78,7 @@ def _undeploy(machine: MachineState, command: c.Undeploy, caller: Caller) -> Don
         check_undeploy(machine, command.model)
         old = machine.registry.versions(command.model)
         done = machine.registry.undeploy(command.model)
+        machine.shares.forget(MODEL, command.model)
         if (description := machine.description(command.model)) is not None:
             machine.remove_files([description])
         machine.remove_files([tracking_name(command.model)])
@@ -192,7 +196,9 @@ def _set_application(machine: MachineState, command: c.SetApplication, caller: C
         old = machine.applications.find(command.application.name)
         if old is not None and command.only_new:
             raise Conflict(f"application {old.name} already exists")
-        owner, awaited = (old.owner, _still_awaited(machine, old, command)) if old else (caller.actor.name, ())
+        name = command.application.name
+        owner = old.owner if old else machine.application_owner(name, caller.actor)
+        awaited = _still_awaited(machine, old, command) if old else ()
         new = msgspec.structs.replace(command.application, owner=owner, awaited=awaited)
         for variant in variants(new):
             if variant.version:
@@ -200,6 +206,9 @@ def _set_application(machine: MachineState, command: c.SetApplication, caller: C
         if new == old:
             return Done(changed=False)
         machine.applications.set(new)
+        if old is None and (model := machine.registry.find(name)) is not None and model.owner == owner:
+            for user in machine.shares.of(MODEL, name).users:
+                machine.shares.share(APPLICATION, name, user)
         return _application_changed(machine, new.name, old, new)
 
     return machine.once(command, command.application.name, caller, set_application)
@@ -220,6 +229,7 @@ def _remove_application(machine: MachineState, command: c.RemoveApplication, cal
     def remove() -> Done:
         old = machine.applications.get(command.name)
         machine.applications.remove(command.name)
+        machine.shares.forget(APPLICATION, command.name)
         return _application_changed(machine, command.name, old)
 
     return machine.once(command, command.name, caller, remove)

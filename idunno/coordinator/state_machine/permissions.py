@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import ENDPOINT, NodeId, check_file_name
+from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands
 from idunno.coordinator.state_machine.schema.applications import variants
@@ -26,6 +27,14 @@ from idunno.coordinator.state_machine.schema.names import (
     model_of,
 )
 from idunno.coordinator.state_machine.schema.records import UPSTREAM
+from idunno.coordinator.state_machine.schema.team_commands import (
+    APPLICATION,
+    FILE,
+    MODEL,
+    RecordChange,
+    Share,
+    Transfer,
+)
 from idunno.wire.calls import Actor, Role
 
 if TYPE_CHECKING:
@@ -93,8 +102,9 @@ def present_actor(roster: Roster, owner: str) -> Actor:
 
 def owns(machine: ClusterStateMachine, actor: Actor, name: str) -> bool:
     """Whether `actor` has the owner's rights to the model of this name, or else the application."""
-    record = machine.registry.find(name) or machine.applications.find(name)
-    return _may_ignore_owner(actor) or (record is not None and record.owner == actor.name)
+    kind = MODEL if machine.registry.find(name) is not None else APPLICATION
+    owner = owner_of(machine, kind, name)
+    return machine.shares.allows(actor, kind, name, owner) if owner else _may_ignore_owner(actor)
 
 
 def _may_ignore_owner(actor: Actor) -> bool:
@@ -104,6 +114,19 @@ def _may_ignore_owner(actor: Actor) -> bool:
 def _check_owner(what: str, owner: str, actor: Actor, instead: str) -> None:
     if owner != actor.name and not _may_ignore_owner(actor):
         raise PermissionDenied(f"{what} belongs to {owner}; {instead}, or ask {owner} or an admin")
+
+
+def _check_shared(kind: str, name: str, actor: Actor, machine: ClusterStateMachine, instead: str) -> None:
+    """As `_check_owner`, but co-owners pass too. So does everyone if the name is free."""
+    if (owner := owner_of(machine, kind, name)) and not machine.shares.allows(actor, kind, name, owner):
+        _check_owner(name if kind == FILE else f"{kind} {name}", owner, actor, instead)
+
+
+def _check_giver(command: Transfer | Share, actor: Actor, machine: ClusterStateMachine) -> None:
+    """Co-owners cannot pass their rights on, but may give them up."""
+    is_leaving = isinstance(command, Share) and command.remove and command.user == actor.name
+    if command.owner != actor.name and not is_leaving and not _may_ignore_owner(actor):
+        raise PermissionDenied(f"only {command.owner} and admins may transfer or share what {command.owner} owns")
 
 
 def _check_genesis(command: c.Genesis, actor: Actor, machine: ClusterStateMachine) -> None:
@@ -144,7 +167,9 @@ def _check_file(name: str, actor: Actor, machine: ClusterStateMachine, instead: 
     """A description belongs to the owner of its model, whoever has written it last."""
     model = machine.registry.find(model_of(name) or "")
     if model is not None and machine.description(model.model) == name:
-        _check_owner(f"model {model.model}", model.owner, actor, instead)
+        _check_shared(MODEL, model.model, actor, machine, instead)
+    elif not name.startswith(SYSTEM):
+        _check_shared(FILE, name, actor, machine, instead)
     elif (current := machine.namespace.find(name)) is not None:
         _check_owner(name, current.owner, actor, instead)
 
@@ -177,7 +202,7 @@ def _check_system_name(name: str, actor: Actor, machine: ClusterStateMachine) ->
         )
     record = machine.registry.find(model) if model is not None else None
     if record is not None:
-        _check_owner(f"model {record.model}", record.owner, actor, "choose another name")
+        _check_shared(MODEL, record.model, actor, machine, "choose another name")
     for kept in machine.registry.versions(model) if model is not None else ():
         if any(file.name == name for file in kept.files):
             raise Conflict(
@@ -202,7 +227,7 @@ def _check_model(
     model = machine.registry.find(command.model)
     if model is not None:
         instead = "choose another name" if isinstance(command, c.Deploy) else "leave it as it is"
-        _check_owner(f"model {command.model}", model.owner, actor, instead)
+        _check_shared(MODEL, command.model, actor, machine, instead)
     elif isinstance(command, c.Deploy):
         _check_new_name(command.model, actor, machine)
     for file in command.files if isinstance(command, c.Deploy) else ():
@@ -233,13 +258,13 @@ def _check_application(
     """An application gets the requests for a model of its name, so that model must be one's own. So
     must a version that it pins, because its owner could not undeploy it any more."""
     name = command.application.name if isinstance(command, c.SetApplication) else command.name
-    if (application := machine.applications.find(name)) is not None:
-        _check_owner(f"application {name}", application.owner, actor, "leave it as it is")
+    if machine.applications.find(name) is not None:
+        _check_shared(APPLICATION, name, actor, machine, "leave it as it is")
     else:
-        _check_new_name(name, actor, machine)
+        _check_new_name(name, Actor(machine.application_owner(name, actor), actor.role), machine)
     for variant in variants(command.application) if isinstance(command, c.SetApplication) else ():
-        if variant.version and (model := machine.registry.find(variant.model)) is not None:
-            _check_owner(f"model {variant.model}", model.owner, actor, "name it without a version")
+        if variant.version:
+            _check_shared(MODEL, variant.model, actor, machine, "name it without a version")
             _check_no_servers(variant.model, actor, machine)
 
 
@@ -335,6 +360,9 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.RestoreTrash: (Role.USER, _check_restore),
     c.Purge: (Role.USER, _check_purge),
     c.RemoveOrphan: (Role.NODE, None),
+    Transfer: (Role.USER, _check_giver),
+    Share: (Role.USER, _check_giver),
+    RecordChange: (Role.USER, None),
 }
 """The minimum role for each command, and its additional check."""
 

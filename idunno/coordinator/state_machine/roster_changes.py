@@ -11,6 +11,7 @@ from idunno.coordinator.state_machine.machine_state import Caller, Handlers, Mac
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.results import Done
+from idunno.coordinator.state_machine.schema.team_commands import USER
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, with_leap
 from idunno.coordinator.state_machine.state.roster import TOKEN_KEPT_MS
 
@@ -71,7 +72,7 @@ def _set_time_back(machine: MachineState, command: c.SetTimeBack, caller: Caller
         off_ms = sum(length_ms for _, length_ms in undone) - (machine.now_ms - to_ms)
         machine.leaps = with_leap(machine.leaps, began_ms, began_ms + off_ms)
     machine.roster.set_time_back(machine.now_ms, to_ms, undone)
-    for part in (machine.namespace, machine.registry, machine.ledger):
+    for part in (machine.namespace, machine.registry, machine.ledger, machine.audit):
         part.set_time_back(to_ms)
     # Entries that the leader stamped before this one was applied are still in flight, and their
     # stamps are ignored. The next stamp of an idle cluster may be later than all of these, and then
@@ -99,7 +100,9 @@ def _revoke_user(machine: MachineState, command: c.RevokeUser, caller: Caller) -
     def revoke() -> Done:
         done = machine.roster.revoke_user(command.name, machine.now_ms, keep_name=command.keep_name)
         machine.emit_if(done, e.RosterChanged())
+        machine.shares.remove_user(command.name)
         if machine.roster.user(command.name) is None:
+            machine.shares.forget(USER, command.name)
             machine.emit_if(machine.namespace.retention.free(command.name), e.RetentionChanged())
         return done
 

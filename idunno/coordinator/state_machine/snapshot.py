@@ -38,6 +38,7 @@ from idunno.coordinator.state_machine.schema.records import (
     check_not_too_old,
 )
 from idunno.coordinator.state_machine.schema.snapshot_rows import PAGE_WEIGHT, Row
+from idunno.coordinator.state_machine.state.audit_log import AuditRecord
 from idunno.coordinator.state_machine.state.job_tasks import JobState
 from idunno.coordinator.state_machine.state.leaps import Leaps
 from idunno.coordinator.state_machine.state.ledger import LedgerState
@@ -45,6 +46,7 @@ from idunno.coordinator.state_machine.state.namespace_state import FileState, Na
 from idunno.coordinator.state_machine.state.recent_requests import RecentState
 from idunno.coordinator.state_machine.state.registry_state import ModelState, RegistryState
 from idunno.coordinator.state_machine.state.roster import RosterState
+from idunno.coordinator.state_machine.state.shares import ShareRecord
 from idunno.coordinator.state_machine.state.trash import RetentionRule, TrashEntry
 from idunno.coordinator.tables.in_slices import free
 
@@ -96,6 +98,8 @@ KINDS: Final[dict[str, type[Any]]] = {
     "job": JobState,
     "recent": RecentState,
     "answered": str,
+    "share": ShareRecord,
+    "audit": AuditRecord,
     "end": End,
 }
 _DECODERS: Final = {kind: msgspec.msgpack.Decoder(list[row]) for kind, row in KINDS.items()}  # type: ignore[valid-type]

@@ -16,7 +16,7 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.latency import Timing
-from idunno.coordinator.state_machine.schema import dataset_commands
+from idunno.coordinator.state_machine.schema import dataset_commands, team_commands
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import (
     Block,
@@ -513,6 +513,9 @@ Command: TypeAlias = (
     | dataset_commands.PlanDataset
     | dataset_commands.CompleteSplit
     | dataset_commands.CommitDataset
+    | team_commands.Transfer
+    | team_commands.Share
+    | team_commands.RecordChange
 )
 
 
@@ -537,6 +540,9 @@ SINCE: Final[dict[type[Any], int]] = {
     dataset_commands.PlanDataset: 7,
     dataset_commands.CompleteSplit: 7,
     dataset_commands.CommitDataset: 7,
+    team_commands.Transfer: 7,
+    team_commands.Share: 7,
+    team_commands.RecordChange: 7,
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
 A machine that knows only older versions stops at such a command. Until the cluster's version is

@@ -77,6 +77,11 @@ def tracking_name(model: str) -> str:
     return f"{ACCURACY}{model}/state"
 
 
+def schedule_name(schedule: str) -> str:
+    """The name of a schedule's settings."""
+    return f"{SCHEDULES}{schedule}.json"
+
+
 def model_of(name: str) -> str | None:
     """The model to which the file `name` belongs; None if it is not a file of a model."""
     parts = name.split("/")

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import DecodeError
-from idunno.coordinator.state_machine.schema import commands, dataset_commands
+from idunno.coordinator.state_machine.schema import commands, dataset_commands, team_commands
 from idunno.coordinator.state_machine.schema.records import NodeRecord, UserRecord, VersionRecord
 
 
@@ -154,6 +154,9 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     commands.RestoreTrash: Restored,
     commands.Purge: Purged,
     commands.RemoveOrphan: Done,
+    team_commands.Transfer: Done,
+    team_commands.Share: Done,
+    team_commands.RecordChange: Done,
 }
 """The result type of every command."""
 

@@ -97,9 +97,7 @@ class Ledger:
         jobs = state.jobs if state is not None else ()
         self._jobs = {job.record.job: JobEntry(job) for job in jobs}
         # client -> jobs, in the order in which they were submitted
-        self._by_client: dict[str, dict[str, None]] = {}
-        for name, job in self._jobs.items():
-            self._by_client.setdefault(job.record.client, {})[name] = None
+        self._by_client = self._index_clients()
         self._captures = 0
         self._unfinished: dict[str, None] = {}
         self._requests: dict[str, None] = {}  # all durable requests, in their order
@@ -115,6 +113,12 @@ class Ledger:
         for name in self._unfinished:
             self._totals.add(self._jobs[name], 1)
             self._jobs_per_version[_version(self._jobs[name].record)] += 1
+
+    def _index_clients(self) -> dict[str, dict[str, None]]:
+        by_client: dict[str, dict[str, None]] = {}
+        for name, job in self._jobs.items():
+            by_client.setdefault(job.record.client, {})[name] = None
+        return by_client
 
     def state(self) -> LedgerState:
         return LedgerState(
@@ -428,6 +432,11 @@ class Ledger:
             return JobResult(job, entry.record.state, changed=False)
         self.finish(self._writable(job), "cancelled", f"cancelled by {by}", now_ms)
         return JobResult(job, "cancelled")
+
+    def transfer(self, finished: list[str], client: str) -> None:
+        for entry in map(self._writable, finished):
+            entry.record = msgspec.structs.replace(entry.record, client=client)
+        self._by_client = self._index_clients()
 
     def forget(self, job: str) -> JobRecord:
         """Remove a finished job. The caller must remove its files. Raises NotFound, Conflict."""

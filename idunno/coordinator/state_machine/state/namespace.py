@@ -269,8 +269,9 @@ class Namespace:
         self._open(OpenPut(command.put, command.name, owner, now_ms, command.if_version, command.node))
         return PutOpen(command.put, command.name)
 
-    def commit(self, command: CommitPut, owner: str, now_ms: int) -> PutDone:
-        """`owner`: the actor that commits. The version belongs to the actor that began the put."""
+    def commit(self, command: CommitPut, owner: str, now_ms: int, kept_owner: str = "") -> PutDone:
+        """`owner`: the actor that commits. The version belongs to `kept_owner`, or else to the
+        actor that began the put."""
         open_put = self._puts.get(command.put)
         if open_put is None:
             made = self._version_of_put(command.put, command.name, owner)
@@ -282,9 +283,10 @@ class Namespace:
         check_blocks(command.blocks, command.size)
         self._check_expected(command.name, open_put.if_version)
         self._close(command.put)
-        return self.add(command.name, command.size, command.blocks, open_put.owner, command.put, now_ms, small=False)
+        owner = kept_owner or open_put.owner
+        return self.add(command.name, command.size, command.blocks, owner, command.put, now_ms, small=False)
 
-    def put_small(self, command: PutSmall, owner: str, now_ms: int) -> PutDone:
+    def put_small(self, command: PutSmall, owner: str, now_ms: int, kept_owner: str = "") -> PutDone:
         made = self._version_of_put(command.put, command.name, owner)
         if made is not None:
             return PutDone(command.name, made.version, made.size, made.created_ms)
@@ -303,7 +305,7 @@ class Namespace:
             raise Conflict(f"put {command.put} is open already for {open_put.name}; a new put needs a new id")
         self._check_expected(command.name, command.if_version)
         self._close(command.put)
-        return self.add(command.name, block.size, (block,), owner, command.put, now_ms, small=True)
+        return self.add(command.name, block.size, (block,), kept_owner or owner, command.put, now_ms, small=True)
 
     def abort(self, put: str) -> Done:
         """End an open put. Idempotent; a committed version stays."""
@@ -530,6 +532,13 @@ class Namespace:
             last = file.deletion if file.deletion is not None else Deletion("", 0, 0)
             puts = self._remember_puts(name, file, tuple(map(gone_version, recent)))
             file.deletion = msgspec.structs.replace(last, puts=puts)
+
+    def transfer(self, name: str, owner: str, to: str) -> list[VersionRecord]:
+        """Give `to` the versions that `owner` has of an existing file. Returns them as they were."""
+        file = self._writable(self._files, name)
+        old = file.versions
+        file.versions = version_list.of(msgspec.structs.replace(r, owner=to) if r.owner == owner else r for r in old)
+        return [record for record in old if record.owner == owner]
 
     def below(self, prefix: str) -> list[str]:
         """The names of all files below `prefix` (which ends in '/'), sorted."""

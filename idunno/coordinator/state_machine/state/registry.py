@@ -41,6 +41,7 @@ from idunno.coordinator.state_machine.schema.records import (
     UPSTREAM,
     ModelRecord,
     WorkerRecord,
+    deployer_of,
     not_after,
 )
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult
@@ -382,6 +383,10 @@ class Registry:
 
     def set_reference(self, command: SetReference) -> Done:
         return self._change(command)
+
+    def set_owner(self, record: ModelRecord, owner: str) -> None:
+        deployer = "" if deployer_of(record) == owner else deployer_of(record)
+        self._models[record.model].put(msgspec.structs.replace(record, owner=owner, deployer=deployer))
 
     def _kept(self, model: str, version: int) -> ModelRecord:
         """Raises NotFound."""

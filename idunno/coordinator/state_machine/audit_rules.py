@@ -1,0 +1,186 @@
+"""What the audit log records of each command (decision 62).
+
+A rule sees the state before its command, which may yet be refused, so it must not raise. Its texts
+are replicated state: once released, they change only with the state machine version."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from idunno.coordinator.state_machine.machine_state import Handlers, MachineState
+from idunno.coordinator.state_machine.ownership import can_transfer, owner_of
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema import dataset_commands
+from idunno.coordinator.state_machine.schema.names import SYSTEM, description_name, model_of
+from idunno.coordinator.state_machine.schema.results import Done, ModelResult, PutDone
+from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
+from idunno.coordinator.state_machine.state.audit_log import AUTOMATIC
+from idunno.wire.calls import Actor, Role
+
+Rule: TypeAlias = Callable[[Any, MachineState], Iterable[RecordChange]]
+
+
+def changes_of(machine: MachineState, command: c.Command, actor: Actor) -> list[RecordChange]:
+    """Call this before the command is applied."""
+    rule = RULES.get(type(command))
+    if rule is None or (actor.role is Role.NODE and isinstance(command, _UPKEEP)):
+        return []
+    return list(rule(command, machine))
+
+
+def record(
+    machine: MachineState, command: c.Command, actor: Actor, changes: list[RecordChange], result: msgspec.Struct
+) -> None:
+    """Call this after the command has succeeded. A retry changes nothing, and so is left out."""
+    if machine.roster.machine_version < 7 or not getattr(result, "changed", machine.effects):
+        return
+    who = AUTOMATIC if actor.role is Role.NODE else actor.name
+    for change in changes:
+        if isinstance(result, ModelResult | PutDone):
+            version = f"{'to ' if isinstance(command, c.Rollback) else ''}version {result.version}"
+            change = msgspec.structs.replace(change, detail=_listed(version, change.detail))
+        if not change.owner:  # the object is new
+            change = _change(machine, change.action, change.name, change.detail)
+        machine.audit.append(change, machine.now_ms, change.name if isinstance(command, c.AddUser) else who, actor.key)
+
+
+def _change(machine: MachineState, action: str, name: str, detail: str = "") -> RecordChange:
+    return RecordChange(action, name, detail, owner_of(machine, action.partition(".")[0], name))
+
+
+def _listed(*parts: str) -> str:
+    return ", ".join(filter(None, parts))
+
+
+def _plain(action: str, name: str, detail: str = "") -> Rule:
+    """`name` and `detail` are format strings, in which `c` is the command."""
+    return lambda command, machine: [_change(machine, action, name.format(c=command), detail.format(c=command))]
+
+
+def _node(command: c.RemoveNode | c.PauseNode, machine: MachineState) -> Iterator[RecordChange]:
+    verb = "remove" if isinstance(command, c.RemoveNode) else "pause" if command.paused else "resume"
+    yield RecordChange(f"node.{verb}", machine.roster.name(command.node))
+
+
+def _revoke_user(command: c.RevokeUser, machine: MachineState) -> Iterator[RecordChange]:
+    user = machine.roster.user(command.name)
+    yield _change(machine, "user.revoke" if user and user.fingerprint else "user.release", command.name)
+
+
+def _add_key(command: c.AddKey, machine: MachineState) -> Iterator[RecordChange]:
+    key = command.key
+    yield RecordChange("key.create", key.token, f"for {key.user}, role {command.user.role}", key.user)
+
+
+def _revoke_token(command: c.RevokeToken, machine: MachineState) -> Iterator[RecordChange]:
+    token = machine.roster.token(command.token)
+    if token is not None and token.user:
+        yield RecordChange("key.revoke", command.token, f"of {token.user}", token.user)
+    else:
+        yield RecordChange("token.revoke", command.token)
+
+
+def _file(command: c.CommitPut | c.PutSmall | c.DeleteFile, machine: MachineState) -> Iterator[RecordChange]:
+    """What is uploaded for a job or a deploy counts as part of that."""
+    if not command.name.startswith(SYSTEM):
+        yield _change(machine, "file.delete" if isinstance(command, c.DeleteFile) else "file.put", command.name)
+    elif (model := model_of(command.name)) and command.name == description_name(model):
+        yield _change(machine, "model.describe", model)
+
+
+def _purge(command: c.Purge, machine: MachineState) -> Iterator[RecordChange]:
+    for entry in filter(None, map(machine.namespace.trash.entries.get, command.entries)):
+        yield RecordChange("file.purge", entry.name, owner=entry.owner)
+
+
+def _deploy(command: c.Deploy, machine: MachineState) -> Iterator[RecordChange]:
+    rollout = "" if command.trial is None else f"canary {command.trial}%" if command.trial else "shadow"
+    yield _change(machine, "model.deploy", command.model, _listed(command.runtime, rollout))
+
+
+def _promote(command: c.Promote, machine: MachineState) -> Iterator[RecordChange]:
+    if (rollout := machine.registry.rollout(command.model)) is not None:
+        yield _change(machine, "model.promote", command.model, f"version {rollout.version} to {command.percent}%")
+
+
+def _judge(command: c.JudgeRollout, machine: MachineState) -> Iterator[RecordChange]:
+    if command.report:
+        action, verb = ("model.promote", "passed") if command.promote else ("model.rollback", "failed")
+        yield _change(machine, action, command.model, f"version {command.version} {verb} its rule")
+
+
+def _set_loaded(command: c.SetLoaded, machine: MachineState) -> Iterator[RecordChange]:
+    yield _change(machine, "model.load" if command.loaded else "model.unload", command.model)
+
+
+def _set_application(command: c.SetApplication, machine: MachineState) -> Iterator[RecordChange]:
+    stages = (f"{stage.mode} {_listed(*(v.model for v in stage.variants))}" for stage in command.application.stages)
+    yield _change(machine, "application.set", command.application.name, "; ".join(stages))
+
+
+def _submit_dataset(command: dataset_commands.SubmitDataset, machine: MachineState) -> Iterator[RecordChange]:
+    schedule = command.schedule and f"by schedule {command.schedule}"
+    yield _change(machine, "job.submit", command.job, _listed(command.model, schedule))
+
+
+def _transfer(command: Transfer, machine: MachineState) -> Iterator[RecordChange]:
+    for kind, name in command.objects:
+        if can_transfer(machine, kind, name, command.owner):
+            yield RecordChange(f"{kind}.transfer", name, f"from {command.owner} to {command.to}", command.owner)
+
+
+def _share(command: Share, machine: MachineState) -> Iterator[RecordChange]:
+    verb = "unshare" if command.remove else "share"
+    for kind, name in command.objects:
+        if (command.user in machine.shares.of(kind, name).users) == command.remove:
+            yield RecordChange(f"{kind}.{verb}", name, f"with {command.user}", command.owner)
+
+
+RULES: Final[dict[type[Any], Rule]] = {
+    c.AddNode: _plain("node.join", "{c.node.name}", "with token {c.token}"),
+    c.RemoveNode: _node,
+    c.PauseNode: _node,
+    c.RaiseVersion: _plain("cluster.upgrade", "", "to state machine version {c.version}"),
+    c.SetTimeBack: _plain("cluster.set-clock", ""),
+    c.AddUser: _plain("user.login", "{c.user.name}", "role {c.user.role}, with token {c.token}"),
+    c.RevokeUser: _revoke_user,
+    c.AddToken: _plain("token.create", "{c.token.token}", "role {c.token.role}"),
+    c.AddKey: _add_key,
+    c.RevokeToken: _revoke_token,
+    c.CommitPut: _file,
+    c.PutSmall: _file,
+    c.DeleteFile: _file,
+    c.RestoreTrash: _plain("file.restore", "{c.name}"),
+    c.Purge: _purge,
+    c.SetRetention: _plain("retention.set", "{c.prefix}", "{c.versions} versions, {c.age_ms} ms"),
+    c.Deploy: _deploy,
+    c.Undeploy: _plain("model.undeploy", "{c.model}"),
+    c.Rollback: _plain("model.rollback", "{c.model}"),
+    c.Promote: _promote,
+    c.JudgeRollout: _judge,
+    c.SetLoaded: _set_loaded,
+    c.SetBatchSize: _plain("model.configure", "{c.model}", "batch size {c.batch_size}"),
+    c.Configure: _plain("model.configure", "{c.model}", "version {c.version}"),
+    c.SetRule: _plain("model.set-rule", "{c.model}"),
+    c.SetReference: _plain("model.set-reference", "{c.model}", "version {c.version}"),
+    c.SetApplication: _set_application,
+    c.RemoveApplication: _plain("application.remove", "{c.name}"),
+    c.SubmitJob: _plain("job.submit", "{c.job}", "{c.model}"),
+    dataset_commands.SubmitDataset: _submit_dataset,
+    c.CancelJob: _plain("job.cancel", "{c.job}"),
+    c.ForgetJob: _plain("job.forget", "{c.job}"),
+    Transfer: _transfer,
+    Share: _share,
+    RecordChange: lambda command, machine: [command],
+}
+"""Every command that a user may give is here or in NOT_CHANGES."""
+
+NOT_CHANGES: Final = (c.BeginPut, c.AbortPut, c.SubmitRequest)
+"""Steps of an upload, and a prediction."""
+_UPKEEP: Final = (c.CommitPut, c.PutSmall, c.DeleteFile, c.Purge, c.ForgetJob)
+"""Not recorded when a node gives them."""
+
+HANDLERS: Final[Handlers] = {RecordChange: lambda machine, command, caller: Done()}

@@ -1,0 +1,140 @@
+"""Who owns an object, and the handlers of transfers and shares. The rules of machine.py apply."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Conflict, InvalidArgument, NotFound
+from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, stored_blocks
+from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema.applications import variants
+from idunno.coordinator.state_machine.schema.names import SYSTEM, job_directory, schedule_name
+from idunno.coordinator.state_machine.schema.results import Done
+from idunno.coordinator.state_machine.schema.team_commands import (
+    APPLICATION,
+    FILE,
+    JOB,
+    MODEL,
+    SCHEDULE,
+    USER,
+    Share,
+    Transfer,
+)
+from idunno.coordinator.state_machine.state.ledger import FINISHED
+from idunno.wire.calls import Role
+
+
+def owner_of(machine: MachineState, kind: str, name: str) -> str:
+    """Empty if there is no such object, or the state machine does not know its owner."""
+    if kind == USER:
+        return name
+    if kind == JOB:
+        job = machine.ledger.find(name)
+        return job.client if job else ""
+    if kind == FILE:
+        version = machine.namespace.find(name)
+        return version.owner if version else ""
+    if kind in (MODEL, APPLICATION):
+        record = machine.registry.find(name) if kind == MODEL else machine.applications.find(name)
+        return record.owner if record else ""
+    return ""
+
+
+def code_owners(machine: MachineState, name: str, accepted: Collection[str] = ()) -> list[str]:
+    """Who decides what code gets the rows for a model or application. It leaves out what belongs to
+    the `accepted` users, or came from them by transfers. Raises NotFound."""
+    application = machine.applications.find(name)
+    objects = [(APPLICATION, name) if application else (MODEL, machine.registry.get(name).model)]
+    objects += [(MODEL, variant.model) for variant in variants(application)]
+    lineages = [machine.shares.lineage(*pair, owner) for pair in objects if (owner := owner_of(machine, *pair))]
+    return sorted({lineage[-1] for lineage in lineages if set(lineage).isdisjoint(accepted)})
+
+
+def can_transfer(machine: MachineState, kind: str, name: str, owner: str) -> bool:
+    """Whether the owner has some of this object, which a transfer would move."""
+    if kind == MODEL:
+        return any(record.owner == owner for record in machine.registry.versions(name))
+    if owner_of(machine, kind, name) != owner:
+        return False
+    if kind == JOB:
+        job = machine.ledger.job(name)
+        return job.state in FINISHED and not job.digest
+    return kind == APPLICATION or (kind == FILE and not name.startswith(SYSTEM))
+
+
+def check_recipient(machine: MachineState, name: str) -> None:
+    """Raises NotFound, InvalidArgument."""
+    if name.endswith("@local"):  # the user of a node's own socket is in no roster
+        return
+    user = machine.roster.user(name)
+    if user is None or not user.fingerprint:
+        raise NotFound(f"there is no user {name[:80]!r} with access: a user must log in first; see `idunno users`")
+    if user.role == Role.READER.value:
+        raise InvalidArgument(f"{name} is a reader, and can change nothing: choose a user or an admin")
+
+
+def _transfer(machine: MachineState, command: Transfer, caller: Caller) -> Done:
+    check_recipient(machine, command.to)
+    owner, to = command.owner, command.to
+    objects = [pair for pair in dict.fromkeys(command.objects) if owner != to and can_transfer(machine, *pair, owner)]
+    for kind, name in objects:
+        if kind == MODEL:
+            _transfer_model(machine, name, owner, to)
+        elif kind == APPLICATION:
+            machine.applications.set(replace(machine.applications.get(name), owner=to))
+            machine.shares.transferred(kind, name, owner, to)
+            machine.emit(e.ApplicationChanged(name))
+        elif kind == FILE:
+            machine.namespace.transfer(name, owner, to)
+    if jobs := [name for kind, name in objects if kind == JOB]:
+        _transfer_jobs(machine, jobs, owner, to)
+    return Done(changed=bool(objects))
+
+
+def _transfer_model(machine: MachineState, model: str, owner: str, to: str) -> None:
+    """A whole model takes all its versions along, or a rollback would undo the transfer."""
+    is_whole = machine.registry.get(model).owner == owner
+    for record in machine.registry.versions(model):
+        if is_whole or record.owner == owner:
+            machine.registry.set_owner(record, to)
+    if is_whole:
+        machine.shares.transferred(MODEL, model, owner, to)
+    machine.emit(e.ModelChanged(model))
+
+
+def _transfer_jobs(machine: MachineState, jobs: list[str], owner: str, to: str) -> None:
+    """The right to read their blocks moves too."""
+    for job in map(machine.ledger.job, jobs):
+        blocks = [] if job.input_small else list(job.input_blocks)
+        for file in machine.namespace.below(job_directory(job.job)):
+            for version in machine.namespace.transfer(file, owner, to):
+                blocks += stored_blocks(version)
+        machine.references.add(blocks, to)
+        machine.references.remove(blocks, owner)
+        machine.emit(e.JobChanged(job.job))
+    machine.ledger.transfer(jobs, to)
+
+
+def _share(machine: MachineState, command: Share, caller: Caller) -> Done:
+    for kind, name in command.objects:
+        if not _is_shareable(machine, kind, name, command.owner):
+            raise Conflict(f"{command.owner} has no {kind} {name} to share: see `idunno owner ls`")
+        if not command.remove:
+            check_recipient(machine, command.user)
+            machine.shares.check_room(kind, name, command.user)
+    changes = [machine.shares.share(*pair, command.user, remove=command.remove) for pair in command.objects]
+    return Done(changed=any(changes))
+
+
+def _is_shareable(machine: MachineState, kind: str, name: str, owner: str) -> bool:
+    if kind == SCHEDULE:
+        return machine.namespace.find(schedule_name(name)) is not None
+    if kind == USER and machine.roster.user(name) is None and not name.endswith("@local"):
+        return False
+    return kind in (MODEL, APPLICATION, USER) and owner_of(machine, kind, name) == owner
+
+
+HANDLERS: Final[Handlers] = {Transfer: _transfer, Share: _share}

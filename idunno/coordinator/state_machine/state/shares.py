@@ -1,0 +1,81 @@
+"""The co-owners of objects, and who has given them away (decision 63)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Exhausted
+from idunno.coordinator.state_machine.schema.records import Record
+from idunno.coordinator.state_machine.schema.snapshot_rows import Row
+from idunno.coordinator.state_machine.schema.team_commands import USER
+from idunno.wire.calls import Actor, Role
+
+USERS_MAX: Final = 100
+"""Co-owners of one object, and as many former owners."""
+
+
+class ShareRecord(Record, frozen=True):
+    kind: str
+    name: str
+    users: tuple[str, ...] = ()  # sorted
+    owners: tuple[str, ...] = ()  # each has transferred it to the next
+
+
+class Shares:
+    def __init__(self, records: Iterable[ShareRecord] = ()) -> None:
+        self._records = {(record.kind, record.name): record for record in records}
+
+    def capture(self) -> Iterator[Row]:
+        return (("share", record, 1 + len(record.users) + len(record.owners)) for record in self.records())
+
+    def records(self) -> list[ShareRecord]:
+        return list(self._records.values())
+
+    def of(self, kind: str, name: str) -> ShareRecord:
+        return self._records.get((kind, name)) or ShareRecord(kind, name)
+
+    def co_owners(self, kind: str, name: str, owner: str) -> list[str]:
+        return sorted({*self.of(kind, name).users, *self.of(USER, owner).users} - {owner})
+
+    def allows(self, actor: Actor, kind: str, name: str, owner: str) -> bool:
+        """Whether the actor has the owner's rights."""
+        return actor.name == owner or actor.may(Role.ADMIN) or actor.name in self.co_owners(kind, name, owner)
+
+    def lineage(self, kind: str, name: str, owner: str) -> tuple[str, ...]:
+        """The owner, and those from whom the object came by transfers."""
+        owners = self.of(kind, name).owners
+        return owners if owners[-1:] == (owner,) else (owner,)
+
+    def check_room(self, kind: str, name: str, user: str) -> None:
+        if len({*self.of(kind, name).users, user}) > USERS_MAX:
+            raise Exhausted(f"{kind} {name} has {USERS_MAX} co-owners, which is the limit: `idunno owner unshare`")
+
+    def share(self, kind: str, name: str, user: str, *, remove: bool = False) -> bool:
+        """Returns whether that is a change."""
+        old = self.of(kind, name)
+        users = set(old.users) - {user} if remove else {*old.users, user}
+        self._put(replace(old, users=tuple(sorted(users))))
+        return len(users) != len(old.users)
+
+    def transferred(self, kind: str, name: str, owner: str, to: str) -> None:
+        former = [user for user in self.lineage(kind, name, owner) if user != to]
+        self._put(replace(self.of(kind, name), owners=(*former, to)[-USERS_MAX:]))
+        for user in (owner, to):
+            self.share(kind, name, user, remove=True)
+
+    def forget(self, kind: str, name: str) -> None:
+        self._records.pop((kind, name), None)
+
+    def remove_user(self, user: str) -> None:
+        for record in self.records():
+            if user in record.users:
+                self.share(record.kind, record.name, user, remove=True)
+
+    def _put(self, record: ShareRecord) -> None:
+        if record.users or record.owners:
+            self._records[record.kind, record.name] = record
+        else:
+            self.forget(record.kind, record.name)
