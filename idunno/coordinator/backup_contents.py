@@ -1,7 +1,8 @@
 # What a backup file refers to but does not hold.
 #
 # Rule 1: The blocks are those that the state machine's `recount` counts, because the sweep keeps
-#         exactly these.
+#         exactly these. Only the inputs that running jobs will drop are left out: they may be gone
+#         before they are copied, and a restore cancels these jobs.
 # Rule 2: The file is read page by page. No state machine is built, which would take a gigabyte for
 #         a million files.
 from __future__ import annotations
@@ -13,7 +14,9 @@ from typing import Any, Final, NamedTuple
 from idunno.base.ids import BlockId
 from idunno.coordinator import backup_file as b
 from idunno.coordinator.state_machine import snapshot as snapshots
-from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block
+from idunno.coordinator.state_machine.schema.names import input_of
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, held_input
+from idunno.coordinator.state_machine.state.ledger import FINISHED
 
 NAMED_MAX: Final = 10
 """How many files a message names."""
@@ -60,12 +63,20 @@ def _records(path: Path) -> Iterator[tuple[bytes, bytes]]:
 
 def _uses_in(path: Path) -> Iterator[_Use]:
     reader = snapshots.Reader()
+    uploads: dict[str, list[_Use]] = {}  # by job, whose row comes later
     for record, payload in _records(path):
         for kind, rows in reader.feed(payload) if record == b.MACHINE else ():
             reader.rows[kind].clear()
             for row in rows:
-                yield from _uses(kind, row)
+                if kind == "file" and (job := input_of(row.name)) is not None:
+                    uploads.setdefault(job, []).extend(_uses(kind, row))
+                elif kind == "job" and row.record.drops_input and row.record.state not in FINISHED:
+                    uploads.pop(row.record.job, None)
+                else:
+                    yield from _uses(kind, row)
     reader.finish()
+    for uses in uploads.values():
+        yield from uses
 
 
 def _uses(kind: str, row: Any) -> Iterator[_Use]:
@@ -78,4 +89,4 @@ def _uses(kind: str, row: Any) -> Iterator[_Use]:
             for file in model.files:
                 yield _Use(f"model {model.model} version {model.version}", file.blocks, file.size <= SMALL_BYTES_MAX)
     elif kind == "job":
-        yield _Use(f"job {row.record.job}", row.record.input_blocks, row.record.input_small)
+        yield _Use(f"job {row.record.job}", held_input(row.record), row.record.input_small)

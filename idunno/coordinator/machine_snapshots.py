@@ -28,7 +28,7 @@ from idunno.coordinator.applier import Applier
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, PutSmall, decode_entry
-from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block
+from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, Block, held_input
 from idunno.coordinator.state_machine.state.block_checks import small_block
 
 Fetch = Callable[[Sequence[BlockId], Sequence[NodeId]], Awaitable[None]]
@@ -236,7 +236,7 @@ def small_blocks(kind: str, record: Any) -> Iterator[Block]:
     if kind in ("file", "trash"):
         yield from chain.from_iterable(version.blocks for version in record.versions if version.small)
     elif kind == "job":
-        yield from record.record.input_blocks if record.record.input_small else ()
+        yield from held_input(record.record) if record.record.input_small else ()
         for task in record.tasks:
             yield from task.output.blocks if task.output is not None and task.output.small else ()
     elif kind == "model":

@@ -15,6 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from idunno.base.ids import Index
+from idunno.coordinator.state_machine.job_retention import drop_input
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
 from idunno.coordinator.state_machine.state.ledger import FINISHED
@@ -55,6 +56,7 @@ def refound(machine: ClusterStateMachine, founding: Founding, at_ms: int, *, job
         for job in list(machine.ledger.jobs()):
             if job.state not in FINISHED:
                 machine.ledger.cancel(job.job, "a restore from an older state", now_ms)
+                drop_input(machine, job.job)  # backups leave it out
                 cancelled += 1
     machine.index = Index(machine.index + 1)
     return cancelled

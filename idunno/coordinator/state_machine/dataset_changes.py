@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.latency import check_timing
+from idunno.coordinator.state_machine.job_retention import kept_ms_of
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.commands import REPEATED_AS, PlanJob, SubmitJob
@@ -20,7 +21,7 @@ from idunno.coordinator.state_machine.schema.dataset_commands import (
 )
 from idunno.coordinator.state_machine.schema.records import DATASET, DatasetRun, JobRecord
 from idunno.coordinator.state_machine.schema.results import JobResult, TaskResult
-from idunno.coordinator.state_machine.state.ledger import ERROR_MAX, KEPT_MS, QUERIES_MAX
+from idunno.coordinator.state_machine.state.ledger import ERROR_MAX, QUERIES_MAX
 
 GIVEN_UP_MAX: Final = 100
 """A run ends when so many splits in a row have used up their attempts. With a store that is down,
@@ -51,7 +52,7 @@ def _submit(machine: MachineState, command: SubmitDataset, caller: Caller) -> Jo
         batch_size=1,
         state="planning",
         submitted_ms=machine.now_ms,
-        kept_ms=KEPT_MS,
+        kept_ms=kept_ms_of(machine, command.kept_ms),
         dataset=DatasetRun(command.output, command.spec, machine.roster.cluster, command.schedule),
     )
     return machine.emit_if(machine.ledger.add(record), e.JobChanged(job))

@@ -8,14 +8,15 @@ import msgspec
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.latency import check_timing
 from idunno.coordinator.state_machine.dataset_changes import give_up_split
+from idunno.coordinator.state_machine.job_retention import drop_input, kept_ms_of
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, stored_blocks
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.names import input_name, job_directory, output_name
-from idunno.coordinator.state_machine.schema.records import JobRecord, Output
+from idunno.coordinator.state_machine.schema.records import JobRecord, Output, held_input
 from idunno.coordinator.state_machine.schema.results import Done, JobResult
 from idunno.coordinator.state_machine.state.block_checks import check_blocks, small_block
-from idunno.coordinator.state_machine.state.ledger import FINISHED, KEPT_MS
+from idunno.coordinator.state_machine.state.ledger import FINISHED
 
 
 def _submit_job(machine: MachineState, command: c.SubmitJob, caller: Caller) -> msgspec.Struct:
@@ -27,7 +28,7 @@ def _submit_job(machine: MachineState, command: c.SubmitJob, caller: Caller) -> 
         return JobResult(job, "", changed=False)
     model = machine.registry.serving(command.model)
     source = machine.namespace.version(command.input_name, command.input_version)
-    kept_ms = KEPT_MS if machine.roster.machine_version >= 5 else 0
+    kept_ms = kept_ms_of(machine, command.kept_ms)
     done = machine.ledger.submit(command, caller.actor.name, model, source, machine.now_ms, kept_ms)
     machine.references.add(stored_blocks(source), caller.actor.name)
     return machine.emit_if(done, e.JobChanged(command.job))
@@ -45,7 +46,10 @@ def _submit_request(machine: MachineState, command: c.SubmitRequest, caller: Cal
 
 
 def _plan_job(machine: MachineState, command: c.PlanJob, caller: Caller) -> msgspec.Struct:
-    return machine.emit_if(machine.ledger.plan(command, machine.now_ms), e.JobChanged(command.job))
+    done = machine.ledger.plan(command, machine.now_ms)
+    if done.state == "success":  # it has no rows
+        drop_input(machine, command.job)
+    return machine.emit_if(done, e.JobChanged(command.job))
 
 
 def _cut_job(machine: MachineState, command: c.CutJob, caller: Caller) -> Done:
@@ -80,6 +84,8 @@ def _complete_task(machine: MachineState, command: c.CompleteTask, caller: Calle
     machine.references.add(() if small else blocks, job.client)
     done = machine.ledger.complete(command, Output(name, command.size, blocks, small), machine.now_ms)
     machine.emit(e.VersionMade(name, made.version, blocks))
+    if machine.ledger.job(job.job).state == "success":
+        drop_input(machine, job.job)
     if not job.digest:  # a durable request counts as other requests do
         queries = command.done + command.errors
         machine.registry.count_rows(job.model, queries, command.timing)
@@ -132,7 +138,7 @@ def _expire_job(machine: MachineState, command: c.ExpireJob, caller: Caller) -> 
 def _drop_job(machine: MachineState, name: str) -> JobRecord:
     """Forget a finished job, but not its files."""
     job = machine.ledger.forget(name)
-    machine.references.remove(() if job.input_small else job.input_blocks, job.client)
+    machine.references.remove(() if job.input_small else held_input(job), job.client)
     machine.emit(e.JobChanged(name))
     machine.namespace.abort_below(job_directory(name))
     return job

@@ -20,6 +20,7 @@ JOB_BYTES_MAX: Final = 32 * 1024
 REPLAY_BYTES_MAX: Final = 4 * 1024
 VERSION_BYTES_MAX: Final = 256
 NAME_BYTES_MAX: Final = 128
+SOURCE_BYTES_MAX: Final = 2 * 1024
 RULE_BYTES_MAX: Final = 1024
 EVIDENCE_BYTES_MAX: Final = 32 * 1024
 REFERENCE_BYTES_MAX: Final = 256 * 1024
@@ -40,6 +41,8 @@ def _deploy(command: c.Deploy) -> None:
         # The same check as in the workers, which store the file under this path.
         check_file_name(file.path)
     _rule(command)
+    _check_size("the source of a model", len(command.source), SOURCE_BYTES_MAX)
+    _check_size("the alias of a model", len(command.fingerprint + command.followed), SOURCE_BYTES_MAX)
 
 
 def _check_size(what: str, size: int, most: int) -> None:

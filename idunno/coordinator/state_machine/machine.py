@@ -27,6 +27,7 @@ from idunno.coordinator.state_machine import (
     dataset_changes,
     file_changes,
     job_changes,
+    job_retention,
     model_changes,
     ownership,
     permissions,
@@ -38,7 +39,7 @@ from idunno.coordinator.state_machine.machine_state import Caller, Handlers, Mac
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
-from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old
+from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, check_not_too_old, held_input
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References, model_blocks
 from idunno.coordinator.state_machine.state.ledger import Ledger
@@ -207,7 +208,7 @@ class ClusterStateMachine(MachineState):
         for model in self.registry.all_versions():
             counted.add(model_blocks(model))
         for job in self.ledger.jobs():
-            counted.add(() if job.input_small else job.input_blocks, job.client)
+            counted.add(() if job.input_small else held_input(job), job.client)
         return counted
 
     def digest(self) -> bytes:
@@ -224,6 +225,7 @@ _APPLY: Final[Handlers] = {
     **file_changes.HANDLERS,
     **model_changes.HANDLERS,
     **job_changes.HANDLERS,
+    **job_retention.HANDLERS,
     **dataset_changes.HANDLERS,
     **ownership.HANDLERS,
     **audit_rules.HANDLERS,

@@ -15,7 +15,7 @@ from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import ENDPOINT, NodeId, check_file_name
 from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema import dataset_commands
+from idunno.coordinator.state_machine.schema import dataset_commands, retention_commands
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.names import (
     ACCURACY,
@@ -77,6 +77,8 @@ def may_read(name: str, actor: Actor, machine: ClusterStateMachine) -> bool:
     if actor.role is not Role.USER or job_of(name) is None:
         return True
     current = machine.namespace.find(name)
+    if current is None and job is not None and job.input_dropped:
+        return job.client == actor.name  # the hashes remain
     return current is None or current.owner == actor.name
 
 
@@ -298,7 +300,9 @@ def _check_own_input(
         _check_owner(f"the input of job {command.job}", given.owner, actor, "a new job needs a new id")
 
 
-def _check_job(command: c.CancelJob | c.ForgetJob, actor: Actor, machine: ClusterStateMachine) -> None:
+def _check_job(
+    command: c.CancelJob | c.ForgetJob | retention_commands.RetainJob, actor: Actor, machine: ClusterStateMachine
+) -> None:
     job = machine.ledger.find(command.job)
     if job is not None:
         _check_owner(f"job {command.job}", job.client, actor, "leave it alone")
@@ -355,6 +359,8 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.CancelJob: (Role.USER, _check_job),
     c.ForgetJob: (Role.USER, _check_job),
     c.ExpireJob: (Role.NODE, None),
+    retention_commands.RetainJobs: (Role.ADMIN, None),
+    retention_commands.RetainJob: (Role.USER, _check_job),
     c.SetRetention: (Role.USER, None),
     c.Expire: (Role.NODE, None),
     c.RestoreTrash: (Role.USER, _check_restore),

@@ -16,7 +16,7 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.latency import Timing
-from idunno.coordinator.state_machine.schema import dataset_commands, team_commands
+from idunno.coordinator.state_machine.schema import dataset_commands, retention_commands, team_commands
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import (
     Block,
@@ -513,6 +513,8 @@ Command: TypeAlias = (
     | dataset_commands.PlanDataset
     | dataset_commands.CompleteSplit
     | dataset_commands.CommitDataset
+    | retention_commands.RetainJobs
+    | retention_commands.RetainJob
     | team_commands.Transfer
     | team_commands.Share
     | team_commands.RecordChange
@@ -540,6 +542,8 @@ SINCE: Final[dict[type[Any], int]] = {
     dataset_commands.PlanDataset: 7,
     dataset_commands.CompleteSplit: 7,
     dataset_commands.CommitDataset: 7,
+    retention_commands.RetainJobs: 7,
+    retention_commands.RetainJob: 7,
     team_commands.Transfer: 7,
     team_commands.Share: 7,
     team_commands.RecordChange: 7,
@@ -571,6 +575,8 @@ REPEATED_AS: Final[dict[type[Any], str]] = {
     RemoveApplication: "RemoveApplication",
     SubmitJob: "SubmitJob",
     ForgetJob: "ForgetJob",
+    retention_commands.RetainJobs: "RetainJobs",
+    retention_commands.RetainJob: "RetainJob",
 }
 """The prefix of the key by which the state machine finds a repeated request (recent_requests.py).
 Keys are part of the replicated state: a class may be renamed, but its text here must never

@@ -227,6 +227,15 @@ def deployer_of(record: ModelRecord) -> str:
     return record.deployer or record.owner
 
 
+class PastDeploy(Record, frozen=True):
+    """A version in its model's history; written from state machine version 7 on."""
+
+    version: int
+    fingerprint: str  # the client's hash of what it deployed
+    followed: str = ""  # what chose it: a registry's alias, or a cluster file
+    rejected: str = ""  # "" | rollback | rule | replay
+
+
 class Output(Record, frozen=True):
     """Where a task's output is. `small` as in VersionRecord."""
 
@@ -329,9 +338,10 @@ class JobRecord(Record, frozen=True):
     whole: bool = False  # the rows of a task belong together, so the job is never repartitioned
     discarded: bool = False  # it failed in a way that makes all its results wrong
     dataset: DatasetRun | None = None  # written from state machine version 7 on
-    drops_input: bool = False  # once it has succeeded; written from state machine version 7 on
+    drops_input: bool = False  # once it has succeeded; these two are written from state machine version 7 on
+    input_dropped: bool = False
 
 
 def held_input(job: JobRecord) -> tuple[Block, ...]:
     """The blocks that the job keeps in the store. Of a dropped input, only the hashes remain."""
-    return () if job.drops_input and job.state == "success" else job.input_blocks
+    return () if job.input_dropped else job.input_blocks

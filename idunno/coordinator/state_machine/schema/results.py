@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import DecodeError
-from idunno.coordinator.state_machine.schema import commands, dataset_commands, team_commands
+from idunno.coordinator.state_machine.schema import commands, dataset_commands, retention_commands, team_commands
 from idunno.coordinator.state_machine.schema.records import NodeRecord, UserRecord, VersionRecord
 
 
@@ -148,6 +148,8 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     dataset_commands.CommitDataset: TaskResult,
     commands.CancelJob: JobResult,
     commands.ForgetJob: Done,
+    retention_commands.RetainJobs: Done,
+    retention_commands.RetainJob: Done,
     commands.ExpireJob: Done,
     commands.SetRetention: Done,
     commands.Expire: Done,

@@ -16,12 +16,15 @@ from typing import Final, NamedTuple
 import msgspec
 
 from idunno.coordinator.state_machine.schema.records import Cut, JobRecord, Record, TaskRecord
+from idunno.coordinator.state_machine.schema.snapshot_rows import Row, runs
 
 TASKS_MAX: Final = 1_000_000
 """The limit of tasks per job, including void tasks."""
 PART_TASKS: Final = 1_024
 """Tasks that have a record are held in parts of this many task numbers. The first change of a part
 after a capture copies the part, in 10 us."""
+
+_STATES_WEIGHT: Final = 1_000  # this many task states weigh as much as one snapshot record
 
 READY, SUCCESS, FAILED, VOID = 0, 1, 2, 3
 _STATE: Final = {READY: "ready", SUCCESS: "success", FAILED: "failed", VOID: "void"}
@@ -155,6 +158,15 @@ class JobEntry:
             for number in sorted(part):
                 yield part[number]
 
+    def positions(self, state: int, at: int) -> Iterator[int]:
+        """The numbers of the tasks in `state`, from `at` on."""
+        while (at := self.states.find(state, at)) >= 0:
+            yield at
+            at += 1
+
+    def state(self) -> JobState:
+        return JobState(self.record, self.task_queries, tuple(self.task_records()), self.compact_states())
+
     def compact_states(self) -> bytes:
         """As in JobState."""
         return bytes(self.states).rstrip(b"\0") if self.is_compact else b""
@@ -209,6 +221,20 @@ class Totals:
         left = self.pending_rows.pop(model, 0) + sign * entry.pending_rows
         if left:
             self.pending_rows[model] = left
+
+
+def job_rows(jobs: list[JobEntry]) -> Iterator[Row]:
+    """The jobs as rows of a snapshot."""
+    for job in jobs:
+        states = job.compact_states()
+        for tasks, weight in runs(job.task_records(), _snapshot_weight):
+            weight += len(job.record.input_blocks) + len(states) // _STATES_WEIGHT
+            yield "job", JobState(job.record, job.task_queries, tasks, states), weight
+            states = b""
+
+
+def _snapshot_weight(task: TaskRecord) -> int:
+    return 1 + len(task.attempts) + (len(task.output.blocks) if task.output is not None else 0)
 
 
 def task_count(queries: int, task_queries: int) -> int:

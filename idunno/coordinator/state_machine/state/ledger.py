@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Iterator, Set
 from contextlib import contextmanager
 from heapq import merge
-from itertools import count, islice
+from itertools import chain, count, islice
 from typing import Final
 
 import msgspec
@@ -45,7 +45,7 @@ from idunno.coordinator.state_machine.schema.records import (
     not_after,
 )
 from idunno.coordinator.state_machine.schema.results import Done, JobResult, TaskResult
-from idunno.coordinator.state_machine.schema.snapshot_rows import Row, runs
+from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.coordinator.state_machine.state.job_tasks import (
     FAILED,
@@ -57,6 +57,7 @@ from idunno.coordinator.state_machine.state.job_tasks import (
     JobState,
     Remainder,
     Totals,
+    job_rows,
     task_count,
 )
 
@@ -69,11 +70,10 @@ QUERIES_MAX: Final = 10**12
 KIND_CHARACTERS_MAX: Final = 64
 ERROR_MAX: Final = 1_000  # characters kept of an attempt's error
 KEPT_MS: Final = 30 * 86_400_000
-"""How long a finished job is kept, if it was submitted under state machine version 5 or later."""
+"""How long a finished job is kept by default, from state machine version 5 on."""
 REQUEST_KEPT_MS: Final = 86_400_000
 PLANNING: Final = -1  # the task number that stands for counting a job's rows
 
-_STATES_WEIGHT: Final = 1_000  # this many task states weigh as much as one snapshot record
 FINISHED: Final = ("success", "failed", "cancelled")
 
 
@@ -90,6 +90,7 @@ class Counts(msgspec.Struct, frozen=True):
 
 class LedgerState(Record, frozen=True):
     jobs: tuple[JobState, ...] = ()  # in the order in which they were submitted
+    kept_ms: int = 0  # of new jobs; 0: KEPT_MS. Written from state machine version 7 on
 
 
 class Ledger:
@@ -99,6 +100,7 @@ class Ledger:
         # client -> jobs, in the order in which they were submitted
         self._by_client = self._index_clients()
         self._captures = 0
+        self.kept_ms = (state is not None and state.kept_ms) or KEPT_MS
         self._unfinished: dict[str, None] = {}
         self._requests: dict[str, None] = {}  # all durable requests, in their order
         self._open_requests: dict[str, dict[str, None]] = {}  # by model or application
@@ -121,17 +123,15 @@ class Ledger:
         return by_client
 
     def state(self) -> LedgerState:
-        return LedgerState(
-            tuple(
-                JobState(job.record, job.task_queries, tuple(job.task_records()), job.compact_states())
-                for job in self._jobs.values()
-            )
-        )
+        return msgspec.structs.replace(self._settings(), jobs=tuple(job.state() for job in self._jobs.values()))
+
+    def _settings(self) -> LedgerState:
+        return LedgerState(kept_ms=0 if self.kept_ms == KEPT_MS else self.kept_ms)
 
     def capture(self) -> Iterator[Row]:
         """The current state as rows for a snapshot."""
         self._captures += 1
-        return _rows(list(self._jobs.values()))
+        return chain([("ledger", self._settings(), 1)], job_rows(list(self._jobs.values())))
 
     def _writable(self, job: str) -> JobEntry:
         """The job, copied first if a snapshot in progress refers to it."""
@@ -242,7 +242,7 @@ class Ledger:
         """The tasks from number `first` on that succeeded or failed, in order. This searches one
         byte for each task twice, in C. Do not hold the iterator across awaits. Raises NotFound."""
         entry = self._job(job)
-        numbers = merge(_positions(entry.states, SUCCESS, first), _positions(entry.states, FAILED, first))
+        numbers = merge(entry.positions(SUCCESS, first), entry.positions(FAILED, first))
         return map(entry.task, () if entry.record.discarded else numbers)
 
     def _job(self, job: str) -> JobEntry:
@@ -297,6 +297,7 @@ class Ledger:
             state="planning",
             submitted_ms=now_ms,
             kept_ms=kept_ms,
+            drops_input=command.drops_input,
             options=command.options,
         )
         return self.add(record)
@@ -317,6 +318,11 @@ class Ledger:
         self._totals.add(entry, -1)
         yield entry
         self._totals.add(entry, 1)
+
+    def update(self, job: str, **fields: object) -> None:
+        """Set fields on which no index or total depends."""
+        entry = self._writable(job)
+        entry.record = msgspec.structs.replace(entry.record, **fields)
 
     def retried_request(self, command: SubmitRequest, client: str) -> JobResult | None:
         """As `retried_submit`, for a durable request."""
@@ -575,27 +581,6 @@ class Ledger:
         if not self._jobs_per_version[version]:
             del self._jobs_per_version[version]
         self._totals.add(entry, -1)
-
-
-def _rows(jobs: list[JobEntry]) -> Iterator[Row]:
-    yield "ledger", LedgerState(), 1
-    for job in jobs:
-        states = job.compact_states()
-        for tasks, weight in runs(job.task_records(), _snapshot_weight):
-            weight += len(job.record.input_blocks) + len(states) // _STATES_WEIGHT
-            yield "job", JobState(job.record, job.task_queries, tasks, states), weight
-            states = b""
-
-
-def _positions(states: bytearray, state: int, at: int) -> Iterator[int]:
-    """The positions of `state`, from `at` on."""
-    while (at := states.find(state, at)) >= 0:
-        yield at
-        at += 1
-
-
-def _snapshot_weight(task: TaskRecord) -> int:
-    return 1 + len(task.attempts) + (len(task.output.blocks) if task.output is not None else 0)
 
 
 def _attempt(node: NodeId, error: str) -> Attempt:

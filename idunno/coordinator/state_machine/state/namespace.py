@@ -38,6 +38,7 @@ from idunno.coordinator.state_machine.state.namespace_state import (
     rows_of,
 )
 from idunno.coordinator.state_machine.state.trash import Retention, Trash, TrashEntry
+from idunno.coordinator.state_machine.state.usage import Usage
 from idunno.coordinator.tables.in_slices import free
 from idunno.coordinator.tables.insertion_ordered import InsertionOrdered
 from idunno.coordinator.tables.sorted_names import OrderedNames
@@ -83,6 +84,9 @@ class Namespace:
                 for record in file.versions:
                     self._put_versions[record.request] = (file.name, record.version)
         self._put_versions.pop("", None)
+        self.usage = Usage()
+        for stored in chain[FileState | TrashEntry](state.files, state.trash):
+            self.usage.count(stored.name, stored.versions, 1)
         # Files outside .idunno/
         self.files = sum(not name.startswith(SYSTEM) for name in self._names)
 
@@ -339,6 +343,7 @@ class Namespace:
         file.last += 1
         record = VersionRecord(file.last, size, blocks, now_ms, owner, request, small)
         file.versions = version_list.appended(file.versions, record)
+        self.usage.count(name, (record,), 1)
         if request:
             self._put_versions[request] = (name, file.last)
         return PutDone(name, file.last, size, now_ms)
@@ -407,6 +412,7 @@ class Namespace:
             assert forgotten is not None
             self._forget_puts(forgotten)
         if name.startswith(SYSTEM):
+            self.usage.count(name, versions, -1)
             return FileGone(name, len(versions)), versions, list(versions)
         self.trash.put(name, versions, now_ms, by, expired=False)
         return FileGone(name, len(versions)), versions, self._finish_purge(self.trash.overflow(), now_ms)
@@ -445,6 +451,7 @@ class Namespace:
         file = self._writable(self._files, name)
         gone, file.versions = tuple(file.versions)[:-1], (file.versions[-1],)
         self._forget_expired(name, gone, now_ms)
+        self.usage.count(name, gone, -1)
         return gone
 
     def restore(self, name: str, owner: str | None = None) -> int:
@@ -514,6 +521,7 @@ class Namespace:
     def _finish_purge(self, entries: list[TrashEntry], now_ms: int) -> list[VersionRecord]:
         """Forget the puts of these purged entries. Returns their versions."""
         for entry in entries:
+            self.usage.count(entry.name, entry.versions, -1)
             if entry.expired:
                 self._forget_expired(entry.name, entry.versions, now_ms)
         return _versions(entries)
@@ -555,6 +563,7 @@ class Namespace:
             file = self._files.pop(name)
             if file is not None:
                 gone.append((name, tuple(file.versions)))
+                self.usage.count(name, file.versions, -1)
                 self._names.remove(name)
                 self._forget_puts(file)
                 self.files -= not name.startswith(SYSTEM)
