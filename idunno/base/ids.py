@@ -33,6 +33,8 @@ _REFUSED: Final = (
     (0xFEFF, 0xFEFF),
 )
 
+APPLICATION_PREFIX: Final = "app:"
+"""Before an application's name in statistics and tracking, because a model may have its name."""
 ENDPOINT: Final = "endpoint."
 """On the Hydro-serving routes, an application with this prefix receives the requests for the rest
 of its name."""

@@ -34,7 +34,7 @@ from idunno.scheduler.core.common.application_records import record_of
 
 T = TypeVar("T", bound=msgspec.Struct)
 _Count = Annotated[int, msgspec.Meta(ge=0)]
-_OF_THE_CLUSTER = ("name", "owner", "trial", "reason", "awaited")
+_OF_THE_CLUSTER = ("name", "owner", "trial", "reason", "awaited", "tracked")
 """Fields of an application that are not keys of the file."""
 
 

@@ -7,6 +7,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Conflict, NotFound
+from idunno.base.ids import APPLICATION_PREFIX
 from idunno.base.latency import check_timing
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import commands as c
@@ -229,6 +230,8 @@ def _remove_application(machine: MachineState, command: c.RemoveApplication, cal
     def remove() -> Done:
         old = machine.applications.get(command.name)
         machine.applications.remove(command.name)
+        if machine.roster.machine_version >= 7:
+            machine.remove_files([tracking_name(APPLICATION_PREFIX + command.name)])
         machine.shares.forget(APPLICATION, command.name)
         return _application_changed(machine, command.name, old)
 

@@ -11,6 +11,9 @@ def labels_of(service: InferenceService, model: str, outputs: Outputs) -> tuple[
     served = [(model, outputs.version)]
     if isinstance(outputs, ApplicationResponse):
         served = [(name, int(version)) for name, _, version in (one.rpartition("@") for one in outputs.variants)]
+        plan = service.applications.plans.get(model)
+        if plan is not None and plan.stages and plan.stages[-1].mode == "mean":  # it has the first member's order
+            served = served[-len(plan.stages[-1].serving) :][:1]
     found = set[tuple[str, ...]]()
     for name, version in served:
         route = service.applications.route(name, version)

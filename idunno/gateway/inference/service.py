@@ -19,9 +19,11 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, InvalidArgument, NotFound, NotReady
+from idunno.base.ids import APPLICATION_PREFIX
 from idunno.features.accuracy.core.segments import Collector
+from idunno.formats.ensembles import CLASSIFIERS
 from idunno.gateway.applications.core.plans import Plan
-from idunno.gateway.applications.core.runs import INVALID_ERRORS, Applications, Run
+from idunno.gateway.applications.core.runs import INVALID_ERRORS, ApplicationResponse, Applications, Run
 from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.calls import Answered, Calls, OpenCall, Timer, check_api, serves
@@ -37,9 +39,10 @@ from idunno.gateway.inference.core.request import (
     RoundTrip,
     deadline_s,
 )
-from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, Counts, RequestStats
+from idunno.gateway.inference.core.stats import Counts, RequestStats
 from idunno.ipc.inference import Step
 from idunno.models.openai import PREDICT
+from idunno.scheduler.api.applications import Application
 from idunno.scheduler.api.calls import Streaming
 from idunno.scheduler.state.printed_lines import without_lines
 
@@ -178,7 +181,8 @@ class InferenceService:
             return self.endpoint(name)
         found = self._applications.get(name)
         if found is None or found.plan is not plan:
-            route, stats = ModelRoute(model=name, version=0, state="deployed"), found.stats if found else RequestStats()
+            route = ModelRoute(model=name, version=0, state="deployed", is_tracked=plan.application.tracked)
+            stats = found.stats if found else RequestStats()
             found = self._applications[name] = ModelEndpoint(route, stats, Breaker(), plan)
             _drop_stale(self._applications, self.applications.plans)
         # Its models may have changed, although the plan has not.
@@ -329,8 +333,10 @@ class ClientRequest(InferenceRequest):
         endpoint.crowding = CROWDING if self.trip is endpoint.last_trip else endpoint.crowding - 1
         endpoint.last_trip = self.trip
         self.respond(outputs)
-        if endpoint.route.is_tracked and self.number == order:  # it is not a stream
-            self._keep(outputs, False)
+        if endpoint.plan is not None and not endpoint.plan.application.trial:
+            self._keep_of_application(endpoint.plan.application, outputs)
+        elif endpoint.route.is_tracked and self.number == order:  # it is not a stream
+            self.keep(self.model, outputs, False)
         self._add_to_history(history.succeeded, order, outputs.version, 200, "", rows, now)
 
     def failed(self, error: IdunnoError) -> None:
@@ -360,14 +366,26 @@ class ClientRequest(InferenceRequest):
         )
 
     def shadowed(self, outputs: Outputs) -> None:
-        if self.endpoint.route.is_tracked and self.number:
-            self._keep(outputs, True)
+        if self.endpoint.route.is_tracked:
+            self.keep(self.model, outputs, True)
 
-    def _keep(self, outputs: Outputs, is_shadow: bool) -> None:
-        if not self.is_background:  # nobody gets its id
+    def keep(self, model: str, outputs: Outputs, is_shadow: bool, owner: str = "") -> None:
+        if self.number and not self.is_background:  # else nobody has its id
             values, tensors = outputs.values, outputs.tensors
             size = sum(map(len, values)) or sum(len(one.data) for one in tensors)
-            self.service.kept.add(self.model, [(self.number, outputs.version, is_shadow, values, tensors)], size)
+            self.service.kept.add(model, [(self.number, outputs.version, is_shadow, values, tensors)], size, owner)
+
+    def _keep_of_application(self, application: Application, outputs: Outputs) -> None:
+        assert isinstance(outputs, ApplicationResponse)
+        if application.tracked:  # a default is no prediction
+            values = (b"null",) * outputs.rows if outputs.default else outputs.values
+            self.keep(APPLICATION_PREFIX + self.model, Outputs(0, values), False, application.owner)
+        if outputs.job and outputs.variants and application.stages and not outputs.default:
+            # A durable request ran elsewhere. Only what the last model returned has come here.
+            model, last = outputs.variants[-1].rpartition("@")[0], application.stages[-1]
+            route = self.service.backend.routes.get(model)
+            if route is not None and route.is_tracked and last.mode == "split" and last.output in ("", *CLASSIFIERS):
+                self.keep(model, outputs, False)
 
     def _pair(self, seconds: float | None) -> None:
         """Report the end of a call to the rule of its rollout. None: it has failed."""

@@ -60,7 +60,7 @@ from idunno.node.gateway.predictions import CHECK_S, SILENT_S, GatewayRpcs
 from idunno.node.gateway.routes import GatewayRoutes
 from idunno.node.gateway.stats import GatewayStats
 from idunno.node.gateway.user_calls import UserCalls
-from idunno.scheduler.core.common.application_records import application_of
+from idunno.scheduler.core.common.application_records import with_tracking
 from idunno.scheduler.core.common.messages import Demand
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.storage.signatures import Store
@@ -394,7 +394,7 @@ class GatewaySupervisor:
         gone = [model for model, route in routes.items() if route is None]
         nodes = [node.name for node in self._machine.roster.nodes()]
         found = {name: self._machine.applications.find(name) for name in self._unsent_applications}
-        applications = [application_of(record) for record in found.values() if record is not None]
+        applications = [with_tracking(self._machine, record) for record in found.values() if record is not None]
         removed = [name for name, record in found.items() if record is None]
         absent = [node.name for node in self._machine.roster.nodes() if node.presence != "present"]
         return Routes(changed, gone, self._is_caught_up, nodes, applications, removed, self._current_clashes(), absent)

@@ -67,6 +67,8 @@ class Application(msgspec.Struct, AsDataclass, frozen=True):
     """Which of its models cannot serve, and why."""
     awaited: list[str] = []
     """Its models that were undeployed. It does not call a stranger's model of that name."""
+    tracked: bool = False
+    """Its own predictions are kept, as `track` has asked."""
 
     def variants(self) -> list[Variant]:
         """The variants of all stages."""

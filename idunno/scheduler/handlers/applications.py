@@ -43,7 +43,7 @@ from idunno.scheduler.api.applications import (
     trial_of,
 )
 from idunno.scheduler.api.calls import ByModel, FileVersion, ModelInfo
-from idunno.scheduler.core.common.application_records import application_of, record_of, thousandths
+from idunno.scheduler.core.common.application_records import record_of, thousandths, with_tracking
 from idunno.scheduler.core.common.paging import page
 from idunno.scheduler.handlers.models import check_batch_size
 from idunno.scheduler.state.views import awaited_info, why_not_called
@@ -175,7 +175,7 @@ def check_raised(machine: ClusterStateMachine) -> None:
 
 def _named(machine: ClusterStateMachine, name: str) -> Iterator[Application]:
     if (record := machine.applications.find(name)) is not None:
-        yield application_of(record)
+        yield with_tracking(machine, record)
     if (trial := machine.registry.rollout(name)) is not None:
         tried = trial_of(name, trial.version, trial.percent)
         yield msgspec.structs.replace(tried, owner=machine.registry.get(name).owner)

@@ -73,7 +73,7 @@ def description_name(model: str) -> str:
 
 def tracking_name(model: str) -> str:
     """The name of the state of a model whose predictions are kept. It lasts until the model is
-    undeployed."""
+    undeployed. That of `app:NAME` lasts until the application is removed."""
     return f"{ACCURACY}{model}/state"
 
 

@@ -18,12 +18,11 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.features.accuracy.api import REGRESSION, Tracking
 from idunno.features.accuracy.core.sheets import ERROR_MAX
+from idunno.formats.ensembles import CLASSIFIERS
 from idunno.inputs.common import cells
 from idunno.models.columns import listed
 from idunno.models.results import CODES
 
-CLASS_KEYS: Final = ("label", "output_label")
-"""Where classifiers have their class, beside the probabilities."""
 EVIDENCE_ROWS: Final = 20
 EVIDENCE_SHARE: Final = 0.1
 """If classes that are never predicted and classes that are never labelled each have this share, the
@@ -33,9 +32,9 @@ Value: TypeAlias = str | int | float | bool
 
 
 def outputs_of(values: Sequence[bytes], tensors: Sequence[dict[str, Any]]) -> list[Any]:
-    """Each row's output in a kept response."""
+    """Each row's output in a kept response, or OTHER_ROW."""
     if values:
-        return list(map(msgspec.json.decode, values))
+        return [value and msgspec.json.decode(value) for value in values]
     rows = max(one["shape"][0] if one["shape"] else 1 for one in tensors)
     columns = {}
     for one in (one for one in tensors if (one["shape"] or [1])[0] == rows):
@@ -53,14 +52,14 @@ def predicted(output: Any, tracking: Tracking, classes: Sequence[str]) -> Value 
     if type(output) is list and output and type(output[0]) is dict and "label" in output[0]:
         output = output[0]  # the first of the top labels
     if type(output) is dict:
-        usual = list(output) if len(output) == 1 else [key for key in CLASS_KEYS if key in output]
+        usual = list(output) if len(output) == 1 else [key for key in CLASSIFIERS if key in output]
         key = wanted or (usual[0] if usual else "")
         if key not in output:
             raise InvalidArgument(
                 f"the model's outputs are {listed(list(output))}: choose the one to compare, with "
                 f"`idunno track MODEL {tracking.task} --output-name NAME`"
             )
-        if tracking.threshold is not None and not wanted and key in CLASS_KEYS:
+        if tracking.threshold is not None and not wanted and key in CLASSIFIERS:
             raise InvalidArgument(
                 f"the model's output {key} is a class, not a score: run `idunno track` without --threshold, or name "
                 "a single score with --output-name"

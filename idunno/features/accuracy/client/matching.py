@@ -17,7 +17,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.features.accuracy.api import REGRESSION, SCORES_MAX, Feedback, Score, Tracking
 from idunno.features.accuracy.client import compare, tables
-from idunno.features.accuracy.core.segments import Entry, Segment
+from idunno.features.accuracy.core.segments import OTHER_ROW, Entry, Segment
 from idunno.features.accuracy.core.sheets import JOB_ROWS, Errors
 from idunno.inputs.common.cells import is_missing
 from idunno.models import results
@@ -83,7 +83,8 @@ class Matches(Generic[K]):
                     rows.predictions, rows.labels, self.tracking.task, self.classes[version], new_classes
                 )
             except InvalidArgument as error:
-                raise InvalidArgument(f"no label was stored; for version {version}, {error}") from None
+                which = f"for version {version}, " if version else ""
+                raise InvalidArgument(f"no label was stored; {which}{error}") from None
             for sheet, key, one in zip(rows.sheets, rows.keys, errors, strict=True):
                 if one is not None:
                     found.setdefault(sheet, {}).setdefault(version, {})[key] = one
@@ -134,15 +135,18 @@ class RequestMatches(Matches[tuple[str, int]]):
         name, taken = segment.name, dict[int, dict[int, Any]]()
         for number, version, is_shadow, values, tensors in entries:
             request, outputs = requests[number], compare.outputs_of(values, tensors)
-            if not is_shadow:
-                taken[number] = self._take(request, len(outputs))
-            for row, label in taken.get(number, {}).items():
+            # An application may call several versions. A label is counted for the first.
+            new = {} if is_shadow else self._take(request, outputs)
+            taken.setdefault(number, {}).update(new)
+            for row, label in taken[number].items():
                 output = outputs[row] if row < len(outputs) else None  # a shadow may return fewer
-                self.add(version, is_shadow, name, segment.row_key(number, row), output, label)
+                if output != OTHER_ROW:
+                    self.add(version, row not in new, name, segment.row_key(number, row), output, label)
 
-    def _take(self, request: str, rows: int) -> dict[int, Any]:
-        wanted = self.wanted
-        found = {row: label for row in range(rows) if (label := wanted.pop((request, row), None)) is not None}
+    def _take(self, request: str, outputs: Sequence[Any]) -> dict[int, Any]:
+        wanted, rows = self.wanted, len(outputs)
+        own = (row for row, output in enumerate(outputs) if output != OTHER_ROW)
+        found = {row: label for row in own if (label := wanted.pop((request, row), None)) is not None}
         if (label := wanted.pop((request, NO_ROW), None)) is not None:
             if rows > 1:
                 raise InvalidArgument(f"request {request} had {rows} rows: add a column `row`, which counts from 0")

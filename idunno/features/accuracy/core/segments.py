@@ -21,6 +21,8 @@ RESPONSE_BYTES_MAX: Final = 4 * 1024 * 1024
 """Larger responses are not kept: these are embeddings or masks, which have no single label."""
 ROW_BITS: Final = 22
 """A kept response has fewer rows than bytes."""
+OTHER_ROW: Final = b""
+"""In place of an output: an application has sent this row of the request to another model."""
 _REQUEST: Final = re.compile(r"([0-9a-f]{8})([0-9a-f]{1,15})").fullmatch
 
 Entry: TypeAlias = tuple[int, int, bool, Sequence[bytes], Sequence[Any]]
@@ -37,6 +39,7 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
     high: int
     version: int  # the lowest
     entries: bytes
+    owner: str = ""  # of an application, which has no versions that tell it from an earlier one
 
 
 class Segment(NamedTuple):
@@ -64,14 +67,14 @@ class Collector:
         self._gateway, self._later = gateway, later
         self.send: Callable[[str, bytes], None] = lambda model, chunk: None
         """Gets each Chunk, encoded."""
-        self._entries: dict[str, list[Entry]] = {}
+        self._entries: dict[tuple[str, str], list[Entry]] = {}
         self._bytes, self._has_timer = 0, False
 
-    def add(self, model: str, entries: Sequence[Entry], size: int) -> None:
-        """`size`: the bytes of their outputs."""
+    def add(self, model: str, entries: Sequence[Entry], size: int, owner: str = "") -> None:
+        """`size`: the bytes of their outputs. `owner`: as in Chunk."""
         if not 0 < size < RESPONSE_BYTES_MAX:
             return
-        self._entries.setdefault(model, []).extend(entries)
+        self._entries.setdefault((model, owner), []).extend(entries)
         self._bytes += size + ENTRY_BYTES * len(entries)
         if self._bytes >= CHUNK_BYTES:
             self.flush()
@@ -81,11 +84,13 @@ class Collector:
 
     def flush(self) -> None:
         by_model, self._entries, self._bytes = self._entries, {}, 0
-        for model, entries in by_model.items():
+        for (model, owner), entries in by_model.items():
             numbers = [entry[0] for entry in entries]
             first = min((entry[0] for entry in entries if not entry[2]), default=0)
             version = min(entry[1] for entry in entries)
-            chunk = Chunk(self._gateway, first, min(numbers), max(numbers), version, msgspec.msgpack.encode(entries))
+            chunk = Chunk(
+                self._gateway, first, min(numbers), max(numbers), version, msgspec.msgpack.encode(entries), owner
+            )
             self.send(model, msgspec.msgpack.encode(chunk))
 
     def _on_timer(self) -> None:

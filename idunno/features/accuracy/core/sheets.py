@@ -64,6 +64,8 @@ class State(msgspec.Struct, frozen=True):
     """Of REQUESTS and of JOBS, so that heavy traffic does not push out a job's labels."""
     oldest: int = 0
     """The lowest version of the model when tracking began. Lower ones may be another user's."""
+    owner: str = ""
+    """Of an application, when tracking began."""
 
     def with_expired(self, source: str, expired: Expired) -> State:
         return replace(self, expired=self.expired | {source: expired})

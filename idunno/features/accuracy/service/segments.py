@@ -97,8 +97,10 @@ class SegmentWriter:
             return
         waiting = self._waiting.get(model, [])
         # A node that was cut off may have missed that the model's name has changed hands.
-        self._bytes -= sum(len(chunk.entries) for _, chunk in waiting if chunk.version < state.oldest)
-        waiting[:] = [(at_ms, chunk) for at_ms, chunk in waiting if chunk.version >= state.oldest]
+        owners = state.owner, self._store.application_owner(model)
+        self._bytes -= sum(len(chunk.entries) for _, chunk in waiting)
+        waiting[:] = [(at, chunk) for at, chunk in waiting if chunk.version >= state.oldest and chunk.owner in owners]
+        self._bytes += sum(len(chunk.entries) for _, chunk in waiting)
         left, rollout_ms = len(waiting), self._store.rollout_ms(model)
         while left:
             (at_ms, chunk), current = waiting[0], self._open.get(model)

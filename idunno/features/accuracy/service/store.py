@@ -22,6 +22,7 @@ from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.names import ACCURACY, tracking_name
 from idunno.features.accuracy.core import sheets
 from idunno.features.accuracy.core.sheets import JOBS, REQUESTS, Errors, SheetSums, State, Sums, time_of
+from idunno.features.accuracy.core.subjects import find_application
 from idunno.sdfs.core.block_id import Offload
 from idunno.worker.storage import stored_files
 from idunno.worker.storage.stored_files import Files
@@ -63,6 +64,10 @@ class Store:
         registry = self._log.machine.registry
         record = (rollout := registry.rollout(model)) and registry.version(model, rollout.version)
         return record.created_ms if record else 0
+
+    def application_owner(self, model: str) -> str:
+        application = find_application(self._log.machine, model)
+        return "" if application is None else application.owner
 
     async def read(self, name: str) -> tuple[bytes, int]:
         """The newest content and its version, which is 0 if there is none."""

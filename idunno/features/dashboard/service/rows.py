@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.ids import NodeId
+from idunno.base.ids import APPLICATION_PREFIX, NodeId
 from idunno.coordinator.api import Member
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import StageRecord, VariantRecord
@@ -33,7 +33,7 @@ from idunno.features.dashboard.service.datasets import dataset_row, shown_runs
 from idunno.features.dashboard.service.vitals import Vitals
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.formats import ensembles
-from idunno.gateway.inference.core.stats import APPLICATION_PREFIX, BOUNDS_S
+from idunno.gateway.inference.core.stats import BOUNDS_S
 from idunno.membership.core.messages import State
 from idunno.membership.core.ring import Ring
 from idunno.scheduler.state.views import job_waits_for, model_info, row_counts, shown_state

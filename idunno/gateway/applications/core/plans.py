@@ -45,10 +45,11 @@ class VariantState:
 
 
 class StageState:
-    __slots__ = ("mode", "number", "output", "serving", "shadows")
+    __slots__ = ("mode", "number", "output", "serving", "shadows", "weights")
 
     def __init__(self, number: int, stage: Stage, state: Sequence[VariantState]) -> None:
         self.number, self.mode, self.output = number, stage.mode, stage.output
+        self.weights = stage.weights or [1.0] * len(state)
         self.serving = [one for one in state if not one.variant.shadow]
         self.shadows = [one for one in state if one.variant.shadow]
 

@@ -11,11 +11,13 @@
 #         version can tell a bad request from a bad version (features/canary/core/pairs.py).
 # Rule 7: a model that the application awaits is never called, not even as a shadow: the name may
 #         be another user's now.
+# Rule 8: a tracked model's own outputs are kept under the id of the client's request, whatever the
+#         application makes of them.
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from idunno.base.errors import (
     Conflict,
@@ -32,9 +34,12 @@ from idunno.base.errors import (
     from_code,
 )
 from idunno.base.text import join_notes
-from idunno.features.canary.core.pairs import Outcome, Pairs
+from idunno.features.accuracy.core.segments import OTHER_ROW
+from idunno.features.canary.core.pairs import Pairs
+from idunno.formats import ensembles
 from idunno.gateway.applications.core import stage_rows
 from idunno.gateway.applications.core.plans import Plan, StageState, VariantState
+from idunno.gateway.applications.core.shadows import FirstOutcome, Shadow
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.calls import Timer
 from idunno.gateway.inference.core.parameters import attach, declared_by, select
@@ -47,17 +52,15 @@ from idunno.gateway.inference.core.request import (
     PackedRows,
     Relayed,
     Stopping,
-    deadline_s,
 )
 from idunno.models import envelopes, options
 from idunno.models.signature import Signature
 from idunno.scheduler.api.applications import Application, VariantStats, trial_of
 
-SHADOWS_MAX: Final = 256
-"""The limit on shadow requests in flight per variant."""
-SHADOW_LAG_S: Final = 1.0
-"""A shadow that lags by this long gets no more requests, because others may need its model."""
-SHADOW_BYTES_MAX: Final = 64 * 1024 * 1024
+ENSEMBLE_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Of the outputs for one vote or mean. All other requests wait while they are combined."""
+SIGNATURE_POLL_S: Final = 0.01
+"""An ensemble needs its members' classes. A node reads them within two seconds, or gives up."""
 LATE_MAX: Final = 8
 """Requests per application that continue past its SLO, so that their outputs get cached."""
 SLO_MISSED: Final = "no answer came within the bound of"
@@ -158,7 +161,7 @@ class Run:
 
     __slots__ = (
         *("_requests", "_input", "_pending", "_max_age_s", "note", "_parent", "_rows", "_shadows", "_stage"),
-        *("_timer", "_variants", "applications", "plan"),
+        *("_timer", "_variants", "_kept", "applications", "plan"),
     )
 
     def __init__(self, applications: Applications, plan: Plan, parent: InferenceRequest, max_age_s: int) -> None:
@@ -167,8 +170,9 @@ class Run:
         self._input: Body | PackedRows = parent.content  # the input of the last stage that is not a "choose"
         self._stage = self._pending = self._rows = 0  # stages begun; requests in flight; rows
         self._requests: list[_StageRequest] = []
-        self._shadows: list[_Shadow] = []
+        self._shadows: list[Shadow] = []
         self._variants: list[str] = []
+        self._kept: list[tuple[str, Outputs, bool]] = []  # until the request has its id
         self.note = ""
         self._timer: Timer | None = None
 
@@ -233,10 +237,23 @@ class Run:
             return
         self.note = join_notes(self.note, response.note)
         self._variants.append(f"{request.model}@{response.version}")
+        self.keep(request, response, is_shadow=False)
         self._pending -= 1
-        if self._pending:
-            return
+        if not self._pending:
+            self._end_stage(request, response)
+
+    def _end_stage(self, request: _StageRequest, response: Outputs) -> None:
+        """`request`: the last one to respond."""
         stage = self.plan.stages[self._stage - 1]
+        if self._parent.finished:
+            return
+        if stage.mode in ensembles.MODES:
+            if any(one.route is not None and one.route.signature_pending for one in self._requests):
+                self.applications.later(SIGNATURE_POLL_S, lambda: self._end_stage(request, response))
+                return
+            # The response names its columns by the first member's classes.
+            self._variants[-len(self._requests) :] = [f"{one.model}@{one.served}" for one in self._requests]
+            response = Outputs(self._requests[-1].served)
         try:
             values = self._stage_outputs(stage, response)
         except IdunnoError as error:
@@ -250,6 +267,18 @@ class Run:
         else:
             variants = tuple(self._variants)
             self._end(ApplicationResponse(response.version, tuple(values), response.tensors, self.note, variants))
+
+    def keep(self, request: _StageRequest, outputs: Outputs, *, is_shadow: bool) -> None:
+        route = self.applications.backend.routes.get(request.model)
+        if self.plan.application.trial or route is None or not route.is_tracked:
+            return
+        if request.indices:
+            by_row = dict(zip(request.indices, outputs.values, strict=False))
+            outputs = Outputs(outputs.version, tuple(by_row.get(row, OTHER_ROW) for row in range(self._rows)))
+        if self._parent.finished:
+            self._parent.keep(request.model, outputs, is_shadow)
+        else:
+            self._kept.append((request.model, outputs, is_shadow))
 
     def on_failed(self, request: _StageRequest, error: IdunnoError) -> None:
         if self._parent.finished:
@@ -333,6 +362,8 @@ class Run:
             sent = len(request.indices) or self._rows
             if len(request.row_outputs) != sent:
                 raise ModelFailed(f"{request.model} read {sent} rows as {len(request.row_outputs)}")
+        if stage.mode in ensembles.MODES:
+            return self._combined(stage)
         values: Sequence[bytes] = last.values
         if stage.mode == "choose":
             indexed = sorted(pair for one in self._requests for pair in zip(one.indices, one.row_outputs, strict=True))
@@ -344,6 +375,17 @@ class Run:
             by_variant = {name: stage_rows.select_part(rows, stage.output) for name, rows in by_variant.items()}
         return stage_rows.join_outputs(by_variant)
 
+    def _combined(self, stage: StageState) -> Sequence[bytes]:
+        """Raises ModelFailed, TooLarge."""
+        outputs = [request.row_outputs for request in self._requests]
+        if sum(sum(map(len, rows)) for rows in outputs) > ENSEMBLE_BYTES_MAX:
+            raise TooLarge(f"its models return more than {ENSEMBLE_BYTES_MAX >> 20} MiB: send fewer rows, or run a job")
+        members = [
+            ensembles.Member(str(request.state.variant), weight, request.classes())
+            for request, weight in zip(self._requests, stage.weights, strict=True)
+        ]
+        return ensembles.combine(stage.mode, members, outputs, stage.output)
+
     def _plan_shadows(self, stage: StageState, request: _StageRequest, response: Outputs | None) -> None:
         """`response`: None if the request has failed."""
         replays, serving = [(one, one.stats) for one in stage.shadows], request.state
@@ -351,7 +393,7 @@ class Run:
             replays.append((stage.serving[0], serving.stats))  # the version that the canary replaces
         first, is_cached = None, response is not None and request.trip is None
         if self.plan.pairs is not None and not is_cached:
-            first = _First(self.plan.pairs, request.version, None if response is None else request.seconds)
+            first = FirstOutcome(self.plan.pairs, request.version, None if response is None else request.seconds)
             if not request.version:
                 first.alone()
         for state, stats in replays:
@@ -362,7 +404,7 @@ class Run:
                 is_copy = self.plan.application.trial and state in stage.shadows and response is not None
                 copied = self._parent if is_copy else None
                 self._shadows.append(
-                    _Shadow(self.applications, state, source, response, stage.output, stats, copied, first)
+                    Shadow(self.applications, state, source, response, stage.output, stats, copied, first)
                 )
             else:
                 stats.skipped += 1
@@ -405,6 +447,8 @@ class Run:
         if isinstance(outcome, ApplicationResponse):
             self.plan.stats.answered += 1
             self._parent.done(outcome)
+            for kept in self._kept:
+                self._parent.keep(*kept)
         else:
             self.plan.stats.failed += 1
             self._parent.failed(outcome)
@@ -426,7 +470,7 @@ class _StageRequest(InferenceRequest):
 
     __slots__ = (
         *("_began", "_parent", "_rollout", "_run", "_source", "indices", "is_late", "row_outputs", "seconds"),
-        "state",
+        *("_routes", "served", "state"),
     )
 
     def __init__(
@@ -450,6 +494,23 @@ class _StageRequest(InferenceRequest):
         self._began, self.seconds, self.is_late = run.applications.clock(), 0.0, False
         self._rollout: Run | None = None
         self.row_outputs: Sequence[bytes] = ()
+        self.served = 0  # the version that has responded
+        self._routes = run.applications.backend.routes.get(variant.model)
+
+    @property
+    def route(self) -> ModelRoute | None:
+        """Of the version that has responded, which may have been replaced meanwhile."""
+        route = self._run.applications.route(self.model, self.served)
+        if route is None and self._routes is not None and (before := self._routes.of(self.served)) is not None:
+            return None if before.signature_pending else before
+        return route
+
+    def classes(self) -> Sequence[str]:
+        route = self.route
+        return route.signature.labels if route is not None and route.signature is not None else ()
+
+    def shadowed(self, outputs: Outputs) -> None:
+        self._run.keep(self, outputs, is_shadow=True)
 
     @property
     def can_read_logs(self) -> bool:  # type: ignore[override]
@@ -483,6 +544,7 @@ class _StageRequest(InferenceRequest):
         stats, self.seconds = self.state.stats, self._run.applications.clock() - self._began
         stats.answered += 1
         stats.seconds += self.seconds
+        self.served = response.version
         self.row_outputs, self._parent.trip = response.values, self.trip
         self._run.plan.late_requests -= self.is_late
         self._run.on_done(self, response)
@@ -500,90 +562,3 @@ class _StageRequest(InferenceRequest):
         self.state.stats.failed += 1
         self._run.plan.late_requests -= self.is_late
         self._run.on_failed(self, error)
-
-
-class _First(NamedTuple):
-    """How a request of a rollout with a rule has ended, before its replay."""
-
-    pairs: Pairs
-    version: int
-    outcome: Outcome
-
-    def alone(self) -> None:
-        self.pairs.ended(self.version, self.outcome)
-
-
-class _Shadow(InferenceRequest):
-    """Replays a request on another variant and compares the outputs, or only their `part` if the
-    stage names one. The differences are counted in `stats`. `copied` gets the outputs too."""
-
-    __slots__ = ("_applications", "_began", "_copied", "_first", "_part", "_response", "_source", "_state", "_stats")
-
-    def __init__(
-        self,
-        applications: Applications,
-        state: VariantState,
-        source: Body | PackedRows,
-        response: Outputs | None,
-        part: str,
-        stats: VariantStats,
-        copied: InferenceRequest | None,
-        first: _First | None,
-    ) -> None:
-        variant, self._began = state.variant, applications.clock()
-        super().__init__(
-            variant.model,
-            source,
-            client="shadows",
-            deadline=self._began + deadline_s([applications.route(variant.model, variant.version)]),
-            version=variant.version,
-            values=response is None or not response.tensors,
-        )
-        self._applications, self._state, self._source = applications, state, source
-        self._response, self._part, self._stats, self._copied = response, part, stats, copied
-        self._first = first
-
-    def submit(self) -> None:
-        applications, in_flight = self._applications, self._state.in_flight
-        self._began = applications.clock()
-        is_behind = bool(in_flight) and (len(in_flight) >= SHADOWS_MAX or self._began - in_flight[0] > SHADOW_LAG_S)
-        if is_behind or applications.shadow_bytes + self._size() > SHADOW_BYTES_MAX:
-            self._stats.skipped += 1
-            if self._first is not None:
-                self._first.alone()
-            return
-        in_flight.append(self._began)
-        applications.shadow_bytes += self._size()
-        self.content = self._state.packed(self._source, applications.route(self.model, self.version))
-        applications.backend.submit(self)
-
-    def done(self, response: Outputs) -> None:
-        stats, seconds = self._stats, self._applications.clock() - self._began
-        self._release(seconds)
-        if stats.shadow:
-            stats.answered += 1
-            stats.seconds += seconds
-        if self._copied is not None:
-            self._copied.shadowed(response)
-        found = [] if self._response is None else stage_rows.differences(self._response, response, self._part)
-        stats.compared += len(found)
-        stats.different += found.count("different")
-        stats.deviating += found.count("deviating")
-
-    def failed(self, error: IdunnoError) -> None:
-        self._release(None)
-        if self._stats.shadow:
-            self._stats.failed += 1
-        else:
-            self._stats.skipped += 1
-
-    def _release(self, outcome: Outcome) -> None:
-        if (first := self._first) is not None:
-            first.pairs.replayed(first.version, first.outcome, outcome)
-        self._state.in_flight.popleft()
-        self._applications.shadow_bytes -= self._size()
-
-    def _size(self) -> int:
-        source, response = self._source, self._response or Outputs(0)
-        parts = (source.content,) if isinstance(source, Body) else source.inputs
-        return sum(map(len, (*parts, *response.values, *(tensor.data for tensor in response.tensors))))

@@ -185,6 +185,9 @@ class InferenceRequest:
     def shadowed(self, outputs: Outputs) -> None:
         """The model's shadow has answered the same input, after `done`."""
 
+    def keep(self, model: str, outputs: Outputs, is_shadow: bool) -> None:
+        """A tracked model has returned these outputs inside the application. After `done`."""
+
 
 class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """A model, as this node knows it."""

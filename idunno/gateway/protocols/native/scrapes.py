@@ -29,7 +29,8 @@ async def scrape(request: Request, service: InferenceService, clients: UserClien
     responded = Metric(
         "idunno_node_answers", "gauge", "1 if the node reported its metrics.", [({}, float(bool(of_node)))]
     )
-    if of_node and any(route.is_tracked for route in service.backend.routes.values()):
+    has_applications = any(plan.application.tracked for plan in service.applications.plans.values())
+    if of_node and (has_applications or any(route.is_tracked for route in service.backend.routes.values())):
         with suppress(IdunnoError):  # the scraper has no key, or the cluster no quorum
             async with clients.cluster(request) as cluster:
                 of_node += (await cluster.session.call(ACCURACY_METRICS, Empty(), timeout_s=NODE_TIMEOUT_S)).metrics

@@ -7,7 +7,10 @@ import math
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.ids import APPLICATION_PREFIX
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, check_application
+from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.scheduler.api.applications import Application, Stage
 
 
@@ -45,6 +48,11 @@ def application_of(record: ApplicationRecord) -> Application:
         owner=record.owner,
         awaited=[model for model, _ in record.awaited],
     )
+
+
+def with_tracking(machine: ClusterStateMachine, record: ApplicationRecord) -> Application:
+    is_tracked = machine.namespace.find(tracking_name(APPLICATION_PREFIX + record.name)) is not None
+    return msgspec.structs.replace(application_of(record), tracked=is_tracked)
 
 
 def thousandths(what: str, value: float) -> int:

@@ -11,7 +11,6 @@ import numpy
 import pytest
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, ModelFailed, NotFound
-from idunno.gateway.applications.core import runs
 from idunno.gateway.applications.core.runs import Applications
 from idunno.gateway.applications.core.stage_rows import check_type, difference, differences, estimate_rows
 from idunno.gateway.inference.core.cache import Cache
@@ -179,7 +178,7 @@ def test_a_variant_that_is_not_ready_is_skipped_and_that_is_counted() -> None:
 
 
 def test_a_shadow_is_asked_after_the_response_and_only_while_few_are_in_flight(monkeypatch) -> None:
-    monkeypatch.setattr(runs, "SHADOWS_MAX", 1)
+    monkeypatch.setattr("idunno.gateway.applications.core.shadows.SHADOWS_MAX", 1)
     gateway = Gateway(Stage([Variant("total"), Variant("total", 2, shadow=True)]))
     clients = [gateway.begin([[1], [0]]), gateway.begin([[1]])]
     gateway.work()
