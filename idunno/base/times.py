@@ -6,6 +6,8 @@ from datetime import UTC, datetime, time, timedelta
 from functools import lru_cache
 from typing import Final
 
+from idunno.base.errors import InvalidArgument
+
 _LAST_MS: Final = 253_402_300_799_999
 """The end of the year 9999, the last year that ISO 8601 writes with four digits."""
 _UNITS_S: Final = {"": 1.0, "ms": 0.001, "s": 1.0, "m": 60.0, "h": 3_600.0, "d": 86_400.0, "w": 604_800.0}
@@ -32,6 +34,29 @@ def parse_duration_s(text: str) -> float:
     if match is None:
         raise ValueError(f"{text[:40]!r} is not a duration: write seconds, or 45s, 30m, 12h, 1d")
     return float(match[1]) * _UNITS_S[match[2]]
+
+
+def age_ms(age: str | float | timedelta) -> int:
+    """Of "7d", or of seconds. A string needs its unit, because "30" may be meant as days, and what
+    is older gets deleted. Raises InvalidArgument."""
+    if isinstance(age, str):
+        if (match := _DURATION.fullmatch(age.strip())) is None or not match[2]:
+            raise InvalidArgument(f"{age[:40]!r} is not a duration with a unit: write 30m, 12h or 7d")
+        seconds = parse_duration_s(age)
+    else:
+        seconds = age.total_seconds() if isinstance(age, timedelta) else age
+    if isinstance(seconds, bool) or not 0.001 <= seconds <= DURATION_MAX_S:
+        raise InvalidArgument(f"{age} is out of range: a duration must be more than 0 and at most 100 years")
+    return round(seconds * 1000)
+
+
+def age_text(ms: int) -> str:
+    """What `age_ms` reads back."""
+    for unit in "dhms":
+        count, rest = divmod(ms, round(_UNITS_S[unit] * 1000))
+        if not rest:
+            return f"{count}{unit}"
+    return f"{ms}ms"
 
 
 def parse_until(text: str, now: datetime) -> datetime | timedelta:

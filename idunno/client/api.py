@@ -25,6 +25,7 @@ from idunno.client.declarations.steps import Change
 from idunno.client.files.files import Files
 from idunno.client.files.folders import Folders
 from idunno.client.jobs.jobs import Job, Jobs
+from idunno.client.jobs.retention import JobRetentions
 from idunno.client.serving.applications import Applications
 from idunno.client.serving.models import Models
 from idunno.client.serving.predictions import Predictions
@@ -56,6 +57,7 @@ class Cluster(
     Applications,
     Predictions,
     Jobs,
+    JobRetentions,
     Labels,
     Trainings,
     Streams,

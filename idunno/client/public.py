@@ -39,6 +39,7 @@ from idunno.client.engines.predictor import Predictor
 from idunno.client.files.folders import FolderDeleted, FolderGot, FolderPut, FolderRestored
 from idunno.client.jobs.control import HasId
 from idunno.client.jobs.jobs import Job as AsyncJob
+from idunno.client.jobs.retention import Forgotten
 from idunno.client.serving.failures import Failure, FinishedJob
 from idunno.client.serving.predictions import Prediction
 from idunno.client.serving.signatures import ModelSignature
@@ -193,6 +194,7 @@ __all__ = [
     "FolderGot",
     "FolderPut",
     "FolderRestored",
+    "Forgotten",
     "GoneNode",
     "HasId",
     "IdunnoError",

@@ -259,6 +259,8 @@ class Cluster(_Mirror[api.Cluster]):
     outputs = _waits(api.Cluster.outputs)
     cancel = _waits(api.Cluster.cancel)
     forget = _waits(api.Cluster.forget)
+    forget_older_than = _waits(api.Cluster.forget_older_than)
+    retention = _waits(api.Cluster.retention)
 
     # Spark, Dask, Ray and Polars
     def predictor(

@@ -253,6 +253,8 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     # worker -> models whose compiled form differed from their library; only the leader knows
     mismatched: dict[str, list[str]] = {}
     streams: list[StreamInfo] = []
+    # files (with old versions and the trash) | jobs | models | other -> the bytes of one copy
+    stored_bytes: dict[str, int] = {}
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

@@ -211,7 +211,7 @@ class Node(Parts):
         """Subscribe the parts to each other's events."""
         applier = self.applier
         self.server.register(LEFT, self._on_left)
-        applier.subscribe(self._applied, KeepSmall, RosterChanged)
+        applier.subscribe(self._applied, KeepSmall, BlocksFreed, RosterChanged)
         applier.subscribe(self.files.follow, VersionMade, BlocksFreed, RosterChanged, RetentionChanged)
         applier.subscribe(self.scheduler.follow, TaskCompleted, JobChanged, JobsReplaced, ModelChanged, RosterChanged)
         applier.subscribe(self.digests.follow, DigestDue, DigestTold)
@@ -226,6 +226,8 @@ class Node(Parts):
     def _applied(self, index: Index, effect: Effect) -> None:
         if isinstance(effect, KeepSmall):
             self.small.keep(effect.block, effect.content)
+        elif isinstance(effect, BlocksFreed):
+            self.agent.drop_inputs(effect.blocks)
         elif isinstance(effect, RosterChanged):
             self._roster_changed()
 

@@ -30,6 +30,7 @@ from idunno.scheduler.handlers.applications import ApplicationCalls
 from idunno.scheduler.handlers.conversions import ResultConverter
 from idunno.scheduler.handlers.jobs import JobCalls
 from idunno.scheduler.handlers.models import ModelCalls
+from idunno.scheduler.handlers.retention import RetentionCalls
 from idunno.scheduler.handlers.stats import StatsCalls
 from idunno.scheduler.handlers.workers import WorkerCalls
 from idunno.scheduler.leader.leader import SchedulerLeader
@@ -70,6 +71,7 @@ class SchedulerService:
             ModelCalls(cluster, me, self._config, self._waiters, self.leading),
             ApplicationCalls(cluster),
             JobCalls(cluster, self._config, self._waiters, self.leading, self._machine_ms, converter),
+            RetentionCalls(cluster, self._machine_ms),
             StatsCalls(cluster, self._window, self._clock_ms, self.leading),
         )
         for calls in self._calls:

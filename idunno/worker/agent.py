@@ -162,6 +162,7 @@ class Agent:
         self._config, self._prepare_replay = config or WorkerConfig(), prepare_replay
         self._files, self._code, self._mismatched = files, code or ModelCode(), mismatched
         self._cache = Cache(disk, files, bytes_max=self._config.cache_bytes)
+        self.drop_inputs = self._cache.drop_inputs
         self._warm_runners = WarmRunners(spawn, is_on=self._config.warm_runner)
         memory = ModelMemory(self._config.memory_bytes, strict=self._config.memory_is_strict)
         self._quick_loads = QuickLoads(disk)

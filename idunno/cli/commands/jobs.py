@@ -16,10 +16,11 @@ import click
 
 from idunno.base.errors import IdunnoError, ModelFailed, TooLarge
 from idunno.base.os_errors import naming
+from idunno.base.times import age_text
 from idunno.cli.common import render
-from idunno.cli.common.job_summary import job_result, keeps_running, show_submitted
-from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, Section, command, settings
-from idunno.cli.common.running import note, result, seconds_since, usage, work
+from idunno.cli.common.job_summary import job_result, keeps_running, retain_option, show_submitted
+from idunno.cli.common.options import BATCH, JOB, LOCAL, MODEL, Age, Section, command, settings
+from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.table_options import (
     STREAM,
     Output,
@@ -66,6 +67,7 @@ if TYPE_CHECKING:
 @param_option
 @formulas_option
 @click.option("--no-wait", is_flag=True, help="Submit the job, and do not wait for it.")
+@retain_option
 @datasets.dataset_options
 @click.option("--dry-run", is_flag=True, help="Dataset: only show what would be scored and deleted.")
 def infer(
@@ -82,6 +84,7 @@ def infer(
     params: dict[str, Any],
     no_escape_formulas: bool,
     no_wait: bool,
+    retain: float | None,
     **dataset: Any,
 ) -> None:
     """Run a batch job that passes INPUT through MODEL. The result of a single row is printed.
@@ -105,6 +108,7 @@ def infer(
         "keep_all": keep_all,
         "column": column,
         "params": params,
+        "retain": retain,
     }
     if output is not None and is_dataset_output(output):
         if len(data) > 1 or query or table:
@@ -350,7 +354,7 @@ def _check(job: FinishedJob, *, whole: bool) -> None:
 @command("jobs", section=Section.MODELS, brief="list your jobs", example="idunno jobs --all")
 @click.option("--all", "everybody", is_flag=True, help="Show the jobs of all users.")
 def jobs(everybody: bool) -> None:
-    """List your jobs and trainings, with their progress and what each is waiting for."""
+    """List your jobs and trainings, with their progress, their stored bytes and what each is waiting for."""
 
     async def body(cluster: Cluster) -> list[JobInfo]:
         found = await cluster.jobs(all=everybody)
@@ -360,7 +364,19 @@ def jobs(everybody: bool) -> None:
     result(
         rows,
         lambda: render.table(
-            ["job", "client", "model", "state", "rows", "done", "errors", "submitted", "kept until", "reason"],
+            [
+                "job",
+                "client",
+                "model",
+                "state",
+                "rows",
+                "done",
+                "errors",
+                "stored",
+                "submitted",
+                "kept until",
+                "reason",
+            ],
             [
                 (
                     row.job,
@@ -370,6 +386,7 @@ def jobs(everybody: bool) -> None:
                     row.queries,
                     row.done,
                     row.errors,
+                    None if row.stored_bytes is None else render.size(row.stored_bytes),
                     row.submitted,
                     row.kept_until,
                     row.reason,
@@ -377,7 +394,7 @@ def jobs(everybody: bool) -> None:
                 for row in rows
             ],
             ids=("job", "reason"),
-            spare=("kept until", "reason", "client", "submitted", "errors"),
+            spare=("kept until", "reason", "client", "submitted", "errors", "stored"),
             reason="reason",
         ),
     )
@@ -397,15 +414,59 @@ def cancel(job: str) -> None:
 @command(
     "forget",
     section=Section.MODELS,
-    brief="remove a finished job",
+    brief="remove finished jobs",
     example="idunno forget 3f0c2a9e41d84a05b6c1de9f0a7b2c3d",
 )
-@click.argument("job", type=JOB)
-def forget(job: str) -> None:
-    """Remove the finished JOB and its outputs. The output folder of a dataset job stays."""
+@click.argument("job", type=JOB, required=False)
+@click.option("--older-than", type=Age(), metavar="TIME", help="Your jobs that ended more than TIME ago, e.g. 7d.")
+@click.option("--all", "everybody", is_flag=True, help="With --older-than: the jobs of all users. For admins.")
+@click.option("--dry-run", is_flag=True, help="With --older-than: only show how much would be removed.")
+@click.option("--yes", is_flag=True, help="With --all: do not ask.")
+def forget(job: str | None, older_than: float | None, everybody: bool, dry_run: bool, yes: bool) -> None:
+    """Remove the finished JOB and its outputs, or all your old jobs. The output folder of a
+    dataset job stays."""
+    if job is None and older_than is not None:
+        _forget_old(older_than, everybody=everybody, dry_run=dry_run, yes=yes)
+        return
+    if job is None or older_than is not None or everybody or dry_run:
+        raise usage("give either JOB, or --older-than TIME and its options")
     refuse_training(job)
     whole = work(lambda cluster: cluster.forget(job))
     result({"job": whole}, lambda: click.echo(f"job {whole} forgotten"))
+
+
+def _forget_old(age_s: float, *, everybody: bool, dry_run: bool, yes: bool) -> None:
+    if everybody and not dry_run and not yes:
+        old = work(lambda cluster: cluster.forget_older_than(age_s, all=True, dry_run=True))
+        what = f"{render.counted(old.jobs, 'job')} of all users, with {render.size(old.stored_bytes)}"
+        if not can_ask():
+            raise usage(f"this would remove {what}, and there is no terminal to confirm: add --yes")
+        agree(f"Permanently remove {what}?")
+    gone = work(lambda cluster: cluster.forget_older_than(age_s, all=everybody, dry_run=dry_run))
+    count = f"{render.counted(gone.jobs, 'job')} of {'all users' if everybody else 'yours'}"
+    size = render.size(gone.stored_bytes)
+    result(
+        gone, lambda: click.echo(f"{count} to forget, with {size}" if dry_run else f"{count} forgotten, {size} freed")
+    )
+
+
+@command("retention", section=Section.MODELS, brief="how long jobs stay", example="idunno retention 7d")
+@click.argument("age_s", type=Age(), required=False, metavar="[TIME]")
+@click.option("--job", type=JOB, metavar="JOB", help="Of this job, not of the cluster.")
+def retention(age_s: float | None, job: str | None) -> None:
+    """Show how long finished jobs and their results are kept, or set it to TIME.
+
+    Only admins set it for the cluster, and existing jobs keep theirs. For the versions of files,
+    see `idunno retain`.
+    """
+    if job is not None:
+        refuse_training(job)
+    kept_s = work(lambda cluster: cluster.retention(age_s, job=job))
+    how_long = f"for {age_text(round(kept_s * 1000))} after finishing" if kept_s else "until it is forgotten"
+    which = f"job {job} is" if job else "new jobs are"
+    result({"job": job, "seconds": kept_s}, lambda: click.echo(f"{which} kept {how_long}"))
+    if age_s and not job:
+        note("existing jobs keep their retention: `idunno forget --older-than TIME --all` removes old ones now")
 
 
 @command(
@@ -496,4 +557,4 @@ async def _print_results(cluster: Cluster, job: str, *, as_array: bool) -> Finis
     return await cluster.wait(job)
 
 
-COMMANDS = [infer, jobs, results, cancel, forget]
+COMMANDS = [infer, jobs, results, cancel, forget, retention]

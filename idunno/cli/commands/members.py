@@ -58,6 +58,11 @@ def status() -> None:
     result(response, lambda: _status_page(response))
 
 
+def _stored(by_kind: dict[str, int]) -> str:
+    parts = ", ".join(f"{kind} {render.size(size)}" for kind, size in by_kind.items() if size)
+    return render.size(sum(by_kind.values())) + (parts and f": {parts}")
+
+
 def _status_page(response: StatusResponse) -> None:
     def counts(values: dict[str, Any]) -> str:
         return ", ".join(f"{count} {name}" for name, count in values.items() if count) or "none"
@@ -74,6 +79,7 @@ def _status_page(response: StatusResponse) -> None:
         ("members", counts(response.members)),
         ("log", f"{response.applied} applied, {response.commit} committed"),
         ("files", f"{response.files}, {attention.copies(response)}"),
+        *([("stored", _stored(response.stored_bytes))] if response.stored_bytes else []),
         ("models", counts(models)),
         ("queue", counts(response.queue)),
         ("rates", ", ".join(f"{model} {rate:.1f}/s" for model, rate in response.rates.items()) or "none"),

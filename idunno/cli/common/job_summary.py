@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from idunno.cli.common.options import Age
 from idunno.cli.common.running import note
 
 if TYPE_CHECKING:
     from idunno.scheduler.api.calls import JobInfo
+
+
+retain_option: Final[Callable[[Any], Any]] = click.option(
+    "--retain",
+    type=Age(),
+    metavar="TIME",
+    help="Keep the finished job this long, e.g. 7d. [default: see `idunno retention`]",
+)
 
 
 def job_result(info: JobInfo, output: str | None, seconds: float) -> dict[str, Any]:

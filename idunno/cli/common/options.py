@@ -16,7 +16,8 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from idunno.base.times import DURATION_MAX_S, parse_duration_s, parse_until
+from idunno.base.errors import InvalidArgument
+from idunno.base.times import DURATION_MAX_S, age_ms, parse_duration_s, parse_until
 
 _META: Final = "idunno.settings."
 COUNT_MAX: Final = 2**31 - 1
@@ -114,6 +115,18 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # older clicks canno
         if seconds > DURATION_MAX_S:
             self.fail(f"{value} is more than 100 years", param, ctx)
         return seconds
+
+
+class Age(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it
+    """A duration in seconds after which something is deleted. It needs its unit."""
+
+    name = "duration"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        try:
+            return age_ms(value) / 1000
+        except InvalidArgument as error:
+            self.fail(str(error), param, ctx)
 
 
 class Moment(click.ParamType):  # type: ignore[type-arg]  # older clicks cannot subscript it

@@ -9,6 +9,7 @@ import os
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 from typing import IO, Any, Final
 
@@ -16,6 +17,7 @@ import msgspec
 
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
 from idunno.base.tasks import in_thread
+from idunno.base.times import age_ms
 from idunno.client import compat
 from idunno.client.connection.base import JOB_S, TRANSFER_S, Base, Deadline, new_request
 from idunno.client.files.files import discard, put_file
@@ -197,6 +199,7 @@ class Jobs(Base):
         columnar: bool = False,
         query: str = "",
         received: Callable[[int, int], None] | None = None,
+        retain: str | float | timedelta | None = None,
         output: str | None = None,
         format: str = "",
         escape_formulas: bool = True,
@@ -226,6 +229,9 @@ class Jobs(Base):
         keeps all. `column` is the one that a text model gets. `params` are passed to the model.
         `columnar` stores the results as columns, from which a table is made several times faster;
         keeping columns implies it.
+
+        The uploaded input is dropped once the job has succeeded. `retain` is how long the finished
+        job and its results are kept, as "7d" or in seconds; by default see `retention`.
 
         `output` makes it a dataset job (see `idunno docs datasets`). It begins with "sdfs:",
         "s3://" or "file://" and ends in "/", and `data` is a folder or file in one of these. The
@@ -261,10 +267,13 @@ class Jobs(Base):
             if query:
                 raise InvalidArgument("a dataset job reads files, and no database: leave out `query` or `output`")
             dataset |= {"batch_size": batch_size, "keep": keep, "keep_all": keep_all, "column": column}
-            spec = datasets.spec_of(model, data, output, params=params, **dataset)
+            spec = datasets.spec_of(model, data, output, params=params, retain=retain, **dataset)
             await _serving(self, model, self._deadline())
             return Job(self, await datasets.start(self, spec))
         datasets.refuse_options(dataset)
+        kept_ms = 0 if retain is None else age_ms(retain)
+        if kept_ms:
+            await self._check_upgraded(7, "a job's own retention")
         deadline = self._deadline(TRANSFER_S)
         kept = (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep))
         if kept and keep_all:
@@ -307,7 +316,7 @@ class Jobs(Base):
         try:
             # A node of an earlier release may ignore `columnar`, but nothing else.
             method = SUBMIT if chosen == Options(columnar=chosen.columnar) else SUBMIT_WITH_OPTIONS
-            request = Submit(job, model, name, version, kind, batch_size, options.encode(chosen))
+            request = Submit(job, model, name, version, kind, batch_size, options.encode(chosen), kept_ms=kept_ms)
             info = await self._call(method, request, deadline)
         except IdunnoError as error:
             if stored is None:

@@ -31,6 +31,7 @@ class DatasetSpec(msgspec.Struct, AsDataclass, frozen=True, kw_only=True, omit_d
     dry_run: bool = False
     delete: bool = True  # parts whose inputs are gone
     share_results: bool = False  # more users may read the output than the input
+    retain: str = ""  # how long the finished job is kept, as in "7d"; "": as the cluster says. Its output stays
 
 
 class DatasetInfo(msgspec.Struct, AsDataclass, frozen=True, kw_only=True):

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from datetime import timedelta
 from typing import Any, Final
 
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded, InvalidArgument
+from idunno.base.times import age_ms, age_text
 from idunno.client import compat
 from idunno.client.connection.base import POLL_MARGIN_S, POLL_PAUSE_S, Base, Deadline, log, new_request
 from idunno.connectors.registry import scheme_of, without_secrets
@@ -38,6 +40,7 @@ def spec_of(
     params: Mapping[str, Any] | None = None,
     schema: Mapping[str, str] | None = None,
     format: str = "",
+    retain: str | float | timedelta | None = None,
     **fields: Any,
 ) -> DatasetSpec:
     """With canonical URLs. Raises InvalidArgument, TooLarge."""
@@ -54,6 +57,7 @@ def spec_of(
         "keep": (keep,) if isinstance(keep, str) else tuple(dict.fromkeys(keep)),
         "params": options.decode(options.encode(options.Options(dict(params or {})))).params,
         "schema": schema or {},
+        "retain": "" if retain is None or retain == "" else age_text(age_ms(retain)),
         "format": format or "parquet",
     }
     try:

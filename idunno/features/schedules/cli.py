@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from idunno.cli.common import render
+from idunno.cli.common.job_summary import retain_option
 from idunno.cli.common.options import BATCH, MODEL, TEXT, Section, group
 from idunno.cli.common.running import note, result, work
 from idunno.cli.common.table_options import column_option, formulas_option, keep_option, param_option
@@ -42,6 +43,7 @@ def schedule() -> None:
 @column_option
 @param_option
 @formulas_option
+@retain_option
 @datasets.dataset_options
 def add(name: str, no_escape_formulas: bool, **options: Any) -> None:
     """Create or update the schedule NAME, which passes INPUT through MODEL as `idunno infer` does.

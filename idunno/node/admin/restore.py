@@ -225,12 +225,12 @@ def _carry_out(
     machine, head = backup.machine, backup.head
     directories = [founder.directory for founder in founders]
     held = {block for directory in directories for block, _ in blocks_of(directory)}
-    wanted = small_wanted(machine)
-    lacking = asyncio.run(small_missing(directories, (block for block in wanted if block not in backup.smalls)))
-    lost = list(lost_versions(machine, held, lacking))
     has_users = bool(machine.roster.users())
     left_out = left_out_access(machine) if backup.authority is None else {"logins_missing": [], "keys_missing": []}
     new = new_cluster.create_identity("restore", founders, machine, backup.authority, keep_jobs=False)
+    wanted = small_wanted(machine)  # without the inputs of the jobs that were just cancelled
+    lacking = asyncio.run(small_missing(directories, (block for block in wanted if block not in backup.smalls)))
+    lost = list(lost_versions(machine, held, lacking))
     step("add small contents")
     for directory in directories:
         with open(path, "rb") as file:

@@ -219,6 +219,7 @@ class StatusService:
             roster=machine.roster.nodes(),
             view={member.node: member for member in self._membership.view()},
             files=machine.namespace.files,
+            stored_bytes=dict(machine.namespace.usage.by_kind),
             models_loading=sum(map(is_loading, machine.registry.models())),
             models=dict(Counter(model.state for model in machine.registry.models())),
             tasks={"ready": tasks.ready, "success": tasks.success, "failed": tasks.failed},

@@ -68,6 +68,7 @@ class StatusInputs(msgspec.Struct, frozen=True):
     unready: Sequence[UnreadyModel] = ()
     rolled_back: Sequence[tuple[CanaryReport, float]] = ()  # each with its time
     models_loading: int = 0
+    stored_bytes: dict[str, int] = {}
     streams: Sequence[StreamInfo] = ()
     broken: Sequence[BrokenApplication] = ()
     schedules: Sequence[ScheduleInfo] = ()
@@ -142,6 +143,7 @@ def status(seen: StatusInputs) -> StatusResponse:
         applied=seen.applied,
         commit=seen.commit,
         files=seen.files,
+        stored_bytes=seen.stored_bytes,
         copies_missing=extra.copies_missing,
         models=seen.models,
         models_loading=seen.models_loading,

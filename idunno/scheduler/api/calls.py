@@ -39,6 +39,10 @@ class DeployModel(msgspec.Struct, frozen=True):
     strict: bool = False  # the version must pass its replay
     rule: CanaryRule | None = None  # only with `trial`
     keep_owner: bool = False  # the model keeps its owner; needs state machine version 7
+    # As in the command Deploy. Below state machine version 7 they are not recorded.
+    source: str = ""
+    fingerprint: str = ""
+    followed: str = ""
 
     @property
     def is_guarded(self) -> bool:
@@ -68,6 +72,7 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     updated: str = ""  # when this one was
     loading: bool = False  # workers are loading it; `state` is "undeployed" until they finish
     replay: Replay | None = None  # how it did on recent rows of the version before; None: it had no replay
+    source: str = ""  # where it came from, such as "models:/churn/3"; "": from local files
 
 
 def outage_in_words(seconds: float) -> str:
@@ -207,6 +212,7 @@ class Submit(msgspec.Struct, frozen=True):
     input_kind: str
     batch_size: int = 0
     options: bytes = b""  # models/options.py; see SUBMIT_WITH_OPTIONS
+    kept_ms: int = 0  # 0: the cluster's retention; needs state machine version 7
 
 
 class TaskCounts(msgspec.Struct, AsDataclass, frozen=True):
@@ -234,6 +240,7 @@ class JobInfo(msgspec.Struct, AsDataclass, frozen=True):
     kept_until: str | None = None
     is_request: bool = False  # it is a durable request
     dataset: DatasetInfo | None = None  # of a dataset job, whose `queries` is an estimate until it ends
+    stored_bytes: int | None = None  # one copy of its uploaded input and its results; None: not known
 
 
 class GetJob(msgspec.Struct, frozen=True):

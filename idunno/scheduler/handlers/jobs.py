@@ -68,6 +68,7 @@ OUTPUT_ROW_BYTES: Final = 80
 OUTPUT_ERROR_MAX: Final = 300
 INPUT_BLOCKS_MAX: Final = 2_000
 """The most blocks in a job's input: each lease lists them all, which takes 200 KiB for 16 GiB."""
+NO_RETENTION: Final = "setting how long jobs are kept needs state machine version 7: `idunno upgrade` raises it"
 COALESCE_S: Final = 0.1
 """A long poll for a running job returns no sooner than this after the first change, so that a
 thousand completions a second do not cause a thousand responses."""
@@ -115,6 +116,9 @@ class JobCalls:
                     f"input {request.input_name} has {stored.size} bytes in {len(stored.blocks)} "
                     f"blocks, but a job can have at most {INPUT_BLOCKS_MAX}: split it into several"
                 )
+        is_upgraded = machine.roster.machine_version >= 7
+        if request.kept_ms and not is_upgraded:
+            raise Conflict(NO_RETENTION)
         command = SubmitJob(
             job=request.job,
             model=request.model,
@@ -123,6 +127,9 @@ class JobCalls:
             input_kind=request.input_kind,
             batch_size=request.batch_size,
             options=supported_options(machine, request.options),
+            kept_ms=request.kept_ms,
+            # The error file of an OpenAI batch is made from its input.
+            drops_input=is_upgraded and options.decode(request.options).batch is None,
         )
         await self._cluster.propose(command, actor=call.actor, request=request.job, timeout_s=left_s(call))
         return await self._read(call, request.job)
@@ -280,7 +287,7 @@ def _stable(info: JobInfo) -> JobInfo:
     """The job without the fields that change by themselves or that only the leader knows. A long
     poll waits until the rest changes."""
     tasks = TaskCounts(info.tasks.ready + info.tasks.waiting, 0, info.tasks.success, info.tasks.failed)
-    return msgspec.structs.replace(info, tasks=tasks, seconds=0.0, reason="")
+    return msgspec.structs.replace(info, tasks=tasks, seconds=0.0, reason="", stored_bytes=None)
 
 
 def _output(machine: ClusterStateMachine, job: str, row: TaskRecord) -> OutputInfo:

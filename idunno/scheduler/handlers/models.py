@@ -142,6 +142,10 @@ class ModelCalls:
                 request.model, request.workers, request.workers_min, request.workers_max, actor.name, request.runtime
             ),
         )
+        if machine.roster.machine_version >= 7:
+            command = msgspec.structs.replace(
+                command, source=request.source, fingerprint=request.fingerprint, followed=request.followed
+            )
         done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
         return awaited_info(machine, request.model, done.version)
 
@@ -221,9 +225,12 @@ class ModelCalls:
             else:
                 info = awaited_info(machine, request.model, request.seen.version)
             left = end_s - asyncio.get_running_loop().time()
-            # Clients of earlier releases do not send `loading` and `replay` back.
+            # Clients of earlier releases do not send these back.
             seen = request.seen
-            changed = seen is None or msgspec.structs.replace(info, loading=seen.loading, replay=seen.replay) != seen
+            changed = (
+                seen is None
+                or msgspec.structs.replace(info, loading=seen.loading, replay=seen.replay, source=seen.source) != seen
+            )
             if changed or not await self._waiters.wait(f"model {request.model}", left):
                 return info
 

@@ -69,6 +69,7 @@ def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
         batch_size=record.batch_size,
         weight=record.weight / 1000,
         runtime=record.runtime,
+        source=record.source,
         reason="; ".join(reason for reason in reasons if reason),
         failures=list(record.failures),
         outage_s=record.outage_ms / 1000 if record.state != "undeployed" else 0.0,
@@ -187,6 +188,7 @@ def job_info(machine: ClusterStateMachine, record: JobRecord, work: Work | None,
         reason=record.reason if finished else job_waits_for(machine, record, work),
         note=record.note,
         is_request=bool(record.digest),
+        stored_bytes=machine.namespace.usage.of_job(record.job),
         dataset=None if record.dataset is None else dataset_info(record.dataset),
         kept_until=iso_time(time_after(machine.leaps, record.finished_ms, record.kept_ms))
         if finished and record.kept_ms

@@ -54,7 +54,7 @@ class FileCalls:
 
         >>> (await cluster.stat("greeting.txt")).size
         """
-        return (await self._asker(f"stat of {name}").ask(STAT, Stat(name, version))).versions[0]
+        return (await self._asker(f"stat of {name}").ask(STAT, Stat(name, version))).stored()
 
     async def versions(self, name: str) -> list[VersionRow]:
         """List the versions of a file, the newest first. Raises NotFound.

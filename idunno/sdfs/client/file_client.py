@@ -259,7 +259,7 @@ class FileClient(FileCalls):
         raises.
         """
         asker = self._asker(f"get of {name}", timeout_s)
-        info = (await asker.ask(STAT, Stat(name, version, as_of_ms), patience_s=PATIENCE_S)).versions[0]
+        info = (await asker.ask(STAT, Stat(name, version, as_of_ms), patience_s=PATIENCE_S)).stored()
         count = _counter(progress, info.size)
 
         async def counted(offset: int, content: Buffer) -> None:

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from idunno.base.errors import NotFound
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.structs import AsDataclass
 from idunno.wire.calls import Empty, Method, Role
@@ -140,6 +141,15 @@ class FileInfo(msgspec.Struct, AsDataclass, frozen=True):
 
 class StatResponse(msgspec.Struct, frozen=True):
     versions: list[FileInfo]
+    # It was the input of a job, and only its size and hashes remain. By these, clients of all
+    # releases refuse to overwrite the original with the results.
+    is_dropped: bool = False
+
+    def stored(self) -> FileInfo:
+        """The first version. Raises NotFound."""
+        if self.is_dropped:
+            raise NotFound(f"{self.versions[0].name} was dropped when its job ended; `idunno put` keeps a file")
+        return self.versions[0]
 
 
 class ReadBlock(msgspec.Struct, frozen=True):

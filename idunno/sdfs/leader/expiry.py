@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable
+from functools import cache, partial
 from itertools import takewhile
 from typing import Any, Final
 
@@ -60,7 +61,7 @@ FILES_MAX: Final = 500
 """Of a job, in one command: 5 ms on every node."""
 TRACKED_VERSIONS: Final = 1_000
 JOBS_S: Final = 3_600.0
-"""Between looks for old jobs and orphans. Each look passes every job: 100,000 take 2 s of CPU
+"""Between looks for orphans. Each look passes every job: 100,000 take 2 s of CPU
 time, in slices."""
 
 
@@ -68,7 +69,7 @@ class Expiry:
     def __init__(self, me: NodeId, coordinator: Coordination, *, config: SdfsConfig) -> None:
         self._actor, self._coordinator, self._config = Actor(me, Role.NODE), coordinator, config
         self._ended_at = ""  # the file at which the last look reached its limit
-        self._jobs_from_s = 0.0  # when old jobs and orphans are looked for again
+        self._jobs_from_s = 0.0  # when orphans are looked for again
         self._wake = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -155,9 +156,9 @@ class Expiry:
         """Remove old jobs, and files that no job or model holds. Returns the number of
         proposals."""
         now_s, proposed = asyncio.get_running_loop().time(), 0
-        if limit <= 0 or now_s < self._jobs_from_s:
+        if limit <= 0:
             return 0
-        async for job, until_ms in _old_jobs(machine, lambda age_ms: self._since(machine, age_ms)):
+        async for job, until_ms in _old_jobs(machine, cache(partial(self._since, machine))):
             log.info("removing a job that is too old", extra={"job": job})
             more = True
             while more:
@@ -166,6 +167,8 @@ class Expiry:
                 done, _ = await self._propose(ExpireJob(job, FILES_MAX, until_ms))
                 more = done.changed
                 proposed += 1
+        if now_s < self._jobs_from_s:
+            return proposed
         before_ms = self._since(machine, ORPHAN_MS)
         for orphans in (
             _orphans(machine, lambda age_ms: self._since(machine, age_ms)),

@@ -17,6 +17,7 @@ from idunno.base.times import iso_time
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.permissions import check_read, may_read
+from idunno.coordinator.state_machine.schema.names import input_of
 from idunno.coordinator.state_machine.schema.records import Block, NodeRecord, VersionRecord
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.sdfs.core.api import (
@@ -97,6 +98,12 @@ class Views:
         try:
             records = _asked_for(machine.namespace, request)
         except NotFound as error:
+            job = machine.ledger.find(input_of(request.name) or "")
+            if job is not None and job.input_dropped and request == Stat(job.input_name):
+                blocks = [BlockCopies(block.block, block.size, []) for block in job.input_blocks]
+                created = iso_time(job.submitted_ms)
+                info = FileInfo(job.input_name, job.input_version, job.input_size, created, job.client, blocks)
+                return StatResponse([info], is_dropped=True)
             if machine.namespace.trash.of(request.name):
                 step = f"the trash has versions of it: `idunno trash restore {request.name}`"
                 raise NotFound(f"{error}; {step}") from None

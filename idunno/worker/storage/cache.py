@@ -19,7 +19,7 @@ import hashlib
 import heapq
 import logging
 from collections import Counter
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from itertools import accumulate, count, groupby
 from typing import Any, Final, Protocol
 
@@ -27,7 +27,7 @@ import msgspec
 
 from idunno.base.disk import Buffer, Disk, File
 from idunno.base.errors import Corrupt, Exhausted, IdunnoError, NotFound
-from idunno.base.ids import check_file_name
+from idunno.base.ids import BlockId, check_file_name
 from idunno.coordinator.state_machine.schema.records import Block
 from idunno.sdfs.client.download import Sink
 
@@ -74,9 +74,10 @@ class _Entry(msgspec.Struct, eq=False):
     fetch: asyncio.Task[None] | None = None
     paths: list[str] = msgspec.field(default_factory=list)  # files on disk
     # Only for a job's input:
+    is_input: bool = False
     missing: set[int] = msgspec.field(default_factory=set)  # blocks, by position
     filling: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
-    is_transient: bool = False  # it is larger than the cache, and goes with its last pin
+    is_transient: bool = False  # it is larger than the cache or no longer stored, and goes with its last pin
 
     @property
     def is_evictable(self) -> bool:
@@ -151,7 +152,15 @@ class Cache:
         def new_entry(folder: str) -> _Entry:
             file = msgspec.structs.replace(part, path=f"{next(self._input_numbers)}-{part.path}")
             missing = set(range(len(part.blocks)))
-            return _Entry(key, folder, (file,), 0 if is_transient else size, missing=missing, is_transient=is_transient)
+            return _Entry(
+                key,
+                folder,
+                (file,),
+                0 if is_transient else size,
+                is_input=True,
+                missing=missing,
+                is_transient=is_transient,
+            )
 
         pin = await self._pin(key, new_entry)
         try:
@@ -214,6 +223,15 @@ class Cache:
 
         return give_up
 
+    def drop_inputs(self, freed: Iterable[BlockId]) -> None:
+        """Evict the inputs that have one of these blocks, which no job needs any more."""
+        blocks = set(freed)
+        for entry in list(self._entries.values()):
+            if entry.is_input and any(block.block in blocks for block in entry.parts[0].blocks):
+                entry.is_transient = True
+                if entry.is_evictable:
+                    self._evict(entry)
+
     # -- inside ------------------------------------------------------------------------------------
 
     def _release(self, entry: _Entry) -> None:
@@ -224,8 +242,7 @@ class Cache:
             entry.fetch.cancel()  # nobody waits for it any longer; it cleans up after itself
             self._unlist(entry)
         elif entry.pins == 0 and entry.is_transient and self._entries.get(entry.key) is entry:
-            self._unlist(entry)
-            self._start_cleanup(self._discard(entry))
+            self._evict(entry)
         self._space_freed.set()
         self._expire_later(entry)
 

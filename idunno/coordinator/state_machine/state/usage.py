@@ -9,7 +9,7 @@ from idunno.coordinator.state_machine.schema.records import VersionRecord
 
 
 class Usage:
-    """The sizes of all versions, also of those in the trash. It is derived, so no snapshot has it."""
+    """The sizes of all versions, the trash included. It is derived, so no snapshot has it."""
 
     def __init__(self) -> None:
         self.by_kind = {"files": 0, "jobs": 0, "models": 0, "other": 0}

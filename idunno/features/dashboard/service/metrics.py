@@ -94,6 +94,9 @@ def of_cluster(status: StatusResponse) -> Iterator[Metric]:
     yield _gauge("raft_commit_index", "Index of the last committed log entry.", status.commit)
     yield _gauge("raft_applied_index", "Index of the last log entry applied here.", status.applied)
     yield _gauge("store_files", "Files in the store.", status.files)
+    yield _by(
+        "kind", status.stored_bytes, "stored_bytes", "Bytes of one copy of all that is stored.", status.stored_bytes
+    )
     yield _by("state", MODEL_STATES, "models", "Models by state.", status.models)
     if leads and not status.recovering:
         yield _gauge(

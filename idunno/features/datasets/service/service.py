@@ -8,6 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, InvalidArgument
+from idunno.base.times import age_ms
 from idunno.coordinator.state_machine.schema.commands import SINCE
 from idunno.coordinator.state_machine.schema.dataset_commands import SubmitDataset
 from idunno.features.datasets.api import (
@@ -69,6 +70,8 @@ class DatasetService:
         """A retry finds the job. Raises as `check` does, and NotFound or NotReady for the model."""
         spec = await self.check(actor, spec)
         command = SubmitDataset(job, spec.model, spec.output, msgspec.json.encode(spec, order="sorted"), schedule)
+        if spec.retain:
+            command = replace(command, kept_ms=age_ms(spec.retain))
         await self._coordinator.propose(command, actor=actor, request=job, timeout_s=timeout_s)
 
     async def _on_start(self, call: Call[StartDataset]) -> Empty:
