@@ -354,7 +354,7 @@ def _check(job: FinishedJob, *, whole: bool) -> None:
 @command("jobs", section=Section.MODELS, brief="list your jobs", example="idunno jobs --all")
 @click.option("--all", "everybody", is_flag=True, help="Show the jobs of all users.")
 def jobs(everybody: bool) -> None:
-    """List your jobs and trainings, with their progress, their stored bytes and what each is waiting for."""
+    """List your jobs and trainings, with their progress, stored bytes, and what each waits for."""
 
     async def body(cluster: Cluster) -> list[JobInfo]:
         found = await cluster.jobs(all=everybody)

@@ -16,6 +16,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands
 from idunno.coordinator.state_machine.schema.names import SYSTEM, description_name, model_of
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult, PutDone
+from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
 from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
 from idunno.coordinator.state_machine.state.audit_log import AUTOMATIC
 from idunno.wire.calls import Actor, Role
@@ -172,6 +173,8 @@ RULES: Final[dict[type[Any], Rule]] = {
     dataset_commands.SubmitDataset: _submit_dataset,
     c.CancelJob: _plain("job.cancel", "{c.job}"),
     c.ForgetJob: _plain("job.forget", "{c.job}"),
+    RetainJobs: _plain("cluster.set-retention", "", "jobs for {c.kept_ms} ms"),
+    RetainJob: _plain("job.set-retention", "{c.job}", "{c.kept_ms} ms"),
     Transfer: _transfer,
     Share: _share,
     RecordChange: lambda command, machine: [command],

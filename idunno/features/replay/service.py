@@ -21,7 +21,7 @@ from idunno.base.errors import IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.text import one_line
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, STRICT_REFUSAL, ModelRecord
 from idunno.features.replay import api
 from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, in_words, input_changes
 from idunno.ipc.replay_page import RING_BYTES, Record
@@ -254,7 +254,7 @@ class Replayer:
         if self._errors[SANDBOX] and result.failed == result.rows:
             raise VersionRefused(f"it {in_words(result)}: see `idunno docs sandbox`")
         if self._is_strict and not result.passed:
-            raise VersionRefused(f"--strict refuses it: it {in_words(result)}")
+            raise VersionRefused(f"{STRICT_REFUSAL}: it {in_words(result)}")
         return api.encode(result)
 
 

@@ -176,6 +176,21 @@ class ModelSettings(msgspec.Struct, AsDataclass, frozen=True):
     """The cluster fills this in."""
 
 
+class Deployed(msgspec.Struct, frozen=True):
+    """A version in a model's history, as in the state machine's PastDeploy."""
+
+    version: int
+    fingerprint: str
+    followed: str = ""
+    rejected: str = ""
+
+
+class DeployHistory(msgspec.Struct, frozen=True):
+    deploys: list[Deployed] = []  # ascending
+    serving: int = 0  # 0: no version has served, or it has failed
+    coming: int = 0  # the new version that is loading or in a rollout
+
+
 class StoredModel(msgspec.Struct, frozen=True):
     settings: ModelSettings
     owner: str
@@ -191,6 +206,7 @@ class StoredModel(msgspec.Struct, frozen=True):
     # Of the version. Earlier releases leave these out.
     runtime: str = ""
     other_authors: list[str] | None = None  # the users but the caller who have deployed it or stored a file of it
+    history: DeployHistory = DeployHistory()  # of the whole model
 
 
 class Removal(msgspec.Struct, AsDataclass, frozen=True):

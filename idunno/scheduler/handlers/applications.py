@@ -15,7 +15,7 @@ from idunno.coordinator.state_machine.model_changes import check_undeploy
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import check_modes, variants
 from idunno.coordinator.state_machine.schema.names import tracking_name
-from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.features.canary.api import SET_RULE, SetCanaryRule
 from idunno.features.canary.core import rules
@@ -35,6 +35,8 @@ from idunno.scheduler.api.applications import (
     Changed,
     ConfigureModel,
     DeleteApplication,
+    Deployed,
+    DeployHistory,
     ListApplications,
     ModelSettings,
     PromoteVersion,
@@ -126,6 +128,7 @@ class ApplicationCalls:
             unloaded_by=serving.unloaded_by,
             changes_owner=call.actor.may(Role.ADMIN) and call.actor.name != serving.owner,
             runtime=record.runtime,
+            history=_history(machine, serving),
             other_authors=_other_authors(machine, record, call.actor.name),
         )
 
@@ -191,6 +194,17 @@ def _reason(machine: ClusterStateMachine, application: Application) -> str:
         elif record is not None and record.state != "deployed":
             reasons.append(f"{variant} is {record.state}: {reason_of(record)[:200]}")
     return "; ".join(dict.fromkeys(reasons))
+
+
+def _history(machine: ClusterStateMachine, serving: ModelRecord) -> DeployHistory:
+    registry, model = machine.registry, serving.model
+    rollout = registry.rollout(model)
+    newest = (rollout and registry.version(model, rollout.version)) or registry.pending(model) or serving
+    return DeployHistory(
+        msgspec.convert(registry.history(model), list[Deployed], from_attributes=True),
+        serving=serving.version if serving.before != NEVER_SERVED and serving.state != "failed" else 0,
+        coming=newest.version if newest.before == NEVER_SERVED and newest.state != "failed" else 0,
+    )
 
 
 def _other_authors(machine: ClusterStateMachine, record: ModelRecord, caller: str) -> list[str] | None:

@@ -25,4 +25,8 @@ def with_deploy(history: History, new: PastDeploy, kept: Container[int]) -> Hist
 
 
 def with_rejection(history: History, version: int, rejected: str) -> History:
-    return tuple(replace(past, rejected=rejected) if past.version == version else past for past in history)
+    """The first reason stays, until "" says that the version is wanted again."""
+    return tuple(
+        replace(past, rejected=rejected and (past.rejected or rejected)) if past.version == version else past
+        for past in history
+    )

@@ -14,6 +14,7 @@ from idunno.coordinator.state_machine.schema.records import (
     Record,
 )
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
+from idunno.coordinator.state_machine.state.deploy_history import History, with_rejection
 
 FAILURES_ALLOWED: Final = 3
 """A model fails after this many failed setups, because one or two workers may be faulty."""
@@ -66,6 +67,7 @@ class ModelState(Record, frozen=True):
     coming: int = 0  # the pending version, which takes over once it is deployed; 0: none
     trial: Rollout | None = None  # the canary or shadow
     decision: Decision | None = None  # the latest; written from state machine version 6 on
+    history: History = ()  # written from state machine version 7 on
 
 
 class RegistryState(Record, frozen=True):
@@ -75,18 +77,32 @@ class RegistryState(Record, frozen=True):
 
 
 class Model:
-    __slots__ = ("decision", "deploys", "last", "others", "pending", "record", "rollout", "rows_done", "timing")
+    __slots__ = (
+        "decision",
+        "deploys",
+        "history",
+        "last",
+        "others",
+        "pending",
+        "record",
+        "rollout",
+        "rows_done",
+        "timing",
+    )
 
     def __init__(self, state: ModelState) -> None:
         self.last, self.record, self.deploys = state.last, state.record, state.deploys
         self.rows_done, self.timing = state.queries_done, TimingTotal(state.timing)
         self.others = {record.version: record for record in state.others}
         self.pending, self.rollout, self.decision = state.coming, state.trial, state.decision
+        self.history = state.history
 
     def state(self, name: str) -> ModelState:
         timing, others = self.timing.record(), tuple(self.others.values())
         coming = self.pending, self.rollout, self.decision
-        return ModelState(name, self.last, self.record, self.deploys, self.rows_done, timing, others, *coming)
+        return ModelState(
+            name, self.last, self.record, self.deploys, self.rows_done, timing, others, *coming, history=self.history
+        )
 
     def versions(self) -> list[ModelRecord]:
         return [self.record, *self.others.values()] if self.record is not None else []
@@ -104,6 +120,10 @@ class Model:
             del self.others[record.version]
             self.record, self.pending = msgspec.structs.replace(record, before=previous), 0
             self.others = dict(sorted((*self.others.items(), (old.version, old))))
+
+    def reject(self, version: int, rejected: str) -> None:
+        """`rejected`: as in PastDeploy."""
+        self.history = with_rejection(self.history, version, rejected)
 
     def abandon(self, is_needed: IsNeeded) -> None:
         """Cancel the pending version or the rollout."""
