@@ -28,11 +28,13 @@ from idunno.cli.common.options import Section, command
 from idunno.cli.common.running import USAGE
 from idunno.cli.overview import Root
 from idunno.features.accuracy import cli as accuracy
+from idunno.features.audit import cli as audit
 from idunno.features.chat import cli as chat
 from idunno.features.dashboard import cli as dashboard
 from idunno.features.doctor import cli as doctor
 from idunno.features.drift import cli as drift
 from idunno.features.locations import cli as locations
+from idunno.features.owners import cli as owners
 from idunno.features.schedules import cli as schedules
 from idunno.features.streams import cli as streams
 from idunno.features.tracing import cli as trace
@@ -75,6 +77,8 @@ for _module in (
     jobs,
     locations,
     schedules,
+    owners,
+    audit,
     trainings,
     applications,
     drift,

@@ -31,9 +31,11 @@ from idunno.client.serving.models import Models
 from idunno.client.serving.predictions import Predictions
 from idunno.client.serving.signatures import Signatures
 from idunno.features.accuracy.client.methods import Labels
+from idunno.features.audit.client import Audit
 from idunno.features.dashboard.client import Dashboard
 from idunno.features.doctor.client import Doctor
 from idunno.features.locations.client import Locations
+from idunno.features.owners.client import Owners
 from idunno.features.schedules.client import Schedules
 from idunno.features.streams.client import Streams
 from idunno.features.tracing.client import Tracing
@@ -63,6 +65,8 @@ class Cluster(
     Streams,
     Locations,
     Schedules,
+    Owners,
+    Audit,
     Operations,
     Backups,
     Dashboard,

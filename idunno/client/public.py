@@ -63,12 +63,14 @@ from idunno.coordinator.api import (
     UserRow,
 )
 from idunno.features.accuracy.api import Accuracy, AccuracyDay, Feedback, Tracking
+from idunno.features.audit.api import AuditEntry
 from idunno.features.canary.api import CanaryCheck, CanaryReport, CanaryRule
 from idunno.features.dashboard.api import DashboardLink
 from idunno.features.datasets.api import DatasetInfo, DatasetReport, DatasetSpec, FailedFile
 from idunno.features.doctor.api import Finding
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay, DriftReference
 from idunno.features.locations.api import Location, LocationCheck
+from idunno.features.owners.api import OwnerChange, Ownership
 from idunno.features.replay.api import Replay
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
@@ -150,6 +152,7 @@ __all__ = [
     "AsyncCluster",
     "AsyncJob",
     "Attention",
+    "AuditEntry",
     "BlockCopies",
     "CanaryCheck",
     "CanaryReport",
@@ -230,6 +233,8 @@ __all__ = [
     "NotReady",
     "OutputInfo",
     "Owned",
+    "OwnerChange",
+    "Ownership",
     "Parameter",
     "PermissionDenied",
     "PictureRule",

@@ -346,7 +346,15 @@ class Cluster(_Mirror[api.Cluster]):
     run_schedule = _waits(api.Cluster.run_schedule)
     pause_schedule = _waits(api.Cluster.pause_schedule)
     resume_schedule = _waits(api.Cluster.resume_schedule)
+    accept_schedule = _waits(api.Cluster.accept_schedule)
     remove_schedule = _waits(api.Cluster.remove_schedule)
+
+    # owners and the audit log
+    owners = _waits(api.Cluster.owners)
+    transfer = _waits(api.Cluster.transfer)
+    share = _waits(api.Cluster.share)
+    unshare = _waits(api.Cluster.unshare)
+    audit = _waits(api.Cluster.audit)
 
     # the cluster itself
     members = _waits(api.Cluster.members)

@@ -437,6 +437,7 @@ class Owned(msgspec.Struct, AsDataclass, frozen=True):
     applications: list[str] = []
     files: int = 0
     jobs: int = 0
+    schedules: list[str] = []
 
 
 class Revocation(msgspec.Struct, AsDataclass, frozen=True):

@@ -1,30 +1,52 @@
-"""What user names own, and which of them a new cluster must keep from being taken."""
+"""What user names own, how it is transferred, and which names a new cluster must reserve."""
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any, Final
 
 from idunno.coordinator.api import Owned
+from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import UserRecord, reserved_user
-from idunno.wire.calls import Role
+from idunno.coordinator.state_machine.schema.team_commands import FILE, OBJECTS_MAX, Transfer
+from idunno.wire.calls import Actor, Role
 
+STEP_S: Final = 15.0
 FILES_PER_TURN: Final = 5_000
 """Files counted in one turn of the loop: a few ms."""
 _NOT_A_LOGIN: Final = re.compile(r"|[0-9a-f]{16}|.*@local")
 """Nobody, a node, or the user of a node's own socket."""
 
 
-async def owned_by(machine: ClusterStateMachine, user: str) -> Owned:
-    files, after, more = 0, "", True
+async def files_of(machine: ClusterStateMachine, user: str, prefix: str = "") -> AsyncIterator[list[str]]:
+    """The names of the user's files, in pages."""
+    after, more = "", True
     while more:
-        names, more = machine.namespace.names("", after, FILES_PER_TURN)
-        files += sum(machine.namespace.latest(name).owner == user for name in names)
+        names, more = machine.namespace.names(prefix, after, FILES_PER_TURN)
+        yield [name for name in names if machine.namespace.latest(name).owner == user]
         after = names[-1] if more else ""
         await asyncio.sleep(0)
+
+
+async def transfer(cluster: Log, actor: Actor, objects: Sequence[tuple[str, str]], owner: str, to: str) -> None:
+    for at in range(0, len(objects), OBJECTS_MAX):
+        await cluster.propose(Transfer(tuple(objects[at : at + OBJECTS_MAX]), owner, to), actor=actor, timeout_s=STEP_S)
+
+
+async def transfer_files(cluster: Log, actor: Actor, prefix: str, owner: str, to: str) -> int:
+    """Returns how many there were."""
+    count = 0
+    async for names in files_of(cluster.machine, owner, prefix):
+        await transfer(cluster, actor, [(FILE, name) for name in names], owner, to)
+        count += len(names)
+    return count
+
+
+async def owned_by(machine: ClusterStateMachine, user: str) -> Owned:
+    files = sum([len(names) async for names in files_of(machine, user)])
     return Owned(
         [record.model for record in machine.registry.models() if record.owner == user],
         [record.name for record in machine.applications.each() if record.owner == user],

@@ -285,7 +285,7 @@ def get_versions(name: str, count: int, local: str) -> None:
 def versions(name: str) -> None:
     """List the versions of NAME, newest first, and the nodes that hold each."""
     rows = work(lambda cluster: cluster.versions(name))
-    result(rows, lambda: render.table_of(rows, ["version", "size", "created", "replicas"]))
+    result(rows, lambda: render.table_of(rows, ["version", "size", "created", "replicas", "owner"]))
 
 
 @command("ls", section=Section.FILES, brief="list files", example="idunno ls photos/")
@@ -297,8 +297,8 @@ def versions(name: str) -> None:
 def ls(prefix: str, system: bool, long: bool) -> None:
     """List the files whose names begin with PREFIX."""
     rows = work(lambda cluster: cluster.ls(prefix, system=system, long=long))
-    columns = ["name", "version", "size", "created"] + (["versions", "logical", "stored"] if long else [])
-    result(rows, lambda: render.table_of(rows, columns, spare=("created", "version") if long else ()))
+    columns = ["name", "version", "size", "created"] + (["versions", "logical", "stored"] if long else []) + ["owner"]
+    result(rows, lambda: render.table_of(rows, columns, spare=("created", "version", "owner") if long else ("owner",)))
 
 
 @command("where", section=Section.FILES, brief="nodes that have a file", example="idunno where photos/1.jpg")

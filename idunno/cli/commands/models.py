@@ -329,7 +329,7 @@ def models(name: str | None, as_toml: bool) -> None:
     result(
         [_model_json(row) for row in rows],
         lambda: render.table(
-            ["model", "version", "state", "workers", "batch size", "weight", "runtime", "reason"],
+            ["model", "version", "state", "workers", "batch size", "weight", "runtime", "owner", "reason"],
             [
                 (
                     row.model,
@@ -339,11 +339,12 @@ def models(name: str | None, as_toml: bool) -> None:
                     row.batch_size or "auto",
                     row.weight,
                     row.runtime,
+                    row.owner,
                     row.reason,
                 )
                 for row in rows
             ],
-            spare=("reason", "runtime", "weight", "batch size"),
+            spare=("reason", "runtime", "weight", "batch size", "owner"),
             reason="reason",
         ),
     )
@@ -377,6 +378,7 @@ def _model_json(info: ModelInfo) -> dict[str, Any]:
         "reason": info.reason,
         "failures": info.failures,
         "loading": info.loading,
+        "owner": info.owner,
     }
 
 

@@ -137,6 +137,8 @@ def users_revoke(name: str, keep_name: bool, yes: bool) -> None:
     result(done, lambda: click.echo(f"{name} {what}"))
     if not done.released:
         note(f"the name stays taken, and owns {owned_in_words(done.owns)}")
+    if done.owns and (done.owns.models or done.owns.applications or done.owns.schedules or done.owns.files):
+        note(f"`idunno owner transfer --all-of {name} --to USER` hands that over")
     if not done.released and not is_repeatable:
         note("the same command would now release it; with --keep-name it is safe to repeat")
     tokens = work(lambda cluster: cluster.tokens())

@@ -189,11 +189,20 @@ class Operations(Base):
         if state is None:
             raise NotFound(f"there is no user {name[:80]}; see `idunno users`")
         owns = await compat.owned_by(self, name)
+        schedules = (await compat.schedules(self)).schedules
+        if owns is not None:
+            owns = msgspec.structs.replace(owns, schedules=[info.name for info in schedules if info.owner == name])
         released = state == "revoked" and not keep_name
         done = Revocation(name, released, changed=released or state != "revoked", owns=owns)
         if done.changed and not dry_run:
             # Somebody else may revoke the user meanwhile, which must not turn this into a release.
             await self._change_routes(USER_REVOKE, RevokeName(name, new_request(), keep_name=not released))
+            if stopped := [info.name for info in schedules if info.runs_as == name]:
+                log.warning(
+                    "these schedules run as %s, and fail until an admin transfers them or a co-owner accepts them: %s",
+                    name,
+                    some_of(stopped),
+                )
             if released:
                 log.warning("whoever logs in as %s next owns %s", name, owned_in_words(owns))
         return done
@@ -335,7 +344,7 @@ class Operations(Base):
 def owned_in_words(owned: Owned | None) -> str:
     if owned is None:
         return "the name's models, applications, files and jobs"
-    names = (("model", owned.models), ("application", owned.applications))
+    names = (("model", owned.models), ("application", owned.applications), ("schedule", owned.schedules))
     parts = [f"the {kind}{'s' * (len(some) > 1)} {some_of(some)}" for kind, some in names if some]
     counts = (("file", owned.files), ("job", owned.jobs))
     parts += [f"{count:,} {kind}{'s' * (count > 1)}" for kind, count in counts if count]

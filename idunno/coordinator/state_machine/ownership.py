@@ -57,6 +57,8 @@ def can_transfer(machine: MachineState, kind: str, name: str, owner: str) -> boo
     """Whether the owner has some of this object, which a transfer would move."""
     if kind == MODEL:
         return any(record.owner == owner for record in machine.registry.versions(name))
+    if kind == SCHEDULE:
+        return machine.namespace.find(schedule_name(name)) is not None
     if owner_of(machine, kind, name) != owner:
         return False
     if kind == JOB:
@@ -87,6 +89,8 @@ def _transfer(machine: MachineState, command: Transfer, caller: Caller) -> Done:
             machine.applications.set(replace(machine.applications.get(name), owner=to))
             machine.shares.transferred(kind, name, owner, to)
             machine.emit(e.ApplicationChanged(name))
+        elif kind == SCHEDULE:  # the node then writes its settings
+            machine.shares.transferred(kind, name, owner, to)
         elif kind == FILE:
             machine.namespace.transfer(name, owner, to)
     if jobs := [name for kind, name in objects if kind == JOB]:

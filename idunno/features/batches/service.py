@@ -25,6 +25,7 @@ from idunno.coordinator.state_machine.schema.commands import CancelJob, Command,
 from idunno.coordinator.state_machine.schema.records import JobRecord
 from idunno.coordinator.state_machine.state.leaps import time_after
 from idunno.coordinator.state_machine.state.ledger import FINISHED, JOBS_MAX, KEPT_MS
+from idunno.features.audit.service import record_change
 from idunno.features.batches import api
 from idunno.features.batches.api import Batch, ById, FileObject, FileSource, Listing, NewBatch, Upload
 from idunno.features.batches.core import names, views
@@ -72,6 +73,7 @@ class BatchService:
         if content.owner != user:
             raise _no_file(upload.id)
         if names.record_beside(machine.namespace, name) is None:
+            await record_change(self._cluster, call, "upload.add", upload.id)
             kept_ms = min(KEPT_MS, 1000 * max(0, upload.kept_s))
             await self._write(names.record_name(user, upload.id, content.created_ms, kept_ms), upload)
         record = self._record(user, upload.id)
@@ -123,6 +125,7 @@ class BatchService:
     async def delete_file(self, call: Call[ById]) -> Empty:
         machine, user = await self._read(call), call.actor.name
         found = self._find_file(user, call.request.id)
+        await record_change(self._cluster, call, "upload.delete", call.request.id)
         if isinstance(found, Record):  # the content goes last, so that no file is without it
             for name in reversed(machine.namespace.below(found.name.rpartition("/")[0] + "/")):
                 if (stored := machine.namespace.find(name)) is not None:

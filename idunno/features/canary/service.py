@@ -23,6 +23,7 @@ from idunno.coordinator.state_machine import permissions
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import JudgeRollout, Promote
 from idunno.coordinator.state_machine.schema.records import deployer_of
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.registry_state import Decision, Rollout
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
@@ -65,7 +66,7 @@ class CanaryService:
     async def _canary(self, call: Call[GetCanary]) -> FoundCanary:
         machine, model = await self._cluster.read(left_s(call)), call.request.model
         registry = machine.registry
-        owner, rollout, decision = registry.get(model).owner, registry.rollout(model), registry.decision(model)
+        rollout, decision = registry.rollout(registry.get(model).model), registry.decision(model)
         if rollout is not None and rollout.rule:
             known = evidence.decode(rollout.evidence, rules.decode(rollout.rule))
             report = _report(machine, model, rollout, known, self._cluster.now_ms())
@@ -75,7 +76,7 @@ class CanaryService:
             report = _decided(decision)
         else:
             return FoundCanary(None)
-        return FoundCanary(report if owner == call.actor.name or call.actor.may(Role.ADMIN) else _public(report))
+        return FoundCanary(report if permissions.owns(machine, call.actor, model) else _public(report))
 
     async def _pairs(self, call: Call[GetCanary]) -> Sample:
         return await self._take(call.request.model, left_s(call))
@@ -182,8 +183,11 @@ def _report(machine: ClusterStateMachine, model: str, rollout: Rollout, known: E
     record, rule = machine.registry.version(model, rollout.version), rules.decode(rollout.rule)
     assert record is not None, "the version of a rollout is kept"
     deployer = deployer_of(record)
-    try:  # the leader acts for the user who deployed the canary, perhaps days ago
-        permissions.check(Promote(model, 100), permissions.present_actor(machine.roster, deployer), machine)
+    owners = machine.shares.lineage(MODEL, model, machine.registry.get(model).owner)
+    # The leader acts for the user who deployed the canary, perhaps days ago, or for a successor.
+    user = owners[-1] if deployer in owners and not record.is_upstream else deployer
+    try:
+        permissions.check(Promote(model, 100), permissions.present_actor(machine.roster, user), machine)
     except PermissionDenied:
         known = replace(known, missing=f"{deployer} deployed it, and may no longer promote it: decide by hand")
     found = verdict(rule, known, record.state, now_ms)

@@ -24,6 +24,8 @@ from idunno.base.tasks import Tasks
 from idunno.base.times import iso_time
 from idunno.coordinator.api import Member, active
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.drift.api import QUALITY, Drift
 from idunno.features.drift.core import reference
 from idunno.features.drift.core.days import DAYS_KEPT, by_day, kept, report
@@ -102,13 +104,14 @@ class DriftService:
 
     async def of_cluster(self, model: str) -> Drift:
         """Raises NotFound."""
-        owner, members = self._machine.registry.get(model).owner, self._members()
+        owners = self._machine.shares.lineage(MODEL, model, self._machine.registry.get(model).owner)
+        members = self._members()
         asked = active(members)
         unreachable, profiles = [member.name for member in members if member.id not in asked], list[Profile]()
         for at in range(0, len(asked), CALLS_AT_ONCE):  # merged in between, to bound memory
             reported, silent = await ask_all(list(asked)[at : at + CALLS_AT_ONCE], partial(self._ask, model))
             unreachable += [asked[node].name for node in silent]
-            profiles += [one for one in chain(*reported.values()) if one.owner == owner]  # not a former owner's
+            profiles += [one for one in chain(*reported.values()) if one.owner in owners]  # a name may be reused
             profiles = await self._offload(partial(by_day, profiles))
         stored = {one.version: one.reference for one in self._machine.registry.versions(model) if one.reference}
         references = await self._offload(lambda: {version: reference.decode(one) for version, one in stored.items()})
@@ -118,7 +121,7 @@ class DriftService:
 
     async def _drift(self, call: Call[ByModel]) -> Drift:
         record = self._machine.registry.get(call.request.model)
-        if record.owner != call.actor.name and not call.actor.may(Role.ADMIN):
+        if not owns(self._machine, call.actor, record.model):
             raise PermissionDenied(f"only {record.owner} and admins may see the drift of model {record.model}")
         return await self.of_cluster(record.model)
 

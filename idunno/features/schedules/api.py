@@ -1,6 +1,6 @@
 """The client RPCs for schedules, and their types. They are stable: fields may only be added.
 
-Users see and change their own schedules, and admins all."""
+Users see and change the schedules that they own or co-own, and admins all."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.base.structs import AsDataclass
 from idunno.features.datasets.api import DatasetSpec
-from idunno.wire.calls import Empty, Method, Role
+from idunno.wire.calls import Actor, Empty, Method, Role
 
 _ZONE: Final = re.compile(r"[A-Z][A-Za-z0-9_+/-]{0,63}")  # not "localtime", which differs between nodes
 
@@ -46,6 +46,8 @@ class ScheduleInfo(ScheduleSpec, frozen=True, kw_only=True):
     """A schedule's settings and its state. Times are ISO 8601, in UTC."""
 
     owner: str
+    co_owners: list[str] = []
+    runs_as: str = ""  # the user whose rights and locations it uses
     state: str  # idle | running | paused
     reason: str = ""  # why the cluster has paused it
     next_run: str | None = None  # None: it is paused
@@ -55,13 +57,16 @@ class ScheduleInfo(ScheduleSpec, frozen=True, kw_only=True):
     last_error: str = ""
     last_success: str | None = None
 
+    def is_visible_to(self, actor: Actor) -> bool:
+        return actor.may(Role.USER if actor.name in (self.owner, self.runs_as, *self.co_owners) else Role.ADMIN)
+
     @property
     def spec(self) -> ScheduleSpec:
         return ScheduleSpec(**{name: getattr(self, name) for name in ScheduleSpec.__struct_fields__})
 
 
 class AddSchedule(msgspec.Struct, frozen=True):
-    """Adds a schedule, or changes one, which keeps its owner and stays paused if it is."""
+    """Adds a schedule, or changes one, which then runs as the caller, but keeps its owner."""
 
     spec: ScheduleSpec
 
@@ -89,4 +94,5 @@ RUN_SCHEDULE: Final = Method("schedule.run", RunSchedule, Empty, Role.USER, know
 # A run in progress goes on when its schedule is paused or removed.
 PAUSE_SCHEDULE: Final = Method("schedule.pause", ByName, ScheduleInfo, Role.USER, known_by="name")
 RESUME_SCHEDULE: Final = Method("schedule.resume", ByName, ScheduleInfo, Role.USER, known_by="name")
+ACCEPT_SCHEDULE: Final = Method("schedule.accept", ByName, ScheduleInfo, Role.USER, known_by="name")
 REMOVE_SCHEDULE: Final = Method("schedule.remove", ByName, Empty, Role.USER)

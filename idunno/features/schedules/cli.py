@@ -48,8 +48,8 @@ def schedule() -> None:
 def add(name: str, no_escape_formulas: bool, **options: Any) -> None:
     """Create or update the schedule NAME, which passes INPUT through MODEL as `idunno infer` does.
 
-    It runs with its owner's rights and the serving version. Runs never overlap, and missed ones are
-    made up once. See `idunno docs datasets`.
+    It runs with the rights of whoever changed it last, and with the serving version. Runs never
+    overlap, and missed ones are made up once. See `idunno docs datasets`.
     """
     given = {key: value for key, value in options.items() if value is not None}
     _say(work(lambda cluster: cluster.add_schedule(name, escape_formulas=not no_escape_formulas, **given)))
@@ -84,6 +84,13 @@ def resume(name: str) -> None:
     _say(work(lambda cluster: cluster.resume_schedule(name)))
 
 
+@schedule.command("accept", example="idunno schedule accept nightly")
+@click.argument("name", type=TEXT)
+def accept(name: str) -> None:
+    """Let the schedule NAME run as you, with your locations, after a transfer or a share."""
+    _say(work(lambda cluster: cluster.accept_schedule(name)))
+
+
 @schedule.command("rm", example="idunno schedule rm nightly")
 @click.argument("name", type=TEXT)
 def rm(name: str) -> None:
@@ -95,6 +102,8 @@ def rm(name: str) -> None:
 def _say(info: ScheduleInfo) -> None:
     state = f"runs next at {_minute(info.next_run)}" if info.next_run else f"is {info.state}"
     result(info, lambda: click.echo(f"{info.name} {state}"))
+    if info.runs_as not in ("", info.owner):
+        note(f"it belongs to {info.owner}, and runs as {info.runs_as}")
     if info.reason:
         note(info.reason)
 
@@ -104,11 +113,25 @@ def _minute(time: str | None) -> str | None:
 
 
 def _show(schedules: Sequence[ScheduleInfo]) -> None:
-    columns = ["name", "owner", "model", "output", "cron", "state", "next run", "last run", "result", "job", "reason"]
+    columns = [
+        "name",
+        "owner",
+        "runs as",
+        "model",
+        "output",
+        "cron",
+        "state",
+        "next run",
+        "last run",
+        "result",
+        "job",
+        "reason",
+    ]
     rows = [
         (
             info.name,
             info.owner,
+            info.runs_as,
             info.dataset.model,
             info.dataset.output,
             f"{info.cron} {info.time_zone}",
@@ -121,7 +144,7 @@ def _show(schedules: Sequence[ScheduleInfo]) -> None:
         )
         for info in schedules
     ]
-    spare = ["reason", "owner", "output", "last run", "cron", "model"]
+    spare = ["reason", "output", "last run", "cron", "runs as", "model", "owner"]
     render.table(columns, rows, ids=("job", "reason"), spare=spare, reason="reason")
 
 

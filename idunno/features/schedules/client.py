@@ -8,6 +8,7 @@ from idunno.client import compat
 from idunno.client.connection.base import Base, new_request
 from idunno.features.datasets.client import spec_of
 from idunno.features.schedules.api import (
+    ACCEPT_SCHEDULE,
     ADD_SCHEDULE,
     PAUSE_SCHEDULE,
     REMOVE_SCHEDULE,
@@ -28,7 +29,7 @@ class Schedules(Base):
     async def add_schedule(
         self, /, name: str, model: str, data: str, *, output: str, cron: str, time_zone: str = "UTC", **options: Any
     ) -> ScheduleInfo:
-        """Create or update a schedule, which runs a dataset job as its owner.
+        """Create or update a schedule, which runs a dataset job as you from then on.
 
         `cron` has five fields, or is a name such as "@daily". `data`, `output` and `options`
         are those of `infer`. An updated schedule keeps its owner, and stays paused if it is.
@@ -73,6 +74,15 @@ class Schedules(Base):
         >>> (await cluster.resume_schedule("nightly")).next_run
         """
         return await _call(self, RESUME_SCHEDULE, ByName(name))
+
+    async def accept_schedule(self, name: str) -> ScheduleInfo:
+        """Let a schedule that was transferred to you, or shared, run as you from now on.
+
+        You need its locations. Raises NotFound, PermissionDenied.
+
+        >>> (await cluster.accept_schedule("nightly")).runs_as
+        """
+        return await _call(self, ACCEPT_SCHEDULE, ByName(name))
 
     async def remove_schedule(self, name: str) -> None:
         """Remove a schedule. Its output stays, and a run in progress goes on. Raises NotFound.

@@ -10,9 +10,10 @@ from typing import Final, Protocol
 
 from idunno.base.errors import DeadlineExceeded, NotReady, PermissionDenied, Unavailable, from_code
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.ownership import code_owners
+from idunno.coordinator.state_machine.permissions import owns
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.streams.api import PREDICT_EACH, PredictEach
-from idunno.features.streams.service.owners import owners_of
 from idunno.gateway.control.messages import RpcControl, RpcRequest, RpcResponse
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, DEADLINE_S, ModelRoute, deadline_s
@@ -102,9 +103,9 @@ class RpcPredictions:
     async def _predict_each(self, call: Call[PredictEach]) -> Empty:
         self._gateway.check_caught_up()
         request, inputs = call.request, await receive_all(call.receive)
-        if others := owners_of(self._machine, request.model).difference(request.owners):
+        if others := code_owners(self._machine, request.model, request.owners):
             raise PermissionDenied(
-                f"{request.model} now has code of {', '.join(sorted(others))}, which would see all messages: to allow "
+                f"{request.model} now has code of {', '.join(others)}, which would see all messages: to allow "
                 f"that, run `idunno stream resume {request.stream}`"
             )
         number, caller = next(self._rpcs.numbers), f"stream {request.stream}"
@@ -123,7 +124,7 @@ class RpcPredictions:
         began_s = clock()
         content = await receive_all(call.receive)
         application = None if request.version else self._machine.applications.find(request.model)
-        owner = None if application else self._machine.registry.get(request.model).owner
+        is_owner = not application and owns(self._machine, actor, self._machine.registry.get(request.model).model)
         models = [variant.model for variant in variants(application)] or [request.model]
         if request.may_wait and (needs_s := deadline_s(map(self._gateway.route, models))) > DEADLINE_S:
             return Prediction(request.model, 0, 0, needs_s=needs_s)
@@ -136,7 +137,7 @@ class RpcPredictions:
             version=request.version,
             streaming=request.streaming,
             caller=actor.name,
-            can_read_logs=not is_replay and (actor.name == owner or actor.may(Role.ADMIN)),
+            can_read_logs=not is_replay and (is_owner or actor.may(Role.ADMIN)),
             is_replay=is_replay,
             traceparent=request.traceparent[:ERROR_CHARACTERS_MAX],
             read_s=clock() - began_s,

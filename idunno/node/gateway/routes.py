@@ -16,7 +16,8 @@ from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import tracking_name
-from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.models.results import column_labels
@@ -79,7 +80,9 @@ class GatewayRoutes:
         first, *others = map(self._build_route, versions.values())
         found = registry.rollout(model)
         rollout = (found.version, found.percent) if found is not None else None
-        owner = versions[first.version].record.owner
+        record = versions[first.version].record
+        # A model that was given to a user must not thereby get that user's requests.
+        owner = deployer_of(record) if self._machine.shares.of(MODEL, model).owners else record.owner
         is_admin = is_trusted(self._machine.roster, owner)
         return msgspec.structs.replace(
             first,

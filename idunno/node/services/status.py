@@ -201,7 +201,7 @@ class StatusService:
     def _schedules_for(self, actor: Actor | None) -> Iterator[ScheduleInfo]:
         """The error of a run may quote its owner's data."""
         for schedule in self._schedules.overview() if self._schedules else ():
-            may_see = actor is not None and actor.may(Role.USER if actor.name == schedule.owner else Role.ADMIN)
+            may_see = actor is not None and schedule.is_visible_to(actor)
             yield schedule if may_see else replace(schedule, last_error="")
 
     def _seen(

@@ -16,6 +16,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import check_modes, variants
 from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.features.canary.api import SET_RULE, SetCanaryRule
 from idunno.features.canary.core import rules
@@ -126,7 +127,9 @@ class ApplicationCalls:
             is_tracked=machine.namespace.find(tracking_name(model)) is not None,
             has_description=machine.description(model) is not None,
             unloaded_by=serving.unloaded_by,
-            changes_owner=call.actor.may(Role.ADMIN) and call.actor.name != serving.owner,
+            changes_owner=call.actor.may(Role.ADMIN)
+            and call.actor.name != serving.owner
+            and not machine.shares.co_owners(MODEL, model, serving.owner),
             runtime=record.runtime,
             history=_history(machine, serving),
             other_authors=_other_authors(machine, record, call.actor.name),

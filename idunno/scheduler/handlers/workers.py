@@ -15,7 +15,7 @@ import msgspec
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotLeader, PermissionDenied
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.coordinator.state_machine.permissions import owns, present_actor
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
@@ -45,7 +45,7 @@ from idunno.scheduler.core.dispatch.leases import EndAttempt
 from idunno.scheduler.core.dispatch.queues import PLAN
 from idunno.scheduler.core.dispatch.task_size import Cost, least_queries, spread, task_queries
 from idunno.scheduler.leader.leader import SchedulerLeader
-from idunno.scheduler.state.printed_lines import redact_for, without_lines
+from idunno.scheduler.state.printed_lines import without_lines
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 
 PERMANENT_ERRORS: Final = (InvalidArgument, Conflict, PermissionDenied, NotFound)
@@ -185,10 +185,10 @@ class WorkerCalls:
         """The attempt's error, redacted for the job's client."""
         machine = self._cluster.machine
         job = machine.ledger.find(failed.job)
-        model = None if job is None else machine.registry.find(job.model)
-        if job is None or model is None:
+        if job is None or machine.registry.find(job.model) is None:
             return without_lines(failed.error)
-        return redact_for(present_actor(machine.roster, job.client), model.owner, failed.error)
+        is_owner = owns(machine, present_actor(machine.roster, job.client), job.model)
+        return failed.error if is_owner else without_lines(failed.error)
 
     async def worker_report(self, call: Call[WorkerReport]) -> Empty:
         request = call.request

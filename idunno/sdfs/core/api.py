@@ -181,6 +181,7 @@ class ListRow(msgspec.Struct, AsDataclass, frozen=True, omit_defaults=True):
     versions: int = 0  # the rest only in a long listing: how many there are,
     logical: int = 0  # their bytes together,
     stored: int = 0  # and the bytes of one copy of their distinct blocks
+    owner: str = ""
 
 
 class ListResponse(msgspec.Struct, frozen=True):
@@ -197,6 +198,7 @@ class VersionRow(msgspec.Struct, AsDataclass, frozen=True):
     size: int
     created: str
     replicas: list[str]
+    owner: str = ""
 
 
 class Versions(msgspec.Struct, frozen=True):

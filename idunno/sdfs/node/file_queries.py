@@ -189,7 +189,7 @@ class Views:
         for record in records:
             nodes = dict.fromkeys(node for block in record.blocks for node in told.get(block.block, []))
             replicas = everybody if record.small else sorted(roster.name(node) for node in nodes)
-            rows.append(VersionRow(record.version, record.size, iso_time(record.created_ms), replicas))
+            rows.append(VersionRow(record.version, record.size, iso_time(record.created_ms), replicas, record.owner))
         return VersionsResponse(rows, len(found) > len(records))
 
     async def where(self, call: Call[ByName]) -> WhereResponse:
@@ -284,7 +284,7 @@ class _Turns:
 
 def _list_row(name: str, versions: Sequence[VersionRecord]) -> ListRow:
     last = versions[-1]
-    return ListRow(name, last.version, last.size, iso_time(last.created_ms))
+    return ListRow(name, last.version, last.size, iso_time(last.created_ms), owner=last.owner)
 
 
 async def _long_row(name: str, versions: Sequence[VersionRecord], turns: _Turns) -> ListRow:
@@ -295,7 +295,14 @@ async def _long_row(name: str, versions: Sequence[VersionRecord], turns: _Turns)
         sizes.update((block.block, block.size) for record in part for block in record.blocks)
         await turns.looked_at(len(part))
     return ListRow(
-        name, last.version, last.size, iso_time(last.created_ms), len(versions), logical, sum(sizes.values())
+        name,
+        last.version,
+        last.size,
+        iso_time(last.created_ms),
+        len(versions),
+        logical,
+        sum(sizes.values()),
+        last.owner,
     )
 
 

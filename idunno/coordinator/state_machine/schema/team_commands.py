@@ -19,7 +19,8 @@ OBJECTS_MAX: Final = 200
 
 
 class Transfer(Record, frozen=True, tag="transfer"):
-    """Give `to` those of the objects that `owner` has."""
+    """Give `to` those of the objects that `owner` has. The proposing node vouches for the owner of
+    a schedule."""
 
     objects: tuple[tuple[str, str], ...]  # the kind and the name of each
     owner: str
@@ -27,7 +28,7 @@ class Transfer(Record, frozen=True, tag="transfer"):
 
 
 class Share(Record, frozen=True, tag="share"):
-    """Add or remove a co-owner. The node that proposes it vouches for the owner of a schedule."""
+    """Add or remove a co-owner. `objects` and `owner` are as in Transfer."""
 
     objects: tuple[tuple[str, str], ...]
     owner: str

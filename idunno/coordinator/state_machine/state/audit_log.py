@@ -54,7 +54,7 @@ class AuditLog:
         if self._counts[is_routine] >= ENTRIES_MAX:
             self._evict(is_routine)
         name, detail = change.name[:TEXT_MAX], change.detail[:TEXT_MAX]
-        self._add(AuditRecord(self._last + 1, at_ms, actor, change.action, name, key, detail, change.owner))
+        self._add(AuditRecord(self._last + 1, at_ms, actor[:TEXT_MAX], change.action, name, key, detail, change.owner))
 
     def set_time_back(self, to_ms: int) -> None:
         self._records |= {number: not_after(old, to_ms) for number, old in self._records.items() if old.at_ms > to_ms}

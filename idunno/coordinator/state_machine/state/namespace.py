@@ -542,7 +542,7 @@ class Namespace:
             file.deletion = msgspec.structs.replace(last, puts=puts)
 
     def transfer(self, name: str, owner: str, to: str) -> list[VersionRecord]:
-        """Give `to` the versions that `owner` has of an existing file. Returns them as they were."""
+        """Give `to` the versions that `owner` has of an existing file. Returns the old records."""
         file = self._writable(self._files, name)
         old = file.versions
         file.versions = version_list.of(msgspec.structs.replace(r, owner=to) if r.owner == owner else r for r in old)

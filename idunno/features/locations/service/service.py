@@ -15,6 +15,7 @@ from idunno.base.errors import Conflict, InvalidArgument, NotFound, NotReady, Pe
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.permissions import present_actor
+from idunno.features.audit.service import record_change
 from idunno.features.locations import api
 from idunno.features.locations.core import rights
 from idunno.features.locations.core.store import External, Store
@@ -122,8 +123,9 @@ class LocationService:
             problem = next(iter(check.problems.values()))
             nodes = ", ".join(sorted(node for node, text in check.problems.items() if text == problem))
             raise Conflict(f"{location.url} was not added, because it fails on {nodes}: {problem}")
+        detail = f"for {', '.join(('admins', *location.users))}; writable: {', '.join(location.write) or 'nothing'}"
+        await record_change(self._cluster, call, "location.add", location.url, detail)
         await self._records.put(location.url, record)
-        log.info("location added", extra={"location": location.url, "by": call.actor.name})
         return check
 
     async def _list(self, call: Call[Empty]) -> api.LocationList:
@@ -137,8 +139,8 @@ class LocationService:
         await self._cluster.read(left_s(call))
         if all(record.url != url for record in await self._records.all()):
             raise NotFound(f"there is no location {url}: see `idunno location ls`")
+        await record_change(self._cluster, call, "location.remove", url)
         await self._records.put(url, None)
-        log.info("location removed", extra={"location": url, "by": call.actor.name})
         return Empty()
 
     async def _check_all(self, call: Call[Empty]) -> api.LocationChecks:

@@ -11,17 +11,19 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
+from idunno.coordinator.owners import transfer_files
 from idunno.coordinator.ports import Log
 from idunno.coordinator.read_rounds import TRANSIENT_ERRORS
 from idunno.coordinator.state_machine.schema.commands import ExpireJob
 from idunno.features.datasets.api import DatasetSpec
+from idunno.features.locations.core.urls import SDFS
 from idunno.features.schedules.service import views
 from idunno.features.schedules.service.records import Outcome, Schedule, ScheduleRecords
 from idunno.wire.calls import Actor, Role
@@ -82,23 +84,25 @@ class Launcher:
                 schedule = await self._claim(schedule, _next_job(schedule))
             await self._submit(schedule)
 
-    async def run_now(self, name: str, job: str, check: Callable[[Schedule], None]) -> None:
-        """`check` raises unless the caller may run it."""
+    async def run_now(self, name: str, job: str, admit: Callable[[Schedule], Awaitable[None]]) -> None:
+        """`admit` is the last step before a new run, and raises unless the caller may start it."""
         async with self._writing:
             schedule = await self._read(name)
             if (outcome := views.outcome_of(self._machine, schedule)) is not None:
                 await self._record(schedule, outcome)
                 schedule = await self._read(name)
-            check(schedule)
             if views.job_of(self._machine, schedule, job) is not None:  # a retry
                 return
             if schedule.runs.claimed != job:
+                if self._machine.ledger.find(job) is not None:
+                    raise Conflict(f"job {job} exists already: a new run needs a new id")
                 self._check_not_paused(schedule)
                 if other := schedule.runs.claimed or views.writer_of(self._machine, schedule):
                     raise Conflict(
                         f"job {other} is still writing the output of schedule {name}: wait for it, or "
                         f"`idunno cancel {other}`"
                     )
+                await admit(schedule)
                 schedule = await self._claim(schedule, job)
             if (refusal := await self._submit(schedule)) is not None:
                 raise refusal
@@ -130,8 +134,9 @@ class Launcher:
         refusal = None
         try:
             self._check_not_paused(schedule)
-            owner = views.owner_of(self._machine, settings)
-            await self._datasets.start(owner, job, settings.spec.dataset, schedule=schedule.name, timeout_s=CALL_S)
+            actor = views.actor_of(self._machine, settings)
+            await self._take_results(schedule)
+            await self._datasets.start(actor, job, settings.spec.dataset, schedule=schedule.name, timeout_s=CALL_S)
         except IdunnoError as error:
             if isinstance(error, TRANSIENT_ERRORS) and self._now_ms() < schedule.runs.after_ms + SUBMIT_MS:
                 raise
@@ -145,6 +150,14 @@ class Launcher:
         else:
             await self._record(schedule, Outcome("", "failed", f"it could not start: {refusal}", self._now_ms()))
         return refusal
+
+    async def _take_results(self, schedule: Schedule) -> None:
+        """A run can replace only its own user's files in SDFS. They move between two runs, because
+        one may be in progress when the schedule changes hands."""
+        settings = schedule.settings
+        output = settings.spec.dataset.output
+        for user in settings.earlier_writers if output.startswith(SDFS) else ():
+            await transfer_files(self._cluster, self._node, output.removeprefix(SDFS), user, settings.runs_as)
 
     async def _record(self, schedule: Schedule, outcome: Outcome) -> None:
         runs = views.ended(schedule.runs, outcome)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import NotFound
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.names import SCHEDULES
+from idunno.coordinator.state_machine.schema.names import SCHEDULES, schedule_name
 from idunno.features.schedules.api import ScheduleSpec
 from idunno.worker.storage.stored_files import Files
 from idunno.worker.storage.versioned_records import Versioned, VersionedRecords
@@ -27,11 +27,13 @@ CLOCKS_DIFFER_MS: Final = 30_000
 class Settings(Versioned, frozen=True, kw_only=True):
     spec: ScheduleSpec
     owner: str
-    model_owner: str  # whose code may see the input: any user may take the name of a removed model
+    runs_as: str  # whoever has last changed or accepted it
+    model_owners: list[str]  # whose code may see the input: anyone may take the name of a removed model
     cluster: str  # the id of the one in which it may run
     created_ms: int  # tells it from a removed schedule of the same name
     after_ms: int  # when it was added, resumed or got other times: only later times are due
     paused: bool = False
+    earlier_writers: tuple[str, ...] = ()  # whom it has run as before, with this output
 
 
 class Outcome(msgspec.Struct, frozen=True):
@@ -80,7 +82,7 @@ class ScheduleRecords:
         return [schedule for name in self.names() if (schedule := await self.find(name)) is not None]
 
     async def find(self, name: str) -> Schedule | None:
-        settings = await self._find(_settings_file(name), Settings)
+        settings = await self._find(schedule_name(name), Settings)
         if settings is None:
             return None
         both = [await self._find(_runs_file(name, serial), Runs) or Runs() for serial in (0, 1)]
@@ -96,7 +98,7 @@ class ScheduleRecords:
 
     async def put_settings(self, settings: Settings) -> None:
         """Raises Conflict if they have changed since they were read."""
-        await self._records.write(_settings_file(settings.spec.name), settings)
+        await self._records.write(schedule_name(settings.spec.name), settings)
 
     async def put_runs(self, name: str, runs: Runs) -> None:
         """Raises Conflict if they have changed since they were read."""
@@ -108,13 +110,13 @@ class ScheduleRecords:
         await self._records.write(file, replace(runs, serial=runs.serial + 1))
 
     async def remove(self, name: str) -> None:
-        await self._files.delete(_settings_file(name))
+        await self._files.delete(schedule_name(name))
 
     async def remove_orphans(self) -> None:
         """Delete the runs of removed schedules."""
         for file in self._machine.namespace.below(SCHEDULES):
             name, _, suffix = file.removeprefix(SCHEDULES).rpartition(".")
-            if suffix != "json" and self._machine.namespace.find(_settings_file(name)) is None:
+            if suffix != "json" and self._machine.namespace.find(schedule_name(name)) is None:
                 with suppress(NotFound):  # the previous leader has deleted it
                     await self._files.delete(file)
 
@@ -126,10 +128,6 @@ class ScheduleRecords:
         # When the cluster's time is set back, the times of files follow, but not their contents.
         is_set_back = record.after_ms > stored.created_ms + CLOCKS_DIFFER_MS
         return replace(record, after_ms=stored.created_ms) if is_set_back else record
-
-
-def _settings_file(name: str) -> str:
-    return f"{SCHEDULES}{name}.json"
 
 
 def _runs_file(name: str, serial: int) -> str:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import asdict, replace
 
-from idunno.base.errors import InvalidArgument, PermissionDenied
+from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.times import iso_time
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.ownership import code_owners
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema.records import JobRecord
+from idunno.coordinator.state_machine.schema.team_commands import SCHEDULE
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.core.cron import next_due_ms
 from idunno.features.schedules.service.records import Outcome, Runs, Schedule, Settings
@@ -26,9 +29,9 @@ def why_paused(machine: ClusterStateMachine, settings: Settings) -> str:
     resume = f"`idunno schedule resume {spec.name}`"
     if settings.cluster != machine.roster.cluster:
         return f"the cluster was restored or recovered: if the old one runs it no more, {resume}"
-    model = machine.registry.find(spec.dataset.model)
-    if model is not None and model.owner != settings.model_owner:
-        return f"model {model.model} now belongs to {model.owner}: if that user's code may read the input, {resume}"
+    with suppress(NotFound):  # the run fails, and says so
+        if others := ", ".join(code_owners(machine, spec.dataset.model, settings.model_owners)):
+            return f"{spec.dataset.model} now has code that belongs to {others}: if it may read the input, {resume}"
     try:
         next_due_ms(spec.cron, spec.time_zone, settings.after_ms)
     except InvalidArgument as error:  # this node's list of time zones is older
@@ -44,15 +47,15 @@ def due_ms(machine: ClusterStateMachine, schedule: Schedule) -> int | None:
     return next_due_ms(settings.spec.cron, settings.spec.time_zone, max(settings.after_ms, schedule.runs.after_ms))
 
 
-def owner_of(machine: ClusterStateMachine, settings: Settings) -> Actor:
-    """With the present role. Raises PermissionDenied."""
-    owner = present_actor(machine.roster, settings.owner)
-    if not owner.may(Role.USER):
+def actor_of(machine: ClusterStateMachine, settings: Settings) -> Actor:
+    """Whom it runs as, with the present role. Raises PermissionDenied."""
+    actor, name = present_actor(machine.roster, settings.runs_as), settings.spec.name
+    if not actor.may(Role.USER):
         raise PermissionDenied(
-            f"{owner.name}, the owner of schedule {settings.spec.name}, may no longer start jobs: remove it, and add "
-            "it as another user"
+            f"schedule {name} runs as {actor.name}, who may no longer start jobs: `idunno schedule accept {name}` "
+            "runs it as you"
         )
-    return owner
+    return actor
 
 
 def job_of(machine: ClusterStateMachine, schedule: Schedule, job: str) -> JobRecord | None:
@@ -60,7 +63,8 @@ def job_of(machine: ClusterStateMachine, schedule: Schedule, job: str) -> JobRec
     record = machine.ledger.find(job)
     if record is None or record.dataset is None:
         return None
-    return record if (record.client, record.dataset.schedule) == (schedule.settings.owner, schedule.name) else None
+    is_known = record.client == schedule.settings.runs_as or job in (schedule.runs.claimed, *schedule.runs.jobs)
+    return record if is_known and record.dataset.schedule == schedule.name else None
 
 
 def outcome_of(machine: ClusterStateMachine, schedule: Schedule) -> Outcome | None:
@@ -96,6 +100,8 @@ def info_of(machine: ClusterStateMachine, schedule: Schedule) -> ScheduleInfo:
     return ScheduleInfo(
         **asdict(settings.spec),
         owner=settings.owner,
+        co_owners=machine.shares.co_owners(SCHEDULE, schedule.name, settings.owner),
+        runs_as=settings.runs_as,
         state="paused" if next_ms is None else "running" if runs.claimed else "idle",
         reason="" if settings.paused else why_paused(machine, settings),
         next_run=iso_time(next_ms) if next_ms else None,

@@ -14,7 +14,9 @@ from idunno.base.errors import Conflict, IdunnoError, NotFound
 from idunno.base.ids import Index, NodeId, check_label
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine.ownership import code_owners
 from idunno.coordinator.state_machine.schema.effects import Effect, FileDeleted, RosterChanged, VersionMade
+from idunno.features.audit.service import record_change
 from idunno.features.streams.api import (
     ADD_STREAM,
     LEASE_S,
@@ -32,7 +34,6 @@ from idunno.features.streams.api import (
 from idunno.features.streams.core import specs
 from idunno.features.streams.service import reports, turns
 from idunno.features.streams.service.keeper import Keeper
-from idunno.features.streams.service.owners import owners_of
 from idunno.features.streams.service.processes import Processes
 from idunno.features.streams.service.records import FOLDER, Records, Settings, Stream
 from idunno.features.streams.service.reports import REPORT, WAIT_STOPPED, Report
@@ -103,8 +104,10 @@ class StreamService:
                     return Empty()
                 specs.check_beside(spec, [one.spec for one in others.values()])
                 old = old or Settings(spec=spec, cluster=machine.roster.cluster, owners=[], added_by=call.actor.name)
+                new = replace(old, spec=spec, owners=self._owners(spec.model))
+                await record_change(self._cluster, call, "stream.add", spec.name, spec.model)
                 with suppress(Conflict):  # another admin has changed it meanwhile
-                    await self._records.put_settings(replace(old, spec=spec, owners=self._owners(spec.model)))
+                    await self._records.put_settings(new)
                     log.info("stream added", extra={"stream": spec.name, "model": spec.model, "by": call.actor.name})
                     return Empty()
 
@@ -122,6 +125,7 @@ class StreamService:
 
     async def _remove(self, call: Call[ByName]) -> Stopped:
         name = (await self._find(call)).name
+        await record_change(self._cluster, call, "stream.remove", name)
         await self._records.remove_settings(name)
         log.info("stream removed", extra={"stream": name, "by": call.actor.name})
         stopped = await self._wait_stopped(call)
@@ -146,7 +150,7 @@ class StreamService:
         return [reports.info_of(one, holder, working, heard) for one, holder in held]
 
     def _owners(self, model: str) -> list[str]:
-        return sorted(owners_of(self._cluster.machine, model))
+        return code_owners(self._cluster.machine, model)
 
     async def _find(self, call: Call[ByName]) -> Stream:
         name = check_label("stream", call.request.name)
@@ -157,6 +161,7 @@ class StreamService:
 
     async def _change(self, call: Call[ByName], change: Callable[[Settings], Settings]) -> None:
         while (new := change(old := (await self._find(call)).settings)) != old:
+            await record_change(self._cluster, call, "stream.pause" if new.paused else "stream.resume", new.spec.name)
             with suppress(Conflict):  # another admin has changed it meanwhile
                 await self._records.put_settings(new)
                 what = "stream paused" if new.paused else "stream resumed"

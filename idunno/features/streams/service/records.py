@@ -27,7 +27,7 @@ CLAIMS_KEPT: Final = 32
 class Settings(Versioned, frozen=True, kw_only=True):
     spec: StreamSpec
     cluster: str  # the id of the one in which it may run
-    owners: list[str]  # see owners.py
+    owners: list[str]  # whose code may see the messages: anyone may take a removed model's name
     added_by: str
     paused: bool = False
 

@@ -18,7 +18,8 @@ from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument
 from idunno.base.ids import check_file_name, check_label
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Coordination
-from idunno.coordinator.state_machine.permissions import check_read
+from idunno.coordinator.state_machine.permissions import check_read, owns
+from idunno.features.audit.service import record_change
 from idunno.features.training.api import (
     CANCEL_TRAINING,
     CONVERSION,
@@ -88,11 +89,13 @@ class TrainingService:
             if sum(not one.has_ended for one in others) >= OPEN_MAX:
                 raise Exhausted(f"{OPEN_MAX} {_noun(prefix)}s are unfinished, which is the limit: wait, or cancel one")
             model = machine.registry.find(request.model)
-            if model is not None and model.owner != actor.name and not actor.may(Role.ADMIN):
+            if model is not None and not owns(machine, actor, model.model):
                 raise PermissionDenied(f"model {model.model} belongs to {model.owner}; choose another name")
             for file in request.files:
                 check_read(file.name, actor, machine)
                 machine.namespace.version(file.name, file.version)
+            if prefix != CONVERSION:  # which is part of a deploy
+                await record_change(self._cluster, call, "model.train", request.model, request.training)
         new = Training(
             training=request.training,
             model=request.model,
@@ -174,6 +177,9 @@ class TrainingService:
         while not training.has_ended:
             if training.made:
                 raise Conflict(f"the model is trained, and is being deployed: `idunno rollback {training.model}`")
+            await record_change(
+                self._cluster, call, "training.cancel", training.training, training.model, training.owner
+            )
             try:
                 why = f"{call.actor.name} has cancelled it"
                 training = await self._records.end(training, "cancelled", self._cluster.now_ms(), reason=why)

@@ -1,0 +1,56 @@
+"""Serves the audit log, and records the changes that a node stores for a user (decision 62)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final
+
+from idunno.base.errors import Conflict
+from idunno.base.times import iso_time
+from idunno.coordinator.ports import Log
+from idunno.coordinator.state_machine.schema.commands import SINCE
+from idunno.coordinator.state_machine.schema.team_commands import RecordChange
+from idunno.coordinator.state_machine.state.audit_log import TEXT_MAX
+from idunno.features.audit.api import AUDIT, PAGE_ENTRIES, AuditEntry, AuditPage, AuditQuery
+from idunno.features.audit.core import search
+from idunno.wire.calls import Call, Registrar, left_s
+
+ENTRIES_PER_TURN: Final = 2_000
+"""Searched in one turn of the loop: a few ms."""
+
+
+async def record_change(
+    cluster: Log, call: Call[Any], action: str, name: str, detail: str = "", owner: str = ""
+) -> None:
+    """Call this after all checks, and before the change. Raises IdunnoError."""
+    if cluster.machine.roster.machine_version >= SINCE[RecordChange]:
+        change = RecordChange(action, name[:TEXT_MAX], detail[:TEXT_MAX], owner)
+        await cluster.propose(change, actor=call.actor, timeout_s=left_s(call))
+
+
+class AuditService:
+    def __init__(
+        self, cluster: Log, server: Registrar, schedule_owners: Callable[[], Awaitable[Mapping[str, str]]]
+    ) -> None:
+        self._cluster = cluster
+        self._schedule_owners = schedule_owners
+        server.register(AUDIT, self._list)
+
+    async def _list(self, call: Call[AuditQuery]) -> AuditPage:
+        machine = await self._cluster.read(left_s(call))
+        if machine.roster.machine_version < (since := SINCE[RecordChange]):
+            raise Conflict(f"the audit log starts with state machine version {since}: run `idunno upgrade`")
+        entries: list[AuditEntry] = []
+        for searched, record in enumerate(search(machine, call.request, call.actor, await self._schedule_owners()), 1):
+            if searched % ENTRIES_PER_TURN == 0:
+                await asyncio.sleep(0)
+            if record is None:
+                continue
+            if len(entries) >= min(call.request.limit, PAGE_ENTRIES):
+                return AuditPage(entries, more=True)
+            time = iso_time(record.at_ms)
+            entries.append(
+                AuditEntry(record.number, time, record.actor, record.key, record.action, record.name, record.detail)
+            )
+        return AuditPage(entries, more=False)

@@ -1,0 +1,1 @@
+"""Listing, transferring and sharing what users own."""

@@ -1,0 +1,71 @@
+"""Client methods that list, transfer and share what users own."""
+
+from __future__ import annotations
+
+from idunno.base.errors import InvalidArgument
+from idunno.client import compat
+from idunno.client.connection.base import Base, log
+from idunno.coordinator.state_machine.schema.team_commands import MODEL, SCHEDULE, USER
+from idunno.features.owners import api
+from idunno.features.owners.api import ChangeOwner, ListOwners, OwnerChange, Ownership
+from idunno.wire.calls import Method
+
+
+class Owners(Base):
+    async def owners(self, user: str = "") -> list[Ownership]:
+        """List the owners and co-owners of models, applications and your schedules.
+
+        With `user`, only what that user owns or co-owns.
+
+        >>> {row.name: row.owner for row in await cluster.owners()}
+        """
+        rows: list[Ownership] = []
+        while True:
+            with compat.needs_version_7("lists of owners"):
+                page = await self._call(
+                    api.OWNERS, ListOwners(user, (rows[-1].kind, rows[-1].name) if rows else ("", ""))
+                )
+            rows += page.rows
+            if len(page.rows) < api.PAGE_ROWS:
+                return rows
+
+    async def transfer(self, name: str = "", *, to: str, schedule: str = "", all_of: str = "") -> OwnerChange:
+        """Hand a model or application, a schedule, or all that a user owns over to another user.
+
+        The owner and admins may. Each version keeps its deployer, and schedules go on running.
+        Raises NotFound, PermissionDenied.
+
+        >>> await cluster.transfer(all_of="ada", to="bea")
+        """
+        return await _change(self, api.TRANSFER, to, {MODEL: name, SCHEDULE: schedule, USER: all_of})
+
+    async def share(self, name: str = "", *, user: str, schedule: str = "", all_of: str = "") -> OwnerChange:
+        """Make `user` a co-owner, who may do what the owner may, except transfer and share.
+
+        The other arguments are as in `transfer`. `all_of` also covers files, and later objects.
+        It grants no locations or servers. Raises NotFound, PermissionDenied.
+
+        >>> await cluster.share("iris", user="bea")
+        """
+        return await _change(self, api.SHARE, user, {MODEL: name, SCHEDULE: schedule, USER: all_of})
+
+    async def unshare(self, name: str = "", *, user: str, schedule: str = "", all_of: str = "") -> OwnerChange:
+        """Undo a `share` with the same arguments. Raises NotFound, PermissionDenied.
+
+        >>> await cluster.unshare("iris", user="bea")
+        """
+        return await _change(self, api.UNSHARE, user, {MODEL: name, SCHEDULE: schedule, USER: all_of})
+
+
+async def _change(
+    client: Base, method: Method[ChangeOwner, OwnerChange], user: str, names: dict[str, str]
+) -> OwnerChange:
+    requests = [ChangeOwner(kind, name, user) for kind, name in names.items() if name]
+    if len(requests) != 1:
+        raise InvalidArgument("give exactly one of name, schedule and all_of")
+    with compat.needs_version_7("transfers and shares"):
+        change = await client._call(method, requests[0], client._deadline(api.TRANSFER_S) if names[USER] else None)
+    await client._spread_news()
+    for warning in change.warnings:
+        log.warning("%s", warning)
+    return change

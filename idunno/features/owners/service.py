@@ -1,0 +1,152 @@
+"""The RPCs that list, transfer and share what users own (decision 63)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+from idunno.base.aliases import aliases_of, hidden_by
+from idunno.base.errors import Conflict, InvalidArgument, NotFound
+from idunno.coordinator.owners import transfer, transfer_files
+from idunno.coordinator.ports import Log
+from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine.ownership import can_transfer, check_recipient, owner_of
+from idunno.coordinator.state_machine.schema.commands import SINCE
+from idunno.coordinator.state_machine.schema.team_commands import (
+    APPLICATION,
+    JOB,
+    MODEL,
+    SCHEDULE,
+    USER,
+    Share,
+    Transfer,
+)
+from idunno.features.owners import api
+from idunno.features.owners.api import ChangeOwner, ListOwners, OwnerChange, OwnerPage, Ownership
+from idunno.features.schedules.service.service import ScheduleService
+from idunno.wire.calls import Call, Registrar, left_s
+
+
+class _Selection(NamedTuple):
+    owner: str
+    objects: list[tuple[str, str]]
+
+    def names(self, kind: str) -> list[str]:
+        return [name for its_kind, name in self.objects if its_kind == kind]
+
+    def result(self, warnings: list[str], files: int = 0) -> OwnerChange:
+        return OwnerChange(
+            self.names(MODEL), self.names(APPLICATION), self.names(SCHEDULE), files, len(self.names(JOB)), warnings
+        )
+
+
+class OwnerService:
+    def __init__(self, cluster: Log, server: Registrar, schedules: ScheduleService) -> None:
+        self._cluster = cluster
+        self._machine = cluster.machine
+        self._schedules = schedules
+        server.register(api.OWNERS, self._list)
+        server.register(api.TRANSFER, self._transfer)
+        server.register(api.SHARE, partial(self._share, remove=False))
+        server.register(api.UNSHARE, partial(self._share, remove=True))
+
+    async def _list(self, call: Call[ListOwners]) -> OwnerPage:
+        shares = (await self._cluster.read(left_s(call))).shares
+        objects = sorted(self._objects(await self._schedules.owners()))
+        rows = (
+            Ownership(kind, name, owner, shares.co_owners(kind, name, owner))
+            for kind, name, owner in objects
+            if (kind, name) > call.request.after and (kind != SCHEDULE or shares.allows(call.actor, kind, name, owner))
+        )
+        wanted = (row for row in rows if call.request.user in ("", row.owner, *row.co_owners))
+        return OwnerPage(list(islice(wanted, api.PAGE_ROWS)))
+
+    def _objects(self, schedule_owners: dict[str, str]) -> Iterator[tuple[str, str, str]]:
+        """The kind, name and owner of each."""
+        yield from ((MODEL, record.model, record.owner) for record in self._machine.registry.models())
+        yield from ((APPLICATION, record.name, record.owner) for record in self._machine.applications.each())
+        yield from ((SCHEDULE, name, owner) for name, owner in schedule_owners.items())
+        yield from ((USER, share.name, share.name) for share in self._machine.shares.records() if share.kind == USER)
+
+    async def _transfer(self, call: Call[ChangeOwner]) -> OwnerChange:
+        selection, to = await self._select(call), call.request.user
+        owner, is_all = selection.owner, call.request.kind == USER
+        if owner == to:  # perhaps a retry
+            return selection.result([])
+        permissions.check(Transfer((), owner, to), call.actor, self._machine)
+        check_recipient(self._machine, to)
+        if is_all:
+            selection = await self._all_of(owner)
+        objects = [pair for pair in selection.objects if pair[0] != SCHEDULE]
+        await transfer(self._cluster, call.actor, objects, owner, to)
+        warnings = [await self._schedules.transfer(call, name, owner, to) for name in selection.names(SCHEDULE)]
+        files = await transfer_files(self._cluster, call.actor, "", owner, to) if is_all else 0
+        await self._cluster.read(left_s(call))
+        warnings += self._left_with(owner) if is_all else self._not_covered(call.request, to)
+        return selection.result(list(filter(None, warnings)), files)
+
+    async def _share(self, call: Call[ChangeOwner], *, remove: bool) -> OwnerChange:
+        selection, user = await self._select(call), call.request.user
+        owner, shares = selection.owner, self._machine.shares
+        if user == owner:
+            raise InvalidArgument(f"{user} is the owner: name another user, or see `idunno owner transfer --help`")
+        was_shared = any(user in shares.of(*pair).users for pair in selection.objects)
+        command = Share(tuple(selection.objects), owner, user, remove)
+        await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+        if not remove:
+            return selection.result(list(self._not_covered(call.request, owner)))
+        if call.request.kind == USER:
+            selection = await self._all_of(owner)
+        shares = (await self._cluster.read(left_s(call))).shares
+        if any(user in shares.co_owners(*pair, owner) for pair in selection.objects):
+            return selection.result([f"{user} keeps rights by another share: see `idunno owner ls {user}`"])
+        return selection.result([] if was_shared else [f"{user[:80]} was not a co-owner: see `idunno owner ls`"])
+
+    async def _select(self, call: Call[ChangeOwner]) -> _Selection:
+        kind, name = call.request.kind, call.request.name
+        machine = await self._cluster.read(left_s(call))
+        if machine.roster.machine_version < (since := SINCE[Transfer]):
+            raise Conflict(f"transfers and shares need state machine version {since}: run `idunno upgrade`")
+        if kind == USER:
+            return _Selection(name, [(USER, name)])
+        if kind == SCHEDULE:
+            if owner := (await self._schedules.owners()).get(name):
+                return _Selection(owner, [(SCHEDULE, name)])
+            raise NotFound(f"there is no schedule {name[:80]!r}: see `idunno schedule ls`")
+        owners = [owner for its_kind in (MODEL, APPLICATION) if (owner := owner_of(machine, its_kind, name))]
+        if not owners:
+            raise NotFound(f"there is no model or application {name[:80]!r}: see `idunno owner ls`")
+        owner = next((owner for owner in owners if owner != call.request.user), owners[0])
+        # What gets the same requests must keep one owner (decision 22).
+        roots = (name, *hidden_by(name))
+        names = sorted({*roots, *(alias for root in roots for alias in aliases_of(root))})
+        pairs = [(its_kind, its_name) for its_name in names for its_kind in (MODEL, APPLICATION)]
+        return _Selection(owner, [pair for pair in pairs if owner_of(machine, *pair) == owner])
+
+    async def _all_of(self, owner: str) -> _Selection:
+        """Without files."""
+        objects = [
+            (kind, name)
+            for kind, name, its_owner in self._objects(await self._schedules.owners())
+            if (its_owner == owner if kind == SCHEDULE else can_transfer(self._machine, kind, name, owner))
+        ]
+        jobs = [job.job for job in self._machine.ledger.jobs() if job.client == owner]
+        return _Selection(owner, objects + [(JOB, job) for job in jobs if can_transfer(self._machine, JOB, job, owner)])
+
+    def _not_covered(self, request: ChangeOwner, owner: str) -> Iterator[str]:
+        for kind in (MODEL, APPLICATION) if request.kind == MODEL else ():
+            if (other := owner_of(self._machine, kind, request.name)) not in ("", owner):
+                yield f"the {kind} {request.name} belongs to {other}, and is unchanged"
+
+    def _left_with(self, owner: str) -> Iterator[str]:
+        machine = self._machine
+        if machine.roster.user(owner) is None and not owner.endswith("@local"):
+            yield f"there is no user {owner[:80]!r}: see `idunno users`"
+        if any(job.client == owner for job in machine.ledger.unfinished()):
+            yield f"unfinished jobs stay with {owner}: repeat this when they have ended"
+        if any(rule.owner == owner for rule in machine.namespace.retention.rules()):
+            yield f"the retention rules of {owner} no longer apply to these files: see `idunno retain`"
+        if any(key.user == owner and not key.revoked for key in machine.roster.tokens()):
+            yield f"the HTTP keys of {owner} end when that user is revoked: see `idunno token ls`"
