@@ -64,6 +64,7 @@ from idunno.node.services.dump import DumpService, consensus_state, software, wo
 from idunno.node.services.model_setups import ModelSetups
 from idunno.node.services.status import StatusService
 from idunno.node.services.user_code import UserCode
+from idunno.node.services.worker_check import WorkerCheck
 from idunno.node.system.clocks import Clocks
 from idunno.node.system.loop_delay import LoopDelay
 from idunno.sandbox.host.memory_guard import reserve_of
@@ -326,6 +327,7 @@ class Parts:
                 offload=platform.offload,
                 rng=rng,
             )
+            WorkerCheck(self.coordinator, self.peers, self.server)
             self.canaries = CanaryService(me, self.coordinator, self.peers, self.server, self.serving.take_pairs, rng)
         if (processes := platform.stream_processes) is not None:
             self.streams = StreamService(

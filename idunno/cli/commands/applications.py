@@ -42,8 +42,15 @@ def app_ls() -> None:
 @click.argument("name", type=MODEL)
 def app_show(name: str) -> None:
     """Show the application NAME, or the rollout of the model NAME: the requests that each variant
-    served, and how often the outputs of a canary or shadow differed."""
+    served, how often the outputs of a canary or shadow differed, and an application's accuracy."""
+    show_application(name)
+
+
+def show_application(name: str) -> None:
     import msgspec
+
+    from idunno.base.ids import APPLICATION_PREFIX
+    from idunno.features.accuracy import cli as accuracy
 
     async def body(cluster: Cluster) -> list[tuple[Application, ApplicationStats]]:
         found = await cluster.applications(name) or [await cluster.application(name)]
@@ -51,10 +58,16 @@ def app_show(name: str) -> None:
 
     found = work(body)
     documents = [msgspec.to_builtins(one) | {"figures": stats} for one, stats in found]
+    scores = None
+    if found[0][0].tracked:
+        scores = work(lambda cluster: accuracy.if_allowed(cluster, APPLICATION_PREFIX + name))
+    documents[0]["accuracy"] = scores and scores.document()
 
     def show() -> None:
         for one, stats in found:
             _show(one, stats)
+            for line in accuracy.lines(None if one.trial else scores):
+                click.echo(render.printable(line))
 
     result(documents[0] | ({"model_trial": documents[1]} if len(found) > 1 else {}), show)
 
@@ -137,7 +150,7 @@ def app_set(
 @app.command("rm", example="idunno app rm reader")
 @click.argument("name", type=MODEL)
 def app_rm(name: str) -> None:
-    """Remove the application NAME. Its models stay deployed."""
+    """Remove the application NAME, with its accuracy. Its models stay deployed."""
 
     async def body(cluster: Cluster) -> None:
         if (await cluster.application(name)).trial:

@@ -28,12 +28,22 @@ NAMES_SHOWN: Final = 8
 
 
 def show_signature(model: str, *, as_toml: bool) -> None:
+    from idunno.base.errors import NotFound
+    from idunno.base.ids import APPLICATION_PREFIX
+    from idunno.cli.commands.applications import show_application
     from idunno.cli.common.quorum import with_quorum
+
+    application = model.removeprefix(APPLICATION_PREFIX) or model
 
     async def body(
         cluster: Cluster,
-    ) -> tuple[ModelSignature, Drift | None, Accuracy | None, CanaryReport | None, list[str]]:
-        found = await with_quorum(cluster, cluster.signature(model))
+    ) -> tuple[ModelSignature, Drift | None, Accuracy | None, CanaryReport | None, list[str]] | None:
+        try:
+            found = await with_quorum(cluster, cluster.signature(model))
+        except NotFound:
+            if not as_toml and any(not one.trial for one in await cluster.applications(application)):
+                return None
+            raise
         if as_toml:
             return found, None, None, None, []
         by_worker = (await cluster.status()).mismatched if found.execution.startswith(COMPILED) else {}
@@ -41,7 +51,10 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
         return found, days, scores, await cluster.canary(model), mismatched
 
-    found, days, scores, judged, mismatched = work(body)
+    if (shown := work(body)) is None:
+        show_application(application)
+        return
+    found, days, scores, judged, mismatched = shown
     if as_toml:
         from idunno.models.model_toml import write
 

@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
-from idunno.base.ids import check_file_name, check_label
+from idunno.base.ids import APPLICATION_PREFIX, check_file_name, check_label
 from idunno.base.tasks import in_thread
 from idunno.client import compat
 from idunno.client.connection.base import log
@@ -100,6 +100,11 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
             entries[info.model], may_see = replace(entries[info.model], track=await _tracking(cluster, stored)), True
         owners[f"model {info.model}"] = stored.owner
         omitted += omissions.of_model(stored, rollouts.get(info.model), may_see_tracking=may_see)
+    tracking = dict[str, Tracking | None]()
+    for name, application in applications.items():
+        with suppress(PermissionDenied):  # a comment says so
+            tracking[name] = await _tracking(cluster, application)
+        omitted += omissions.of_application(application, may_see_tracking=name in tracking)
     streams = await cluster.streams()
     owners |= {f"application {name}": one.owner for name, one in applications.items()}
     omitted += omissions.of_streams(streams)
@@ -114,6 +119,7 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
         {one.name: one.spec for one in streams},
         {location.url: location for location in locations.locations},
         {info.name: info.spec for info in schedules.schedules},
+        tracking,
     )
     left_out = ""
     if models is not None:  # in another cluster, these would fail or call other models
@@ -137,8 +143,10 @@ async def _own_name(cluster: Cluster) -> str:
     return (await cluster._call(APPLICATIONS, ListApplications())).asker
 
 
-async def _tracking(cluster: Cluster, stored: StoredModel) -> Tracking | None:
+async def _tracking(cluster: Cluster, stored: StoredModel | Application) -> Tracking | None:
     """Raises PermissionDenied."""
+    if isinstance(stored, Application):
+        return (await cluster.accuracy(APPLICATION_PREFIX + stored.name)).tracking if stored.tracked else None
     if not compat.may_be_tracked(stored):
         return None
     return (await cluster._call(ACCURACY, GetAccuracy(stored.settings.model))).tracking
@@ -185,6 +193,8 @@ async def _steps(cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bo
                     await cluster.model_settings(variant.model, variant.version)  # raises NotFound
             change = Change("change" if name in there else "add", "application", name, what)
             steps.append(Step(change, partial(cluster.put_application, application, missing_models=True)))
+        if step := await _tracking_step(cluster, APPLICATION_PREFIX + name, file.tracking.get(name), there.get(name)):
+            steps.append(step)
     streams, stream_steps = await _stream_steps(cluster, file, {*deployed, *there}, prune=prune)
     scheduled, schedule_steps = await dataset_steps(cluster, file, deployed, prune=prune)
     steps += stream_steps + schedule_steps
@@ -206,14 +216,14 @@ async def _steps(cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bo
 
 
 async def _tracking_step(
-    cluster: Cluster, name: str, wanted: Tracking | None, stored: StoredModel | None
+    cluster: Cluster, name: str, wanted: Tracking | None, stored: StoredModel | Application | None
 ) -> Step | None:
     before = await _tracking(cluster, stored) if wanted is not None and stored is not None else None
     if wanted is None or wanted == before:
         return None
     if before is not None and before.task != wanted.task:
         raise InvalidArgument(f"{name} is tracked as {before.task}: first delete that with `idunno track {name} off`")
-    await cluster._check_upgraded(6, "tracking")
+    await cluster._check_upgraded(7 if name.startswith(APPLICATION_PREFIX) else 6, "tracking")
     what = differences(cluster_file.given_fields(before) if before else {}, cluster_file.given_fields(wanted))
     change = Change("change" if before else "add", "tracking", name, what)
     return Step(change, partial(cluster._change_routes, TRACK, Track(name, wanted)))
@@ -330,7 +340,7 @@ def _take_out(file: ClusterFile, is_wanted: Callable[[Application], bool]) -> Cl
         name: file.applications.pop(name) for name, one in list(file.applications.items()) if is_wanted(one)
     }
     streams = {name: file.streams.pop(name) for name, one in list(file.streams.items()) if one.model in applications}
-    return ClusterFile({}, applications, streams)
+    return ClusterFile({}, applications, streams, tracking=file.tracking)
 
 
 def _is_renumbered(application: Application, at_first_version: set[str]) -> bool:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument, NotFound
 from idunno.client.connection.base import Base, new_request
 from idunno.client.serving.stage_notation import read_stage
+from idunno.formats import ensembles
 from idunno.scheduler.api.applications import (
     APPLICATION_STATS,
     APPLICATIONS,
@@ -72,6 +73,8 @@ class Applications(Base):
             json.dumps(application.default, allow_nan=False)
         except (TypeError, ValueError) as error:
             raise InvalidArgument(f"the default of {application.name} is not a JSON value: {error}") from None
+        if any(stage.mode in ensembles.MODES for stage in application.stages):
+            await self._check_upgraded(7, "a vote or a mean")
         request = PutApplication(application, new_request(), only_new, missing_models)
         return (await self._change_routes(SET_APPLICATION, request)).changed
 
@@ -107,7 +110,7 @@ class Applications(Base):
     application_figures = application_stats  # the name of earlier releases
 
     async def remove_application(self, name: str) -> None:
-        """Remove an application. Its models stay deployed. Raises NotFound.
+        """Remove an application, with its accuracy. Its models stay deployed. Raises NotFound.
 
         >>> await cluster.remove_application("reader")
         """

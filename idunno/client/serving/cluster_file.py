@@ -15,7 +15,7 @@ from typing import Annotated, Any, Literal, TypeVar
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.base.ids import check_label
+from idunno.base.ids import APPLICATION_PREFIX, check_label
 from idunno.base.toml_writer import toml_key, toml_value
 from idunno.client.serving.stage_notation import read_stage, stage_text
 from idunno.features.accuracy.api import Tracking
@@ -87,6 +87,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
     streams: dict[str, StreamSpec] = {}
     locations: dict[str, Location] = {}
     schedules: dict[str, ScheduleSpec] = {}
+    tracking: dict[str, Tracking | None] = {}
+    """Not a table of the file: the key `track` of each application."""
 
 
 def read(content: bytes) -> ClusterFile:
@@ -99,7 +101,7 @@ def read(content: bytes) -> ClusterFile:
         raise InvalidArgument(f"line {line} is not UTF-8: save the file as UTF-8") from None
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         raise InvalidArgument(f"it is not valid TOML: {error}") from None
-    _check_keys(given, ClusterFile.__struct_fields__, "the file")
+    _check_keys(given, [key for key in ClusterFile.__struct_fields__ if key != "tracking"], "the file")
     models = {
         check_label("model", name): _model(name, table)
         for name, table in _table(given.get("models", {}), "models").items()
@@ -112,13 +114,19 @@ def read(content: bytes) -> ClusterFile:
     schedules = {
         name: _schedule(name, table) for name, table in _table(given.get("schedules", {}), "schedules").items()
     }
-    return ClusterFile(models, applications, streams, _locations(given.get("locations", {})), schedules)
+    tracking = {
+        name: _tracking(APPLICATION_PREFIX + name, table["track"], f"applications.{name}")
+        for name, table in given.get("applications", {}).items()
+        if "track" in table
+    }
+    return ClusterFile(models, applications, streams, _locations(given.get("locations", {})), schedules, tracking)
 
 
 def write(file: ClusterFile) -> str:
     tables = [(f"models.{toml_key(name)}", model_fields(model)) for name, model in file.models.items()]
     for name, application in file.applications.items():
-        tables.append((f"applications.{toml_key(name)}", application_fields(application)))
+        fields = application_fields(application) | _track_field(file.tracking.get(name))
+        tables.append((f"applications.{toml_key(name)}", fields))
     tables += [(f"streams.{toml_key(name)}", stream_fields(spec)) for name, spec in file.streams.items()]
     tables += [(f"locations.{toml_key(url)}", location_fields(location)) for url, location in file.locations.items()]
     tables += [(f"schedules.{toml_key(name)}", schedule_fields(spec)) for name, spec in file.schedules.items()]
@@ -130,11 +138,14 @@ def write(file: ClusterFile) -> str:
 
 def model_fields(model: ModelEntry) -> dict[str, Any]:
     """Its keys in the file."""
-    fields = given_fields(model)
-    if model.track is not None:
-        settings = given_fields(model.track)
-        fields["track"] = settings if len(settings) > 1 else model.track.task
-    return fields
+    return given_fields(model) | _track_field(model.track)
+
+
+def _track_field(tracking: Tracking | None) -> dict[str, Any]:
+    if tracking is None:
+        return {}
+    settings = given_fields(tracking)
+    return {"track": settings if len(settings) > 1 else tracking.task}
 
 
 def application_fields(application: Application) -> dict[str, Any]:
@@ -200,8 +211,10 @@ def _model(name: str, given: Any) -> ModelEntry:
     table = dict(_table(given, where))
     track = table.pop("track", None)
     entry = _struct(table, ModelEntry, where)
-    if track is None:
-        return entry
+    return entry if track is None else msgspec.structs.replace(entry, track=_tracking(name, track, where))
+
+
+def _tracking(name: str, track: Any, where: str) -> Tracking:
     if track == "off" or not isinstance(track, str | dict):
         raise InvalidArgument(
             f'{where}: write track = "classification" or "regression"; only `idunno track {name} off` ends tracking'
@@ -211,14 +224,15 @@ def _model(name: str, given: Any) -> ModelEntry:
         sheets.check(tracking)
     except InvalidArgument as error:
         raise InvalidArgument(f"{where}.track: {error}") from None
-    return msgspec.structs.replace(entry, track=tracking)
+    return tracking
 
 
 def _application(name: str, given: Any) -> Application:
     where = f"applications.{name}"
     table = dict(_table(given, where))
     keys = [key for key in Application.__struct_fields__ if key not in _OF_THE_CLUSTER]
-    _check_keys(table, [*keys, "default_json"], where)
+    _check_keys(table, [*keys, "default_json", "track"], where)
+    table.pop("track", None)
     stages = table.pop("stages", [])
     if not isinstance(stages, list):
         raise InvalidArgument(f'{where}: stages must be a list, as in stages = ["scale", "digits"]')

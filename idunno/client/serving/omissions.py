@@ -48,6 +48,13 @@ def of_model(stored: StoredModel, rollout: Application | None, *, may_see_tracki
         yield f"model {name}: that {stored.unloaded_by} has unloaded it"
 
 
+def of_application(application: Application, *, may_see_tracking: bool) -> Iterator[str]:
+    if application.tracked and may_see_tracking:
+        yield f"application {application.name}: the kept predictions, labels and accuracy"
+    elif application.tracked:
+        yield f"application {application.name}: its tracking, which only {application.owner} and admins can export"
+
+
 def of_owners(owners: Mapping[str, str]) -> Iterator[str]:
     """`owners`: by what they own."""
     for owner in sorted(set(owners.values())):

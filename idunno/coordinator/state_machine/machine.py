@@ -175,8 +175,8 @@ class ClusterStateMachine(MachineState):
         machine.leaps, machine.void_from_ms = reader.head.leaps, reader.head.void_from_ms
         machine.roster = Roster(reader.roster())
         machine.namespace = Namespace(reader.namespace())
-        machine.registry = Registry(reader.registry())
         machine.applications = Applications(reader.rows["application"])
+        machine.registry = Registry(reader.registry(), machine.applications)
         machine.ledger = Ledger(reader.ledger())
         machine.recent = RecentRequests(reader.recent())
         machine.shares = Shares(reader.rows["share"])

@@ -50,8 +50,8 @@ class MachineState:
         self.void_from_ms = 0
         self.roster = Roster()
         self.namespace = Namespace()
-        self.registry = Registry()
         self.applications = Applications()
+        self.registry = Registry(applications=self.applications)
         self.ledger = Ledger()
         self.shares = Shares()
         self.audit = AuditLog()

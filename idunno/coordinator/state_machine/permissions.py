@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import Conflict, PermissionDenied
-from idunno.base.ids import ENDPOINT, NodeId, check_file_name
+from idunno.base.ids import APPLICATION_PREFIX, ENDPOINT, NodeId, check_file_name
 from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, retention_commands
@@ -103,8 +103,10 @@ def present_actor(roster: Roster, owner: str) -> Actor:
 
 
 def owns(machine: ClusterStateMachine, actor: Actor, name: str) -> bool:
-    """Whether `actor` has the owner's rights to the model of this name, or else the application."""
+    """Whether `actor` has the owner's rights to the model of this name, or else the application.
+    `app:NAME` is always the application."""
     kind = MODEL if machine.registry.find(name) is not None else APPLICATION
+    name = name.removeprefix(APPLICATION_PREFIX)
     owner = owner_of(machine, kind, name)
     return machine.shares.allows(actor, kind, name, owner) if owner else _may_ignore_owner(actor)
 

@@ -38,7 +38,7 @@ class AccuracyDay(msgspec.Struct, AsDataclass, frozen=True):
     of 1."""
 
     day: str  # in UTC
-    version: int
+    version: int  # 0 for an application
     rows: int
     correct: int  # rows with an error of 0
     absolute_error: float  # the sum over the rows
@@ -110,6 +110,7 @@ class Segments(msgspec.Struct, frozen=True):
     tracking: Tracking
     names: list[str]  # core/segments.py
     unreachable: list[str] = []  # nodes that could not flush
+    deciders: list[tuple[str, int]] = []  # of an application: the versions whose classes it returns
 
 
 class GetSegment(msgspec.Struct, frozen=True):

@@ -28,7 +28,7 @@ DAYS_SHOWN: Final = 14
 @click.option("--threshold", type=float, metavar="X", help="A score of X or more is class 1, and a lower one class 0.")
 def track(model: str, task: str, **options: Any) -> None:
     """Keep the predictions of MODEL from now on, so that `idunno feedback` can compare them with
-    true labels.
+    true labels. MODEL may be an application, written app:NAME if a model has its name too.
 
     Running it again replaces the settings. `off` deletes the predictions and the accuracy.
     """
@@ -107,7 +107,8 @@ def lines(accuracy: Accuracy | None) -> Iterator[str]:
     if not accuracy.days:
         yield f"  no labels yet: give them with `idunno feedback {accuracy.model} FILE`"
     for day in accuracy.days[:DAYS_SHOWN]:
-        yield f"  {day.day} version {day.version}, {render.counted(day.rows, 'label')}: {_score(day, is_regression)}"
+        version = f" version {day.version}" if day.version else ""
+        yield f"  {day.day}{version}, {render.counted(day.rows, 'label')}: {_score(day, is_regression)}"
     if (more := len(accuracy.days) - DAYS_SHOWN) > 0:
         yield f"  and {more} more, which --json has"
 

@@ -85,6 +85,9 @@ class Applications:
         """The current state as rows for a snapshot."""
         return (("application", record, 10 + 2 * sum(1 for _ in variants(record))) for record in self.each())
 
+    def __contains__(self, name: object) -> bool:
+        return name in self._records
+
     def find(self, name: str) -> ApplicationRecord | None:
         return self._records.get(name)
 

@@ -17,7 +17,7 @@
 # Rule 6: Every method either raises and has changed nothing, or has done all of it.
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final
 
 import msgspec
@@ -79,7 +79,9 @@ ERROR_MAX: Final = 1_000  # characters kept of a model's own message
 
 
 class Registry:
-    def __init__(self, state: RegistryState | None = None) -> None:
+    def __init__(self, state: RegistryState | None = None, applications: Container[str] = ()) -> None:
+        """`applications`: their names, which only improve an error."""
+        self._applications = applications
         state = state if state is not None else RegistryState()
         self._models = {model.model: Model(model) for model in state.models}
         self._evicted_version_max = state.forgotten
@@ -100,6 +102,11 @@ class Registry:
     def get(self, model: str) -> ModelRecord:
         """Raises NotFound."""
         record = self.find(model)
+        if record is None and model in self._applications:
+            raise NotFound(
+                f"{model} is an application, and this is for models: `idunno app show {model}` names its models, "
+                f"`idunno app set` changes it, and `idunno app rm {model}` removes it"
+            )
         if record is None:
             raise NotFound(f"there is no model {model[:80]!r}; see `idunno models`")
         return record

@@ -45,6 +45,7 @@ class Labels(Base):
     ) -> Tracking:
         """Keep a model's predictions from now on, so that `feedback` can compare them with labels.
 
+        `model` may be an application, written "app:NAME" if a model has its name too.
         `task` is "classification" or "regression". Predictions expire after `days`, or beyond
         `megabytes`. `output_name` is the output to compare, if there are several. A score from
         `threshold` on means class 1. A second call replaces the settings. Raises NotFound,
@@ -113,6 +114,7 @@ class Labels(Base):
         row = tables.find(columns, "row")
         labels = await to_thread(tables.labels_in, columns, [request, row or request], column)
         matches = await to_thread(RequestMatches, columns[request], columns.get(row or ""), labels, kept.tracking)
+        matches.classes[0] = await self._classes_of_application(kept, deadline)
         await self._look_up(model, matches, kept.names, deadline)
         if not matches.wanted:
             return matches, ""
@@ -140,6 +142,12 @@ class Labels(Base):
             except IdunnoError as error:
                 attempts.failed(error, passes=may_pass(error))
         raise attempts.late()
+
+    async def _classes_of_application(self, kept: Segments, deadline: Deadline) -> Sequence[str]:
+        """Those of its last models, if they agree."""
+        signatures = [await stored_signature(self, model, version, deadline) for model, version in kept.deciders]
+        classes = {() if signature is None else signature.labels for signature in signatures}
+        return classes.pop() if len(classes) == 1 else ()
 
     async def _learn_classes(
         self, model: str, matches: Matches[Any], versions: Iterable[int], deadline: Deadline

@@ -9,6 +9,7 @@ from idunno.base.ids import APPLICATION_PREFIX
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.formats.ensembles import CLASSIFIERS, MODES
 
 
 def subject_of(machine: ClusterStateMachine, name: str) -> str:
@@ -26,3 +27,18 @@ def find_application(machine: ClusterStateMachine, subject: str) -> ApplicationR
 
 def find_record(machine: ClusterStateMachine, subject: str) -> ModelRecord | ApplicationRecord | None:
     return machine.registry.find(subject) or find_application(machine, subject)
+
+
+def deciders_of(machine: ClusterStateMachine, subject: str) -> list[tuple[str, int]]:
+    """The models and versions whose classes an application returns."""
+    application = find_application(machine, subject)
+    if application is None or not application.stages:
+        return []
+    last = application.stages[-1]
+    if last.output not in ("", *CLASSIFIERS, *CLASSIFIERS.values()):
+        return []
+    return [
+        (variant.model, variant.version or serving.version)
+        for variant in (last.variants[:1] if last.mode in MODES else last.variants)
+        if not variant.shadow and (serving := machine.registry.find(variant.model)) is not None
+    ]

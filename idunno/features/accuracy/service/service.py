@@ -14,16 +14,23 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, Incompatible, InvalidArgument, NotFound, PermissionDenied
-from idunno.base.ids import Index, NodeId
+from idunno.base.ids import APPLICATION_PREFIX, Index, NodeId
 from idunno.base.tasks import Tasks, is_set_within
 from idunno.base.times import iso_time
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.ports import Coordination
-from idunno.coordinator.state_machine.schema.effects import Effect, FileDeleted, RosterChanged, VersionMade
+from idunno.coordinator.state_machine import permissions
+from idunno.coordinator.state_machine.schema.effects import (
+    ApplicationChanged,
+    Effect,
+    FileDeleted,
+    RosterChanged,
+    VersionMade,
+)
 from idunno.coordinator.state_machine.schema.names import ACCURACY, tracking_name
 from idunno.features.accuracy import api
 from idunno.features.accuracy.api import Accuracy, AccuracyDay, Scored, Segments
-from idunno.features.accuracy.core import sheets
+from idunno.features.accuracy.core import sheets, subjects
 from idunno.features.accuracy.core.sheets import DAY_MS, JOB_ROWS, JOBS, REQUESTS, Expired, State, Sums
 from idunno.features.accuracy.service.segments import SegmentWriter
 from idunno.features.accuracy.service.store import PREDICTIONS, Store, folder
@@ -31,7 +38,7 @@ from idunno.features.dashboard.api import METRICS_MODELS_MAX, Metric, Metrics
 from idunno.node.gateway.serving import Serving
 from idunno.scheduler.api.calls import ByModel
 from idunno.sdfs.core.block_id import Offload
-from idunno.wire.calls import Actor, Call, Empty, Method, Peers, Registrar, Role, left_s, send_all
+from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_s, send_all
 from idunno.wire.fan_out import ask_all
 from idunno.worker.storage.stored_files import Files
 
@@ -98,19 +105,22 @@ class AccuracyService:
     # -- calls -------------------------------------------------------------------------------------
 
     async def _check(self, call: Call[Any]) -> str:
-        """Returns the model. Raises NotFound, PermissionDenied."""
-        record = (await self._coordinator.read(left_s(call))).registry.get(call.request.model)
-        if not _may_see(call.actor, record.owner):
+        """Returns the subject. Raises NotFound, PermissionDenied."""
+        machine = await self._coordinator.read(left_s(call))
+        subject = subjects.subject_of(machine, call.request.model)
+        if (record := subjects.find_record(machine, subject)) and not permissions.owns(machine, call.actor, subject):
+            what = subject.replace(APPLICATION_PREFIX, "application ") if ":" in subject else f"model {subject}"
             raise PermissionDenied(
-                f"the accuracy and labels of model {record.model} are only for {record.owner} and admins: ask them"
+                f"the accuracy and labels of {what} are only for {record.owner} and admins: ask them"
             )
-        return record.model
+        return subject
 
     async def _tracked(self, call: Call[Any]) -> tuple[str, State]:
         model = await self._check(call)
         if (state := await self._store.state(model)) is None:
+            name = call.request.model
             raise NotFound(
-                f"{model} keeps no predictions: start with `idunno track {model} classification` or `regression`"
+                f"{name} keeps no predictions: start with `idunno track {name} classification` or `regression`"
             )
         return model, state
 
@@ -119,11 +129,15 @@ class AccuracyService:
         if tracking is None:
             await self._store.delete(tracking_name(model))
             return Empty()
-        if self._coordinator.machine.roster.machine_version < 6:
-            raise Incompatible("tracking needs state machine version 6: upgrade all nodes, then run `idunno upgrade`")
+        machine, owner = self._coordinator.machine, self._store.application_owner(model)
+        if machine.roster.machine_version < (needed := 7 if owner else 6):
+            raise Incompatible(
+                f"tracking needs state machine version {needed}: upgrade all nodes, then run `idunno upgrade`"
+            )
         sheets.check(tracking)
-        oldest = min(record.version for record in self._coordinator.machine.registry.versions(model))
-        new = State(tracking, f"{self._rng.getrandbits(48):012x}", dict.fromkeys((REQUESTS, JOBS), Expired()), oldest)
+        oldest = min((record.version for record in machine.registry.versions(model)), default=0)
+        epoch = f"{self._rng.getrandbits(48):012x}"
+        new = State(tracking, epoch, dict.fromkeys((REQUESTS, JOBS), Expired()), oldest, owner)
 
         def change(state: State | None) -> State:
             if state is not None and state.tracking.task != tracking.task:
@@ -136,15 +150,16 @@ class AccuracyService:
         return Empty()
 
     async def _accuracy(self, call: Call[api.GetAccuracy]) -> Accuracy:
-        report = await self.report(await self._check(call))
+        report = replace(await self.report(await self._check(call)), model=call.request.model)
         if call.request.all_days:
             return report
         days, online = ([day for day in some if day.rows] for some in (report.days, report.online))
         return replace(report, days=days, online=online)
 
     async def _metrics(self, call: Call[Empty]) -> Metrics:
-        records = filter(None, map(self._coordinator.machine.registry.find, self._store.models()))
-        models = [record.model for record in records if _may_see(call.actor, record.owner)][:METRICS_MODELS_MAX]
+        machine = self._coordinator.machine
+        existing = (model for model in self._store.models() if subjects.find_record(machine, model))
+        models = [model for model in existing if permissions.owns(machine, call.actor, model)][:METRICS_MODELS_MAX]
         return Metrics(list(_metrics(await asyncio.gather(*map(self.report, models)))))
 
     async def _segments(self, call: Call[api.ListSegments]) -> Segments:
@@ -162,7 +177,7 @@ class AccuracyService:
             await self._coordinator.read(left_s(call))
         below, after_ms = folder(model, state, PREDICTIONS), self._closed_ms(state, REQUESTS)
         names = [name.removeprefix(below) for name in self._store.sizes(below) if sheets.time_of(name) > after_ms]
-        return Segments(state.tracking, names, unreachable)
+        return Segments(state.tracking, names, unreachable, subjects.deciders_of(self._coordinator.machine, model))
 
     async def _flush(self, call: Call[ByModel]) -> Empty:
         await self._serving.stats.requests(limit=0)  # the gateway first sends what it has collected
@@ -182,7 +197,7 @@ class AccuracyService:
         unanswered = request.unanswered if machine.roster.machine_version >= 7 else {}
         if request.job:
             job = machine.ledger.find(request.job)
-            if job is None or job.model != model:
+            if job is None or job.model != model.removeprefix(APPLICATION_PREFIX):
                 raise NotFound(f"model {model} has no job {request.job[:80]}: see `idunno jobs`")
             keys = chain(*request.errors.values(), *request.unanswered.values())
             part = min(keys, default=0) // JOB_ROWS
@@ -207,7 +222,10 @@ class AccuracyService:
         elif effect.name.startswith(ACCURACY):
             self._changed.set()
             if effect.name == tracking_name(model := effect.name.split("/")[2]):
-                self._serving.gateway.route_changed(model)
+                if model.startswith(APPLICATION_PREFIX):
+                    self._serving.gateway.follow(index, ApplicationChanged(model.removeprefix(APPLICATION_PREFIX)))
+                else:
+                    self._serving.gateway.route_changed(model)
                 if isinstance(effect, FileDeleted):
                     self._writer.forget(model)
                     self._store.forget(model)
@@ -219,7 +237,7 @@ class AccuracyService:
             models = self._store.models()
             for model in models if self._coordinator.driver.leader == self._me else ():
                 try:
-                    if self._coordinator.machine.registry.find(model) is None:  # undeployed while tracking began
+                    if subjects.find_record(self._coordinator.machine, model) is None:  # removed while tracking began
                         await self._stop_if_undeployed(model)
                     await self._store.expire(model, self._coordinator.now_ms())
                 except IdunnoError as error:
@@ -230,12 +248,8 @@ class AccuracyService:
 
     async def _stop_if_undeployed(self, model: str) -> None:
         machine = await self._coordinator.read(FLUSH_S)
-        if machine.registry.find(model) is None and machine.namespace.find(tracking_name(model)) is not None:
+        if subjects.find_record(machine, model) is None and machine.namespace.find(tracking_name(model)) is not None:
             await self._store.delete(tracking_name(model))
-
-
-def _may_see(actor: Actor, owner: str) -> bool:
-    return actor.name == owner or actor.may(Role.ADMIN)
 
 
 def _days(sums: Iterable[Sums]) -> list[AccuracyDay]:

@@ -10,8 +10,6 @@ from idunno.gateway.inference.core.request import RoundTrip
 
 BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 """The upper bounds of the latency histogram's buckets."""
-APPLICATION_PREFIX: Final = "app:"
-"""The prefix of an application's name in statistics, because a model may have the same name."""
 
 
 class RequestStats(msgspec.Struct):

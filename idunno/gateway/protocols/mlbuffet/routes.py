@@ -20,6 +20,7 @@ from idunno.client.serving import removals
 from idunno.client.serving.descriptions import describe, description
 from idunno.features.dashboard.api import Metric
 from idunno.gateway.access.clients import UserClients, folder_of
+from idunno.gateway.control.node_api import DEAL_ITEMS, DEALT_BYTES_MAX, Items
 from idunno.gateway.http.errors import NoRoute
 from idunno.gateway.http.forms import Field, fields
 from idunno.gateway.http.request import JSON, REASONS, TEXT, Request
@@ -27,6 +28,7 @@ from idunno.gateway.http.router import HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
+from idunno.gateway.protocols.common.notes import set_note
 from idunno.gateway.protocols.common.owners import noting_new_owner
 from idunno.gateway.protocols.common.predictions import POLL_S, HttpPrediction, check_ready, wait_for_signature
 from idunno.gateway.protocols.mlbuffet import downloads
@@ -54,6 +56,7 @@ GET    /api/test, /metrics
 """
 EXTENSIONS: Final = [".onnx", ".pb"]
 ROUTE_WAIT_S: Final = 2.0
+DEAL_S: Final = 5.0
 UNSCALED_PIXELS: Final = b"[image]\nscale = 1\n"
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
 """All other requests wait while it is read."""
@@ -85,7 +88,7 @@ def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRout
     inferrer, action = Inferrer(service, clients), clients.action
     yield from inferrer.common_routes()
     yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), early=True)
-    yield HttpRoute("POST", "/api/test/sendtomodelhost", inferrer.test_with_data)
+    yield HttpRoute("POST", "/api/test/sendtomodelhost", action(inferrer.test_with_data))
     yield HttpRoute("GET", "/api/v1/updatemodels", respond)  # every node follows all changes by itself
     yield HttpRoute("GET", "/api/v1/models", inferrer.names)
     yield HttpRoute("GET", "/api/v1/models/information", action(inferrer.descriptions))
@@ -119,11 +122,24 @@ class Inferrer:
         check_ready(self._service, request)
         respond(request)
 
-    def test_with_data(self, request: Request) -> None:
+    async def test_with_data(self, request: Request) -> None:
         data = json_value(request, "data", "No json data provided {data:list}", "No test data provided (data:[...])")
         if not data.startswith(b"["):
             raise Refused("Test data is not a list enclosed by squared brackets")
-        self.test(request)
+        if len(data) > DEALT_BYTES_MAX:
+            raise Refused(f"Test data has more than {DEALT_BYTES_MAX} bytes: send fewer items")
+        self._counts["test_request_operations_total"] += 1
+        items = Items(list(map(bytes, msgspec.json.decode(data, type=list[msgspec.Raw]))))
+        async with self._clients.as_reader() as cluster:
+            dealt = await cluster.session.call(DEAL_ITEMS, items, timeout_s=DEAL_S)
+        outcomes = [f"{worker} did not acknowledge" for worker in dealt.silent]
+        outcomes += [f"{worker} acknowledged {count}" for worker, count in dealt.acknowledged.items()]
+        set_note(request, "; ".join(outcomes))
+        if dealt.silent:
+            request.respond(_envelope(500, "One or more modelhosts returned non 2XX HTTP code"), 500)
+        else:
+            check_ready(self._service, request)
+            respond(request)
 
     def metrics(self, request: Request) -> None:
         own = [Metric(name, "counter", text, [({}, self._counts[name])]) for name, text in COUNTERS.items()]
