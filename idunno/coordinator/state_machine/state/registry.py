@@ -38,14 +38,17 @@ from idunno.coordinator.state_machine.schema.commands import (
 )
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
+    STRICT_REFUSAL,
     UPSTREAM,
     ModelRecord,
+    PastDeploy,
     WorkerRecord,
     deployer_of,
     not_after,
 )
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
+from idunno.coordinator.state_machine.state.deploy_history import History, with_deploy
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.registry_checks import (
     BATCH_SIZE_MAX,
@@ -155,6 +158,10 @@ class Registry:
         entry = self._models.get(model)
         return entry.decision if entry is not None else None
 
+    def history(self, model: str) -> History:
+        entry = self._models.get(model)
+        return entry.history if entry is not None else ()
+
     def rolled_back(self) -> Iterator[Decision]:
         """The decisions that have rolled back the newest version of a model."""
         for entry in self._models.values():
@@ -253,6 +260,8 @@ class Registry:
             for version in [one for one in entry.others if not is_needed(command.model, one)]:
                 if len(entry.others) >= VERSIONS_KEPT and version != entry.last:
                     del entry.others[version]
+        new = PastDeploy(entry.last, command.fingerprint, command.followed)
+        entry.history = with_deploy(entry.history, new, {kept.version for kept in entry.versions()})
         return ModelResult(command.model, entry.last, record.state)
 
     def rollback(
@@ -275,6 +284,10 @@ class Registry:
             raise NotFound(f"{what}: the versions that can serve are {kept or 'none'}")
         entry = self._models[command.model]
         _remember_request(entry, request, to)
+        for left in (record, pending if is_new else None, entry.rollout):
+            if left is not None and left.version > to:
+                entry.reject(left.version, "rollback")
+        entry.reject(to, "")
         entry.abandon(is_needed)
         if target is not record:
             # All workers must report again: requests to unload this version may be in flight.
@@ -324,6 +337,7 @@ class Registry:
             entry.rollout = rollout.revised(evidence=command.evidence)
             return
         if not command.promote:
+            entry.reject(rollout.version, "rule")
             entry.abandon(is_needed)
         elif entry.others[rollout.version].state == "deployed":
             self.promote(Promote(model, 100))
@@ -351,6 +365,7 @@ class Registry:
         self.get(model)
         entry = self._models.pop(model)
         entry.record, entry.others, entry.pending, entry.rollout, entry.decision = None, {}, 0, None, None
+        entry.history = ()
         self._models[model] = entry  # after all models that were undeployed before
         return Done()
 
@@ -459,6 +474,8 @@ class Registry:
         is_final = command.is_final and record.before == NEVER_SERVED and all(w.state != "ready" for w in workers)
         if is_final:  # other workers would fail too
             record = msgspec.structs.replace(record, workers=tuple(w for w in workers if w.state == "failed"))
+        if is_final and STRICT_REFUSAL in error:
+            self._models[model].reject(version, "replay")
         record = msgspec.structs.replace(record, failure_is_final=is_final)
         self._put(record, name_of, lost=f"{name_of(node)}: {error[:ERROR_MAX]}")
         current = self.version(model, version)
