@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from idunno.coordinator.state_machine import job_targets
 from typing import Final
 
 from msgspec.structs import replace
@@ -38,11 +39,14 @@ def _submit(machine: MachineState, command: SubmitDataset, caller: Caller) -> Jo
         return JobResult(job, "", changed=False)
     check_label("job", job)
     _check_no_other_writer(machine, command.output)
+    is_application = job_targets.means_application(machine, command.model)
+    model, pipeline = job_targets.resolve(machine, command.model, is_application=is_application)
     record = JobRecord(
         job=job,
         client=client,
-        model=command.model,
-        model_version=machine.registry.serving(command.model).version,
+        model=model.model,
+        model_version=model.version,
+application=pipeline,
         input_name="",
         input_version=0,
         input_size=0,

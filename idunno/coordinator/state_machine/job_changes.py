@@ -1,6 +1,7 @@
 # Command handlers for jobs and durable requests. The rules of machine.py apply.
 from __future__ import annotations
 
+from idunno.coordinator.state_machine import job_targets
 from typing import Final
 
 import msgspec
@@ -26,10 +27,10 @@ def _submit_job(machine: MachineState, command: c.SubmitJob, caller: Caller) -> 
     if machine.recent.has(kind, job, caller.actor.name, job):
         # A late copy of the request: the job ran, and was forgotten since.
         return JobResult(job, "", changed=False)
-    model = machine.registry.serving(command.model)
+    model, pipeline = job_targets.resolve(machine, command.model, is_application=command.application)
     source = machine.namespace.version(command.input_name, command.input_version)
     kept_ms = kept_ms_of(machine, command.kept_ms)
-    done = machine.ledger.submit(command, caller.actor.name, model, source, machine.now_ms, kept_ms)
+    done = machine.ledger.submit(command, caller.actor.name, model, source, machine.now_ms, kept_ms, pipeline)
     machine.references.add(stored_blocks(source), caller.actor.name)
     return machine.emit_if(done, e.JobChanged(command.job))
 

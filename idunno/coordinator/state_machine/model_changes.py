@@ -1,6 +1,7 @@
 # Command handlers for models and applications. The rules of machine.py apply.
 from __future__ import annotations
 
+from idunno.coordinator.state_machine.schema.records import versions_of
 from functools import partial
 from typing import Final
 
@@ -66,7 +67,7 @@ def check_undeploy(machine: MachineState, model: str) -> None:
     """Raises NotFound, Conflict."""
     machine.registry.get(model)
     machine.applications.check_unpinned(model)
-    waiting = [job.job for job in machine.ledger.unfinished() if job.model == model]
+    waiting = [job.job for job in machine.ledger.unfinished() if model in dict(versions_of(job))]
     if waiting:
         raise Conflict(
             f"model {model} has {len(waiting)} unfinished jobs, the first is "

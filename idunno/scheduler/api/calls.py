@@ -2,6 +2,7 @@
 # changed.
 from __future__ import annotations
 
+from idunno.features.pipelines.api import Pipeline
 from typing import Final, Literal, TypeAlias
 
 import msgspec
@@ -213,6 +214,7 @@ class Submit(msgspec.Struct, frozen=True):
     batch_size: int = 0
     options: bytes = b""  # models/options.py; see SUBMIT_WITH_OPTIONS
     kept_ms: int = 0  # 0: the cluster's retention; needs state machine version 7
+    application: bool = False  # `model` names one, as GET_PIPELINE has said
 
 
 class TaskCounts(msgspec.Struct, AsDataclass, frozen=True):
@@ -293,6 +295,7 @@ class Outputs(msgspec.Struct, frozen=True):
     more: bool = False
     options: bytes = b""  # the job's
     model_version: int = 0  # 0: the version that ran the job is no longer kept
+    application: Pipeline | None = None  # then `job.model` is its name; versions that are not kept are 0
 
 
 SUBMIT: Final = Method("job.submit", Submit, JobInfo, Role.USER, known_by="job")

@@ -7,6 +7,9 @@
 #         forwarded to it. Outputs are read on any node.
 from __future__ import annotations
 
+from idunno.coordinator.state_machine import job_targets
+from msgspec.structs import replace
+from idunno.features.pipelines.api import GET_PIPELINE, FoundPipeline, GetPipeline
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final
@@ -99,11 +102,18 @@ class JobCalls:
         registrar.register(SUBMIT_WITH_OPTIONS, self.submit)
         registrar.register(SUBMIT_REQUEST, self.submit_request)
         registrar.register(SUBMIT_REQUEST_WITH_OPTIONS, self.submit_request)
+        registrar.register(GET_PIPELINE, self.pipeline)
         registrar.register(GET_JOB, self.get)
         registrar.register(JOBS, self.jobs)
         registrar.register(CANCEL, self.cancel)
         registrar.register(FORGET, self.forget)
         registrar.register(OUTPUTS, self.outputs)
+
+    async def pipeline(self, call: Call[GetPipeline]) -> FoundPipeline:
+        machine, name = await self._cluster.read(left_s(call)), call.request.name
+        if not job_targets.means_application(machine, name):
+            return FoundPipeline(None)
+        return FoundPipeline(job_targets.resolve(machine, name, is_application=True)[1])
 
     async def submit(self, call: Call[Submit]) -> JobInfo:
         request = call.request
@@ -119,9 +129,12 @@ class JobCalls:
         is_upgraded = machine.roster.machine_version >= 7
         if request.kept_ms and not is_upgraded:
             raise Conflict(NO_RETENTION)
+        if request.application:
+            job_targets.check_upgraded(machine)
         command = SubmitJob(
             job=request.job,
             model=request.model,
+            application=request.application,
             input_name=request.input_name,
             input_version=request.input_version,
             input_kind=request.input_kind,
@@ -220,17 +233,20 @@ class JobCalls:
             raise InvalidArgument(f"job {record.job} writes its results to {record.dataset.output}: read them there")
         ended = machine.ledger.ended(record.job, machine.ledger.task_at(record.job, max(0, request.first)))
         found: list[OutputInfo] = []
-        left_bytes, more = OUTPUTS_BYTES_MAX, False
+        left_bytes, more = OUTPUTS_BYTES_MAX - len(msgspec.msgpack.encode(record.application)), False
         for row in ended:
             if more := left_bytes <= 0:
                 break
             output = _output(machine, record.job, row)
             left_bytes -= OUTPUT_ROW_BYTES + len(output.name) + len(output.error.encode())
             found.append(output)
-        model = machine.registry.version(record.model, record.model_version)
-        # A later model may have the same name and version.
-        version = model.version if model is not None and model.created_ms <= record.submitted_ms else 0
+        version, pipeline = _kept_version(machine, record, record.model, record.model_version), record.application
+        if pipeline is not None:
+            version = version if pipeline.is_plain and pipeline.name == record.model else 0
+            steps = (replace(step, version=_kept_version(machine, record, *step.key)) for step in pipeline.steps)
+            pipeline = replace(pipeline, steps=tuple(steps))
         response = Outputs(self._info(machine, record), found, more, record.options, version)
+        response = replace(response, application=pipeline)
         if request.columnar or self._converter is None or not options.decode(record.options).columnar:
             return response
         converted = await self._converter.convert(record.job, found, left_s(call))
@@ -250,6 +266,12 @@ class JobCalls:
         if leading is None:
             raise NotLeader("this node is not the scheduler")
         return leading
+
+
+def _kept_version(machine: ClusterStateMachine, job: JobRecord, model: str, version: int) -> int:
+    """0 if it is gone. A later model may have the same name and version."""
+    record = machine.registry.version(model, version)
+    return version if record is not None and record.created_ms <= job.submitted_ms else 0
 
 
 def supported_options(machine: ClusterStateMachine, encoded: bytes) -> bytes:

@@ -372,8 +372,9 @@ class SubmitJob(Record, frozen=True, tag="submit-job"):
     input_kind: str
     batch_size: int = 0  # 0: use the model's batch size
     options: bytes = b""  # as in JobRecord; only from state machine version 6 on
-    kept_ms: int = 0  # 0: the cluster's retention; these two only from state machine version 7 on
+    kept_ms: int = 0  # 0: the cluster's retention; these only from state machine version 7 on
     drops_input: bool = False
+    application: bool = False  # `model` names one
 
 
 class SubmitRequest(Record, frozen=True, tag="submit-request"):

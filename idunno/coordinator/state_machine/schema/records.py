@@ -7,6 +7,7 @@
 #         sets. Times are state machine time in ms since 1970.
 from __future__ import annotations
 
+from idunno.features.pipelines.api import Pipeline
 import hashlib
 from typing import Final, TypeVar
 
@@ -342,6 +343,18 @@ class JobRecord(Record, frozen=True):
     dataset: DatasetRun | None = None  # written from state machine version 7 on
     drops_input: bool = False  # once it has succeeded; these two are written from state machine version 7 on
     input_dropped: bool = False
+    # Then `model` is the one of its models under which it queues; from state machine version 7 on.
+    application: Pipeline | None = None
+
+
+def target_of(job: JobRecord) -> str:
+    """The model or application that the job's client has named."""
+    return job.model if job.application is None else job.application.name
+
+
+def versions_of(job: JobRecord) -> tuple[tuple[str, int], ...]:
+    """The models that the job runs, each with its version."""
+    return ((job.model, job.model_version),) if job.application is None else job.application.versions
 
 
 def held_input(job: JobRecord) -> tuple[Block, ...]:

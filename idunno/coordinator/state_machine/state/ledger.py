@@ -11,6 +11,8 @@
 #         (features/durable/service.py), so it is not among the `unfinished` jobs.
 from __future__ import annotations
 
+from idunno.coordinator.state_machine.schema.records import target_of, versions_of
+from idunno.features.pipelines.api import Pipeline
 from collections import Counter
 from collections.abc import Iterator, Set
 from contextlib import contextmanager
@@ -114,7 +116,7 @@ class Ledger:
         self._jobs_per_version: Counter[tuple[str, int]] = Counter()
         for name in self._unfinished:
             self._totals.add(self._jobs[name], 1)
-            self._jobs_per_version[_version(self._jobs[name].record)] += 1
+            self._jobs_per_version.update(versions_of(self._jobs[name].record))
 
     def _index_clients(self) -> dict[str, dict[str, None]]:
         by_client: dict[str, dict[str, None]] = {}
@@ -266,13 +268,13 @@ class Ledger:
         old = self.find(command.job)
         if old is None:
             return None
-        same = (old.client, old.model, old.input_name, old.input_version, old.options)
+        same = (old.client, target_of(old), old.input_name, old.input_version, old.options)
         if same != (client, command.model, command.input_name, command.input_version, command.options):
             raise Conflict(f"there is another job {command.job} already; a new job needs a new id")
         return JobResult(old.job, old.state, changed=False)
 
     def submit(
-        self, command: SubmitJob, client: str, model: ModelRecord, source: VersionRecord, now_ms: int, kept_ms: int
+        self, command: SubmitJob, client: str, model: ModelRecord, source: VersionRecord, now_ms: int, kept_ms: int, application: Pipeline | None = None
     ) -> JobResult:
         """Add a new job. Call `retried_submit` first. `kept_ms`: as in JobRecord."""
         check_label("job", command.job)
@@ -285,7 +287,8 @@ class Ledger:
         record = JobRecord(
             job=command.job,
             client=client,
-            model=command.model,
+            model=model.model,
+            application=application,
             model_version=model.version,
             input_name=command.input_name,
             input_version=command.input_version,
@@ -307,7 +310,7 @@ class Ledger:
         self._check_capacity()
         self._jobs[record.job] = JobEntry(JobState(record), self._captures)
         self._unfinished[record.job] = None
-        self._jobs_per_version[_version(record)] += 1
+        self._jobs_per_version.update(versions_of(record))
         self._by_client.setdefault(record.client, {})[record.job] = None
         return JobResult(record.job, "planning")
 
@@ -576,16 +579,12 @@ class Ledger:
                 del self._open_requests[entry.record.model]
             return
         del self._unfinished[entry.record.job]
-        version = _version(entry.record)
-        self._jobs_per_version[version] -= 1
-        if not self._jobs_per_version[version]:
-            del self._jobs_per_version[version]
+        for version in versions_of(entry.record):
+            self._jobs_per_version[version] -= 1
+            if not self._jobs_per_version[version]:
+                del self._jobs_per_version[version]
         self._totals.add(entry, -1)
 
 
 def _attempt(node: NodeId, error: str) -> Attempt:
     return Attempt(node, error[:ERROR_MAX] or "no reason given")
-
-
-def _version(record: JobRecord) -> tuple[str, int]:
-    return record.model, record.model_version

@@ -1,0 +1,94 @@
+"""What a new job runs: a version of a model, or the stages of an application (decision 65)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.errors import Conflict, NotFound, NotReady
+from idunno.coordinator.state_machine.machine_state import MachineState
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
+from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.features.pipelines.api import Pipeline, Step
+
+PIPELINES_SINCE: Final = 7
+NOTE_MAX: Final = 200
+
+
+def check_upgraded(machine: MachineState) -> None:
+    """Raises Conflict."""
+    if machine.roster.machine_version < PIPELINES_SINCE:
+        raise Conflict(
+            f"jobs of applications need state machine version {PIPELINES_SINCE}: upgrade all nodes, then run "
+            "`idunno upgrade`"
+        )
+
+
+def means_application(machine: MachineState, name: str) -> bool:
+    """Whether a new job of that name is one of an application."""
+    hides_models = machine.roster.machine_version >= PIPELINES_SINCE
+    return machine.applications.find(name) is not None and (hides_models or machine.registry.find(name) is None)
+
+
+def resolve(machine: MachineState, name: str, *, is_application: bool) -> tuple[ModelRecord, Pipeline | None]:
+    """The version under which the job queues, and its stages. Raises NotFound, NotReady,
+    Conflict."""
+    if not is_application:
+        return machine.registry.serving(name), None
+    check_upgraded(machine)
+    pipeline = _pipeline(machine, machine.applications.get(name))
+    models = [record for key in pipeline.versions if (record := machine.registry.version(*key))]
+    return min(models, key=_workers_max), pipeline
+
+
+def _workers_max(record: ModelRecord) -> int:
+    return min(filter(None, (record.workers_wanted, record.workers_max)), default=1 << 62)
+
+
+def _pipeline(machine: MachineState, application: ApplicationRecord) -> Pipeline:
+    name, notes = application.name, list[str]()
+    if not application.stages:
+        raise NotReady(f"application {name} has no model, and jobs get no default: see `idunno app set --help`")
+    steps: list[Step] = []
+    for number, stage in enumerate(application.stages, 1):
+        try:
+            steps += _steps(machine, application, stage, number, notes)
+        except (NotFound, NotReady) as error:
+            raise type(error)(f"stage {number} of application {name}: {error}") from None
+    pipeline = Pipeline(name, tuple((stage.mode, stage.output) for stage in application.stages), tuple(steps))
+    hidden = machine.registry.find(name)
+    if hidden is not None and not (pipeline.is_plain and steps[0].key == (name, hidden.version)):
+        notes.insert(0, f"this job runs the application {name}, not the model of that name")
+    return replace(pipeline, note="; ".join(notes)[:NOTE_MAX])
+
+
+def _steps(
+    machine: MachineState, application: ApplicationRecord, stage: StageRecord, number: int, notes: list[str]
+) -> list[Step]:
+    """A split does without a model that is gone, but not without one that is only not ready: the
+    moment of the submit would decide over all rows."""
+    steps, errors = [], []
+    for at, variant in enumerate(stage.variants):
+        if variant.shadow:
+            continue
+        try:
+            version = _version(machine, application, variant)
+        except NotFound as error:
+            errors.append(error)
+            notes.append(f"stage {number} runs without {variant.model}, which was undeployed")
+        else:
+            weight = stage.weights[at] if stage.weights else str(variant.weight)
+            steps.append(Step(number, variant.model, version, bool(variant.version), weight, variant.when))
+    if errors and (stage.mode != "split" or not steps):
+        raise errors[0]
+    return steps
+
+
+def _version(machine: MachineState, application: ApplicationRecord, variant: VariantRecord) -> int:
+    if machine.registry.find(variant.model) is None:
+        raise NotFound(f"{variant.model} is not deployed: see `idunno status`")
+    if variant.model in dict(application.awaited):
+        raise NotFound(f"{variant.model} was undeployed, and another user has taken the name: see `idunno status`")
+    serving = machine.registry.serving(variant.model)
+    return variant.version or serving.version
