@@ -14,6 +14,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument, TooLarge
 from idunno.models.columns import listed
+from idunno.models.parameters import CONTRIBUTIONS
 from idunno.models.signature import IMAGE, TEXT, Signature, takes_frame, takes_raw
 
 WRAPPERS: Final = ("instances", "inputs", "data", "rows", "records", "dataframe_records", "dataframe_split")
@@ -22,7 +23,7 @@ ENVELOPES: Final = ("parameters", "params")
 NON_STANDARD_BYTES_MAX: Final = 4 * 1024 * 1024
 """The limit on a body with NaN or Infinity. Its parser is slow, and other requests wait."""
 _start: Final = re.compile(rb"(?:\xef\xbb\xbf)?\s*(\[\s*)?\{").match
-_has_envelope: Final = re.compile(rb'"param(?:eter)?s"').search
+_has_envelope: Final = re.compile(rb'"(?:param(?:eter)?|contribution)s"').search
 _decode: Final = msgspec.json.Decoder(dict[str, msgspec.Raw] | list[dict[str, msgspec.Raw]]).decode
 
 Fields = dict[str, msgspec.Raw]
@@ -102,7 +103,8 @@ def _of_object(
     if not may_remove:
         offered = {name: value for name, value in (params | offered).items() if declared is None or name in declared}
         return Split(content, {}, offered) if offered else None
-    beside = [name for name in rest if name in (declared or ()) and name.casefold() not in data]
+    names = (*(declared or ()), *([CONTRIBUTIONS] if is_wrapped else []))  # in a row, that is a column
+    beside = [name for name in rest if name in names and name.casefold() not in data]
     if len(beside) < len(rest):
         check_once(params | offered, beside)
         offered |= {name: msgspec.json.decode(rest.pop(name)) for name in beside}

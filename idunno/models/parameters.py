@@ -13,7 +13,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.models.columns import listed
 from idunno.models.options import Options
-from idunno.models.signature import Parameter
+from idunno.models.signature import Parameter, Signature
 
 TYPES: Final[dict[str, tuple[type, ...]]] = {
     "str": (str,),
@@ -27,6 +27,13 @@ TYPES: Final[dict[str, tuple[type, ...]]] = {
 """The values of each type. A list may name the type of its items, as in "list[int]"."""
 DEFAULT_BYTES_MAX: Final = 1_000
 """A longer default is not shown: each node keeps each signature."""
+CONTRIBUTIONS: Final = "contributions"
+"""A parameter of every model that declares none of this name, and the output that it adds. No
+signature lists it, since a model with parameters has its requests read more slowly."""
+BASE_VALUE: Final = "base_value"
+CONTRIBUTION_OUTPUTS: Final = (CONTRIBUTIONS, BASE_VALUE, "feature_names")
+"""Only tensors have the last one."""
+CONTRIBUTION_KINDS: Final = ("sklearn", "xgboost", "lightgbm", "catboost", "mlflow", "mlserver")
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 
 
@@ -39,12 +46,49 @@ def bind(declared: Sequence[Parameter], given: Mapping[str, Any]) -> dict[str, A
     return {name: _value(by_name[name], value) for name, value in given.items()}
 
 
-def of_request(declared: Sequence[Parameter], chosen: Options) -> dict[str, Any]:
-    """As `bind`, with those of the offered parameters that the model declares."""
-    if not declared and not chosen.params:
-        return {}
-    offered = {one.name: chosen.offered[one.name] for one in declared if one.name in chosen.offered}
-    return bind(declared, offered | chosen.params)
+def for_model(signature: Signature, given: Mapping[str, Any]) -> tuple[dict[str, Any], bool]:
+    """As `bind`, and whether to add contributions. Raises InvalidArgument."""
+    if CONTRIBUTIONS not in given or declares_contributions(signature):
+        return bind(signature.parameters, given), False
+    is_wanted = wants_contributions(given)
+    if is_wanted and (signature.contributions is False or signature.kind not in CONTRIBUTION_KINDS):
+        why = signature.why_no_contributions or f"its kind is {signature.kind}"
+        raise InvalidArgument(
+            f"this model has no contributions, because {why}: they are for XGBoost, LightGBM, CatBoost and "
+            "scikit-learn's linear models; see `idunno docs contributions`"
+        )
+    return bind(signature.parameters, without_contributions(given)), is_wanted
+
+
+def of_request(signature: Signature, chosen: Options) -> tuple[dict[str, Any], bool]:
+    """As `for_model`, with those of the offered parameters that the model takes."""
+    if not (signature.parameters or chosen.params or chosen.offered):
+        return {}, False
+    names = (CONTRIBUTIONS, *(one.name for one in signature.parameters))
+    return for_model(
+        signature, {name: chosen.offered[name] for name in names if name in chosen.offered} | chosen.params
+    )
+
+
+def declares_contributions(signature: Signature | None) -> bool:
+    """Whether the model has a parameter of its own with that name."""
+    return signature is not None and any(one.name == CONTRIBUTIONS for one in signature.parameters)
+
+
+def wants_contributions(given: Mapping[str, Any]) -> bool:
+    """Raises InvalidArgument."""
+    return bool(_value(Parameter(CONTRIBUTIONS, "bool"), given.get(CONTRIBUTIONS, False)))
+
+
+def without_contributions(given: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in given.items() if name != CONTRIBUTIONS}
+
+
+def check_stage_contributions(mode: str, output: str) -> None:
+    """For the last stage of an application, whose models add them. Raises InvalidArgument."""
+    if output or mode in ("vote", "mean"):
+        what = f"returns only {output}" if output else f"is a {mode}"
+        raise InvalidArgument(f"its last stage {what}, and so has no contributions: request them from its models")
 
 
 def check_declared(declared: Iterable[str], given: Iterable[str]) -> None:
@@ -57,7 +101,7 @@ def check_declared(declared: Iterable[str], given: Iterable[str]) -> None:
 def ignored_note(declared: Iterable[str], offered: Iterable[str]) -> str:
     """The note for a caller who has offered parameters that the model does not declare, or ""."""
     names = list(declared)
-    unknown = [name for name in offered if name not in names]
+    unknown = [name for name in offered if name not in (*names, CONTRIBUTIONS)]
     return f"ignored the parameter {listed(unknown)}: the model takes {listed(names, 20) or 'none'}" if unknown else ""
 
 

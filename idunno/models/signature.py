@@ -179,6 +179,8 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     nulls: bool = False  # a missing string is NaN, and differs from the empty string
     training: Training | None = None
     categories: tuple[str, ...] = ()  # the pandas categoricals of a LightGBM model, from model.toml
+    contributions: bool | None = None  # whether it takes `contributions=true`; None: only its process knows
+    why_no_contributions: str = ""
 
     @property
     def image(self) -> ImagePreprocessing | None:

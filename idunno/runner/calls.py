@@ -150,7 +150,8 @@ def _why_no_stream(signature: Signature, rows: int) -> str:
 
 def _context(model: BatchedModel, chosen: options.Options) -> CallContext:
     """Raises InvalidArgument."""
-    return model.context(params=parameters.of_request(model.signature.parameters, chosen))
+    params, contributions = parameters.of_request(model.signature, chosen)
+    return model.context(params=params, contributions=contributions)
 
 
 def _handler(model: BatchedModel, chosen: options.Options) -> Handler:

@@ -109,19 +109,28 @@ class BatchRunner:
         self._model, self._heartbeat, self._observer = model, heartbeat, observer
         self._bodies, self._packed_rows = BodyReader(rows_max), PackedRowReader()
         self._verdicts, self._chunk_size = RequestVerdicts(), ChunkSize()
+        self._explained_size = ChunkSize()  # rows with contributions take much longer
 
     def run(self, message: BatchRequest, data: memoryview, began_s: float) -> tuple[BatchResponse, Sequence[Bytes]]:
         model = self._model()
         signature, policy = model.signature, self._verdicts.policy(model.policy)
         try:
             chosen = options.decode(message.options)
-            params = parameters.of_request(signature.parameters, chosen)
+            params, contributions = parameters.of_request(signature, chosen)
         except InvalidArgument as error:
             count = len(message.rows if isinstance(message, RowsRequest) else message.sizes)
             return Batch([0] * count, [], dict.fromkeys(range(count), error)).response(message.id, began_s), ()
         deadline_s, top_k = began_s + message.left_s, not message.tensors
         context = CallContext(
-            signature, policy, params, Unit.REQUEST, top_k, deadline_s, self._heartbeat, self._observer
+            signature,
+            policy,
+            params,
+            Unit.REQUEST,
+            top_k,
+            deadline_s,
+            self._heartbeat,
+            self._observer,
+            contributions=contributions,
         )
         if isinstance(message, RowsRequest):
             batch = self._packed_rows.read(message, data, context)
@@ -129,7 +138,9 @@ class BatchRunner:
             return invocations.serve(message, data, model, context, chosen)
         else:
             batch = self._bodies.read(message, data, model, context, chosen)
-        run = _BatchRun(model, context, self._chunk_size, tensors=message.tensors)
+        run = _BatchRun(
+            model, context, self._explained_size if contributions else self._chunk_size, tensors=message.tensors
+        )
         outputs, parts = run.outputs(batch)
         if run.context.policy is not policy:
             self._verdicts.add(model.policy, run.context.policy, time.monotonic() - began_s)
@@ -137,7 +148,8 @@ class BatchRunner:
             note = parameters.ignored_note((one.name for one in signature.parameters), chosen.offered)
             for request in range(len(batch.rows)):
                 batch.add_note(request, note)
-        return batch.response(message.id, began_s, outputs, apart=len(outputs) > len(signature.outputs)), parts
+        per_request = len(signature.outputs) + contributions * len(parameters.CONTRIBUTION_OUTPUTS)
+        return batch.response(message.id, began_s, outputs, apart=len(outputs) > per_request), parts
 
 
 class RequestVerdicts:
@@ -189,7 +201,8 @@ class _BatchRun:
         return outputs, parts
 
     def _all_requests(self, batch: Batch) -> Encoded:
-        encoder = TensorEncoder(batch, self.context.signature.outputs) if self._tensors else JsonEncoder(batch)
+        added = parameters.CONTRIBUTION_OUTPUTS if self.context.contributions else ()
+        encoder = TensorEncoder(batch, self.context.signature.outputs, added) if self._tensors else JsonEncoder(batch)
         try:
             for rows, positions in self._chunks(batch):
                 self._run(rows, positions, batch, encoder)
@@ -236,7 +249,8 @@ class _BatchRun:
                 if batch.errors and batch.request_of(positions[first]) in batch.errors:
                     first += 1
                     continue
-                last = first + min(self._model.chunk_rows(policy), -(-self._chunk_size.rows(CHUNK_S) // size) * size)
+                most = self._model.chunk_rows(policy, contributions=self.context.contributions)
+                last = first + min(most, -(-self._chunk_size.rows(CHUNK_S) // size) * size)
                 if first == 0 and (last >= len(positions) or not merging.may_split(group, policy)):
                     last = len(positions)
                     yield group, positions

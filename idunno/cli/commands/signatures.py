@@ -113,9 +113,11 @@ def _page(
         yield f"labels{_source(found, 'labels')}"
         best = f"the top {found.top_k} of " if found.top_k else ""
         yield f"  {best}{len(found.labels):,}: {_names(found.labels)}"
-    if found.parameters:
+    if found.parameters or found.contributions:
         yield f"parameters{_source(found, 'parameters')}"
         yield from (f"  {one}" for one in found.parameters)
+        if found.contributions:
+            yield "  contributions bool = false"
     yield "batching"
     policy = found.batching
     modes = {

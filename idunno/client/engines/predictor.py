@@ -61,6 +61,8 @@ class Predictor:
         from idunno.formats import forms
 
         self._plan.check_may_partition()
+        if self._given_form is None and self._plan.adds_contributions:
+            raise InvalidArgument("only real outputs show the columns of contributions: give a few rows as sample=")
         return forms.declared(self._plan.signature) if self._given_form is None else self._given_form
 
     @property

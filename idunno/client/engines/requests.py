@@ -54,12 +54,20 @@ class Plan(msgspec.Struct, frozen=True):
         return self.signature.batching.whole and not self.per_partition
 
     @property
+    def adds_contributions(self) -> bool:
+        return not parameters.declares_contributions(self.signature) and parameters.wants_contributions(
+            self.chosen.params
+        )
+
+    @property
     def wants_tensors(self) -> bool:
         """Whether the outputs as tensors mean what their JSON does. Tensors have no top labels, and
         always have the signature's names, whichever keys code returns."""
         signature, specs = self.signature, self.signature.outputs
         sizes = [row_size(spec) if spec.type in (*CODES, TEXT) else None for spec in specs]
         if signature.top_k or signature.stepwise or None in sizes or sum(filter(None, sizes)) > TENSOR_VALUES_MAX:
+            return False
+        if self.adds_contributions:
             return False
         if len(specs) == 1:
             return signature.kind == "onnx" or specs[0].name == OUTPUT
@@ -73,7 +81,7 @@ class Plan(msgspec.Struct, frozen=True):
     def check_params(self) -> None:
         """Raises InvalidArgument."""
         if self.chosen.params and self.signature.typed:
-            parameters.bind(self.signature.parameters, self.chosen.params)
+            parameters.for_model(self.signature, self.chosen.params)
 
 
 def checked_options(

@@ -298,7 +298,7 @@ class Jobs(Base):
             and (declared := await stored_signature(self, serving.model, serving.version, deadline)) is not None
             and declared.typed
         ):
-            parameters.bind(declared.parameters, params)  # before the upload
+            parameters.for_model(declared, params)  # before the upload
         job = new_request()
         if stored is not None:
             kind = kind_of_stored(stored)

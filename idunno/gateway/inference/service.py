@@ -22,6 +22,7 @@ from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, InvalidArgume
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.features.accuracy.core.segments import Collector
 from idunno.formats.ensembles import CLASSIFIERS
+from idunno.gateway.applications.core.contributions import predictions_in
 from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.runs import INVALID_ERRORS, ApplicationResponse, Applications, Run
 from idunno.gateway.inference.core.breaker import Breaker
@@ -371,6 +372,8 @@ class ClientRequest(InferenceRequest):
 
     def keep(self, model: str, outputs: Outputs, is_shadow: bool, owner: str = "") -> None:
         if self.number and not self.is_background:  # else nobody has its id
+            if isinstance(self.content, (Body, PackedRows)) and self.content.options:
+                outputs = predictions_in(outputs, self.content.options)
             values, tensors = outputs.values, outputs.tensors
             size = sum(map(len, values)) or sum(len(one.data) for one in tensors)
             self.service.kept.add(model, [(self.number, outputs.version, is_shadow, values, tensors)], size, owner)

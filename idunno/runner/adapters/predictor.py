@@ -35,9 +35,10 @@ from idunno.runner.adapters.batches import (
     row_labels,
 )
 from idunno.runner.adapters.code_errors import reason
-from idunno.runner.adapters.restoring import RestoringPredictor
+from idunno.runner.adapters.restoring import RestoringPredictor, explainer_in
 from idunno.runner.adapters.signature import with_declared
 from idunno.runner.interface import stepwise
+from idunno.runner.interface.contributions import Contributions
 from idunno.runner.interface.model import ROWS_MAX, BatchRejected, CallContext, Model, OutputRejected, Results
 from idunno.runner.interface.outputs import Columns
 
@@ -55,6 +56,7 @@ class PredictorModel(Model):
         self._restore = predictor.restore if isinstance(predictor, RestoringPredictor) else None
         # A compiled model reads columns in place. A library gets a C-contiguous copy (batch_of).
         self.takes_any_strides = isinstance(predictor, RestoringPredictor)
+        self.contributions_size = explainer_in(predictor).size
         self._predict: Callable[[Group, CallContext], Any] = self._call_function
         if predictor.stream_only:
             self._predict = self._collect_streams
@@ -95,10 +97,22 @@ class PredictorModel(Model):
         column = column_quoted_in(str(error), specs, rows.arrays(specs))
         return f"column {column}: {text}" if column else text
 
+    def contributions(self, rows: Group, context: CallContext) -> Contributions:
+        of_batch, specs = explainer_in(self.predictor).of_batch, context.signature.inputs
+        assert of_batch is not None, "the signature says so"
+        names = (
+            specs[0].columns if len(specs) == 1 else [name for spec in specs for name in spec.columns or [spec.name]]
+        )
+        return of_batch(self._batch(self._restored(rows, context), context), names=names)
+
+    def _restored(self, rows: Group, context: CallContext) -> Group:
+        if self._restore is None:
+            return rows
+        specs = context.signature.inputs
+        return Group(rows.indices, dict(self._restore(specs, rows.arrays(specs), origin_of(rows.shared))), {})
+
     def _columns(self, rows: Group, context: CallContext) -> Columns:
-        specs, fast, given = context.signature.inputs, self.predictor.fast, rows
-        if self._restore is not None:
-            given = Group(rows.indices, dict(self._restore(specs, rows.arrays(specs), origin_of(rows.shared))), {})
+        specs, fast, given = context.signature.inputs, self.predictor.fast, self._restored(rows, context)
         if fast is None or context.params or (result := fast(given.arrays(specs))) is None:
             result = self._predict(given, context)
         if not rows.rows:  # no input has a batch axis

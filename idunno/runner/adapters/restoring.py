@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from idunno.inputs.common.rows import Origin
 from idunno.models.kinds.interface import Predictor
 from idunno.models.signature import TensorSpec, Training
+from idunno.runner.interface.contributions import Explainer
+
+NO_EXPLAINER: Final = Explainer(why_not="it runs code of another kind")
 
 
 class Restore(Protocol):
@@ -26,5 +29,14 @@ class Restore(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RestoringPredictor(Predictor):
+class ExplainingPredictor(Predictor):
+    explainer: Explainer = NO_EXPLAINER
+
+
+def explainer_in(predictor: Predictor) -> Explainer:
+    return predictor.explainer if isinstance(predictor, ExplainingPredictor) else NO_EXPLAINER
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoringPredictor(ExplainingPredictor):
     restore: Restore

@@ -17,6 +17,7 @@ from idunno.models import model_toml
 from idunno.models.batching import Mode, Reason
 from idunno.models.columns import listed
 from idunno.models.kinds.interface import IMAGE_FORMS, Predictor
+from idunno.models.parameters import CONTRIBUTION_KINDS
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import (
     BYTES,
@@ -30,7 +31,7 @@ from idunno.models.signature import (
     TensorSpec,
     takes_frame,
 )
-from idunno.runner.adapters.restoring import RestoringPredictor
+from idunno.runner.adapters.restoring import RestoringPredictor, explainer_in
 from idunno.runner.interface.axes import Length
 from idunno.runner.interface.signature import MODEL, TYPES, signature_of
 
@@ -109,6 +110,9 @@ def with_declared(signature: Signature, predictor: Predictor) -> Signature:
     training = predictor.restore.training if isinstance(predictor, RestoringPredictor) else None
     if training is not None and takes_frame(signature) and not (signature.schema or predictor.mlflow_version):
         signature = replace(signature, schema=tuple(predictor.schema))
+    if signature.kind in CONTRIBUTION_KINDS:
+        why_not = explainer_in(predictor).why_not
+        signature = replace(signature, contributions=not why_not, why_no_contributions=why_not)
     return replace(
         signature,
         nulls=predictor.form == "frame",

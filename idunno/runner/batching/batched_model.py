@@ -29,6 +29,7 @@ from idunno.runner.batching import missing_values, one_call, rejections
 from idunno.runner.batching.comparison import Baseline
 from idunno.runner.batching.invariance import CHECK_ROWS, Check, sample_indices
 from idunno.runner.batching.joining import Part, join
+from idunno.runner.interface.contributions import VALUES_AT_ONCE
 from idunno.runner.interface.model import BatchRejected, CallContext, Model, Resized, Results, Unit
 from idunno.runner.interface.outputs import json_row
 
@@ -54,8 +55,10 @@ class BatchedModel(Model):
         """With the version's signature and policy."""
         return CallContext(self.signature, self.policy, **fields)
 
-    def chunk_rows(self, policy: BatchPolicy) -> int:
+    def chunk_rows(self, policy: BatchPolicy, *, contributions: bool = False) -> int:
         """The most rows to pass to `run` at once."""
+        if contributions:
+            return max(1, min(self.chunk_rows(policy), VALUES_AT_ONCE // self.inner.contributions_size))
         is_limited = not policy.is_decided and not declares_tensors(self.signature.kind)
         return min(self._rows_max, UNDECIDED_ROWS_MAX) if is_limited else self._rows_max
 
@@ -85,6 +88,11 @@ class BatchedModel(Model):
             results = self._run_split(rows, context)
         if context.observer is not None:
             context.observer(context.with_policy(results.policy), rows, partial(_named_outputs, context, results))
+        if context.contributions and len(results.errors) < rows.count:  # after the observers, which want none
+            good = (
+                rows.take([row for row in range(rows.count) if row not in results.errors]) if results.errors else rows
+            )
+            return replace(results, columns=one_call.with_contributions(self.inner, good, context, results.columns))
         return results
 
     def check(self, rows: Group, context: CallContext, *, add_missing: bool = False) -> BatchPolicy:

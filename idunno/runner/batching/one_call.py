@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.signature import TensorSpec, declares_tensors
-from idunno.runner.interface import outputs
+from idunno.runner.interface import contributions, outputs
 from idunno.runner.interface.model import BatchRejected, CallContext, Expired, Model
 from idunno.runner.interface.outputs import Columns
 
@@ -48,6 +48,22 @@ def call_raw(model: Model, rows: Group, context: CallContext) -> Columns:
         raise
     except (Exception, SystemExit) as error:
         raise BatchRejected(rows.count, model.explain(error, given, context)) from error
+
+
+def with_contributions(model: Model, rows: Group, context: CallContext, columns: Columns) -> Columns:
+    """`columns`: the outputs of these rows. Raises BatchRejected, Expired."""
+    context.checkpoint()
+    if rows.count > (most := contributions.VALUES_MAX // model.contributions_size):
+        raise BatchRejected(rows.count, f"one call has contributions for at most {most:,} rows: send fewer")
+    given = _laid_out(rows, context.signature.inputs, 0, model.takes_any_strides)
+    try:
+        found = model.contributions(given, context)
+    except Exception as error:
+        raise BatchRejected(rows.count, f"no contributions: {model.explain(error, given, context)}") from error
+    if not context.top_k:
+        return columns | contributions.as_tensors(found)
+    named = {name or "output": column for name, column in columns.items()}
+    return named | contributions.as_objects(found, context.signature)
 
 
 def in_signature_order(columns: Columns, specs: Sequence[TensorSpec], count: int) -> list[Any]:

@@ -58,7 +58,7 @@ def checked_across(
 
 
 def _check(model: BatchedModel, policy: BatchPolicy, spec: DatasetSpec, count: int, read: verdicts.Read) -> BatchPolicy:
-    context = model.context(params=parameters.bind(model.signature.parameters, spec.params))
+    context = model.context(params=parameters.for_model(model.signature, spec.params)[0])
     return verdicts.check_job(model, context.with_policy(policy), count, read, is_part=True)
 
 

@@ -94,7 +94,7 @@ class Sampler:
 
     def run(self) -> Sampled:
         spec, findings = self._request.spec, self._findings
-        parameters.bind(self._model.signature.parameters, spec.params)  # no file is to blame for these
+        parameters.for_model(self._model.signature, spec.params)  # no file is to blame for these
         try:
             with ExitStack() as stack:
                 types = self._try_all(self._tasks.in_thread(lambda: self._open(stack)))

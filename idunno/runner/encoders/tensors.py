@@ -22,8 +22,9 @@ _encode_lines = msgspec.json.Encoder().encode_lines
 
 
 class TensorEncoder:
-    def __init__(self, batch: Batch, specs: Sequence[TensorSpec]) -> None:
-        self._batch, self._specs = batch, specs
+    def __init__(self, batch: Batch, specs: Sequence[TensorSpec], added: Sequence[str] = ()) -> None:
+        """`added`: the outputs that follow those of the signature."""
+        self._batch, self._specs, self._added = batch, specs, added
         self._chunks: list[tuple[Sequence[int], Columns]] = []
 
     def add(self, positions: Sequence[int], columns: Columns) -> None:
@@ -31,7 +32,7 @@ class TensorEncoder:
 
     def finish(self) -> tuple[list[Output], list[bytes]]:
         """The outputs of the requests without an error. Raises ModelFailed."""
-        batch, names = self._batch, [spec.name for spec in self._specs]
+        batch, names = self._batch, [spec.name for spec in self._specs] + list(self._added)
         if len(batch.errors) == len(batch.rows):
             return [], []
         columns = self._joined()
@@ -49,17 +50,23 @@ class TensorEncoder:
 
     def _joined(self) -> list[Column]:
         if len(self._chunks) == 1 and not self._batch.errors and isinstance(self._chunks[0][0], range):  # as usual
-            return in_signature_order(self._chunks[0][1], self._specs, len(self._chunks[0][0]))
+            return self._ordered(self._chunks[0][1], len(self._chunks[0][0]))
         if not self._batch.errors and _are_consecutive([positions for positions, _ in self._chunks]):
-            chunks = [in_signature_order(columns, self._specs, len(positions)) for positions, columns in self._chunks]
+            chunks = [self._ordered(columns, len(positions)) for positions, columns in self._chunks]
             return list(map(_concatenated, zip(*chunks, strict=True)))
         good = self._batch.good_rows()
         wanted, by_row = set(good), dict[int, tuple[Any, ...]]()
         for positions, columns in self._chunks:
             if not wanted.isdisjoint(positions):
-                outputs = in_signature_order(columns, self._specs, len(positions))
+                outputs = self._ordered(columns, len(positions))
                 by_row.update(zip(positions, zip(*outputs, strict=True), strict=True))
-        return [[by_row[row][i] for row in good] for i in range(len(self._specs))]
+        return [[by_row[row][i] for row in good] for i in range(len(self._specs) + len(self._added))]
+
+    def _ordered(self, columns: Columns, count: int) -> list[Column]:
+        if not self._added:
+            return in_signature_order(columns, self._specs, count)
+        own = {name: column for name, column in columns.items() if name not in self._added}
+        return in_signature_order(own, self._specs, count) + [columns[name] for name in self._added]
 
 
 def _are_consecutive(chunks: Sequence[Sequence[int]]) -> bool:

@@ -24,6 +24,7 @@ from idunno.models.batching import BatchPolicy
 from idunno.models.kinds.interface import Truncation
 from idunno.models.openai import INVOCATIONS, ApiError, Call, Handler, Steps
 from idunno.models.signature import Parameter, Signature, TensorSpec
+from idunno.runner.interface.contributions import Contributions
 from idunno.runner.interface.outputs import Columns
 
 CHUNK_BYTES: Final = 128 * 1024 * 1024
@@ -61,6 +62,8 @@ class CallContext(msgspec.Struct, frozen=True):
     heartbeat: Callable[[float], None] | None = None
     """Gets the time of each checkpoint. The model's timeout is for the time between two."""
     observer: Observer | None = None
+    contributions: bool = False
+    """Whether a BatchedModel adds them to the outputs: as tensors if `top_k` is false."""
 
     def checkpoint(self) -> None:
         """Call this between two parts of a long computation. Raises Expired."""
@@ -87,6 +90,8 @@ class Results(msgspec.Struct, frozen=True):
 class Model(ABC):
     """Only `run` is required."""
 
+    contributions_size = 1
+    """Internal: the number of contributions for a row."""
     inputs: Sequence[TensorSpec] = ()
     """(): model.toml specifies them."""
     parameters: Sequence[Parameter] = ()
@@ -114,6 +119,10 @@ class Model(ABC):
     def note(self, groups: Iterable[Group], context: CallContext) -> str:
         """A warning about a request, or the first rows of a job. They are read on demand."""
         return ""
+
+    def contributions(self, rows: Group, context: CallContext) -> Contributions:
+        """Internal: for rows that `run` has taken, if the signature has `contributions`."""
+        raise NotImplementedError
 
     def explain(self, error: BaseException, rows: Group, context: CallContext) -> str:
         """An exception of `run`, as a row error."""

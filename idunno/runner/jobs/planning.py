@@ -73,7 +73,7 @@ def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: 
     """`request` has the complete rules."""
     signature, stored = model.signature, model.policy
     rules, chosen = request.rules, options.decode(request.options)
-    context = model.context(params=parameters.bind(signature.parameters, chosen.params))
+    context = model.context(params=parameters.for_model(signature, chosen.params)[0])
     count: int = in_thread(source.count)
     if not rules or not count:  # the first release's readers give other rows
         return Counted(count, rules)

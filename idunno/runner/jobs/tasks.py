@@ -88,9 +88,11 @@ class Task:
         self._budget = Budget()
         self._model_s = 0.0  # of the last chunk
         self._for_version: Signature | None = None
-        params = parameters.bind(model.signature.parameters, self._chosen.params)
+        params, contributions = parameters.for_model(model.signature, self._chosen.params)
         unit = Unit.ONE_CALL if self._plan.one_call else Unit.CHUNK
-        self.context = CallContext(model.signature, self._first_policy(), params, unit, observer=observer)
+        self.context = CallContext(
+            model.signature, self._first_policy(), params, unit, observer=observer, contributions=contributions
+        )
 
     def run(self, encoder: Encoder) -> Ran:
         task, signature, first = self._task, self._model.signature, self._task.first
@@ -143,13 +145,14 @@ class Task:
 
     def _chunk_rows(self, left: int) -> int:
         policy = self.context.policy
+        most = self._model.chunk_rows(policy, contributions=self.context.contributions)
         # More rows make the check more reliable, and a stepwise model pauses within a chunk.
         if self._task.only_timed or not policy.is_decided or self._model.signature.stepwise:
-            return self._model.chunk_rows(policy)
+            return most
         size, seconds = policy.size or 1, self._tasks.slicer.chunk_s(time.monotonic())
         rows = self._tasks.chunk_size.rows
         count = left if left <= rows(seconds * LAST_CHUNK_RATIO) else rows(seconds)
-        return min(self._model.chunk_rows(policy), -(-count // size) * size)
+        return min(most, -(-count // size) * size)
 
     def _run_chunk(self, chunk: Chunk) -> Results:
         found = run_chunk(self._model, chunk, self._task.rules, self.context)

@@ -16,7 +16,7 @@ from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.runtimes.common.tables import catboost_loss, class_of, methods_of, predict_of
 from idunno.runtimes.compiled.accelerate import accelerate
-from idunno.runtimes.tabular.boosters import Booster
+from idunno.runtimes.tabular.boosters import Booster, best_rounds
 from idunno.runtimes.tabular.predictor import TablePredictor, of_model, walk_through
 
 _CLASSIFIER_LOSSES: Final = ("Logloss", "CrossEntropy", "MultiClass", "MultiLogloss", "MultiCrossEntropy", "Focal")
@@ -82,8 +82,8 @@ def of_booster(booster: Any, setup: Setup, *, as_estimator: bool = False) -> Pre
     walk = walk_through(booster, setup, may_doubt=False)
     if class_of(booster) != "xgboost.Booster":
         return of_model(booster, walk, booster.predict)
-    rounds = _best_rounds(booster) if as_estimator else 0
-    predictor = of_model(booster, walk, xgboost_call(booster, walk.boosters[id(booster)], rounds))
+    rounds = best_rounds(booster) if as_estimator else 0
+    predictor = of_model(booster, walk, xgboost_call(booster, walk.boosters[id(booster)], rounds), rounds)
     assert isinstance(predictor, TablePredictor)
     return replace(predictor, rounds=rounds)
 
@@ -97,9 +97,3 @@ def xgboost_call(booster: Any, columns: Booster, rounds: int = 0) -> Callable[..
         return booster.predict(matrix, **({"iteration_range": (0, rounds)} | params))
 
     return predict
-
-
-def _best_rounds(booster: Any) -> int:
-    """The boosting rounds up to the best iteration; 0 for all. A linear model has no rounds."""
-    is_linear = json.loads(booster.save_config())["learner"]["gradient_booster"]["name"] == "gblinear"
-    return 0 if is_linear else int(booster.attr("best_iteration") or -1) + 1

@@ -19,12 +19,15 @@ from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.parameters import shown_default
 from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column, Parameter, Signature, TensorSpec
+from idunno.runner.adapters.restoring import NO_EXPLAINER, explainer_in
+from idunno.runner.interface.contributions import Explainer
 from idunno.runtimes.boosters.load import xgboost_call
 from idunno.runtimes.common.row_wise import why_independent
 from idunno.runtimes.common.tables import class_of, lists_targets
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.mlflow.scoring import Scoring
-from idunno.runtimes.tabular.predictor import as_trained, of_model, walk_through, with_columns
+from idunno.runtimes.tabular.contributions import explainer_of
+from idunno.runtimes.tabular.predictor import as_trained, of_model, walk_through, with_columns, with_explainer
 from idunno.runtimes.tabular.walk import Walk
 
 TYPES: Final = {
@@ -72,6 +75,12 @@ def of_folder(folder: Path, setup: Setup) -> Predictor:
     predictor = replace(_predictor(model, predict, setup.signature), samples=_samples(model))
     if walk is not None:
         predictor = _with_training(predictor, model, inner, walk)
+        if explainer_in(predictor) is NO_EXPLAINER:
+            unknown = Explainer(why_not="the params of its signature may change its score")
+            explainer = unknown if _parameters(model) else explainer_of(inner, walk)
+            predictor = with_explainer(
+                predictor, explainer, lambda call: _predictor(model, as_trained(walk, call), setup.signature)
+            )
     predictor = replace(
         predictor,
         independent="" if lists_targets(inner, method) else why_independent(inner),

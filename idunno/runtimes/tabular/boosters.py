@@ -42,6 +42,7 @@ class Booster:
     """It rejects an unknown category, rather than taking it for a missing value."""
     doubt = ""
     """Why the categories are not known, with the way out."""
+    threads = 1
 
     def columns(self) -> list[TrainedColumn]:
         if self.doubt:
@@ -135,7 +136,9 @@ class LightGBM(Booster):
         names, self.width = self._booster.feature_name(), self._booster.num_feature()
         lists = self._booster.pandas_categorical or []
         self.names = [] if names == [f"Column_{at}" for at in range(self.width)] and not lists else names
-        features = features_of(self._booster.model_to_string(num_iteration=1))
+        text = self._booster.model_to_string(num_iteration=1)
+        features = features_of(text)
+        self.has_linear_trees = "\nis_linear=1" in text
         places = [at for at, name in enumerate(names) if name in map(as_in_lightgbm, named)]
         self.pairing = Pairing(lists, features, places)
         if named and not len(named) == len(places) == len(self.pairing.preferred):
@@ -221,6 +224,7 @@ class CatBoost(Booster):
 
     def adapt(self, threads: int) -> None:
         """It would take all cores, whatever OMP_NUM_THREADS says."""
+        self.threads = threads
 
         def thread_count(table: Any) -> dict[str, int]:
             is_small = hasattr(table, "shape") and table.shape[0] <= _CATBOOST_BLOCK_ROWS
@@ -250,6 +254,12 @@ def booster_of(model: Any, named: Sequence[str] = ()) -> Booster | None:
 def predicting_library(model: Any) -> str:
     """The library of a model's `predict`. A subclass often changes only the training."""
     return str(getattr(getattr(type(model), "predict", None), "__module__", "")).partition(".")[0]
+
+
+def best_rounds(booster: Any) -> int:
+    """The boosting rounds up to the best iteration; 0 for all. A linear model has no rounds."""
+    is_linear = json.loads(booster.save_config())["learner"]["gradient_booster"]["name"] == "gblinear"
+    return 0 if is_linear else int(booster.attr("best_iteration") or -1) + 1
 
 
 def as_in_lightgbm(name: str) -> str:

@@ -15,12 +15,14 @@ from idunno.models import model_toml
 from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import DATETIME, JSON, TEXT, Column, TensorSpec
-from idunno.runner.adapters.restoring import RestoringPredictor
+from idunno.runner.adapters.restoring import ExplainingPredictor, RestoringPredictor
+from idunno.runner.interface.contributions import Explainer
 from idunno.runtimes.common.row_wise import why_independent
 from idunno.runtimes.common.tables import labels_of
 from idunno.runtimes.tabular.boosters import Booster, LightGBM
 from idunno.runtimes.tabular.categories import bare
 from idunno.runtimes.tabular.columns import UNKNOWN, Name, TrainedColumn, Use
+from idunno.runtimes.tabular.contributions import explainer_of
 from idunno.runtimes.tabular.restore import Restorer
 from idunno.runtimes.tabular.walk import Walk, steps_of
 
@@ -73,13 +75,13 @@ def with_columns(predictor: Predictor, walk: Walk, texts: Collection[Name] | Non
         columns = {name: replace(one, plain=range(0)) for name, one in walk.columns.items() if name in texts}
         restore = Restorer(dict.fromkeys(walk.columns, UNKNOWN) | columns, has_types=False)
     known = {name: column.categories for name, column in walk.columns.items() if isinstance(name, str)}
-    parts = {one.name: getattr(predictor, one.name) for one in fields(Predictor)}
+    parts = _fields(predictor)
     parts["samples"] = dict(predictor.samples) | samples_of({name: some for name, some in known.items() if some})
     return TablePredictor(**parts, restore=restore, boosters=walk.boosters)
 
 
-def of_model(model: Any, walk: Walk, call: Callable[[Any], Any]) -> Predictor:
-    """`call` gets the batch that `model` takes."""
+def of_model(model: Any, walk: Walk, call: Callable[[Any], Any], rounds: int = 0) -> Predictor:
+    """`call` gets the batch that `model` takes. `rounds`: as in TablePredictor."""
     steps = steps_of(model)
     predictor = _predictor(model, walk, as_trained(walk, call))
     if getattr(getattr(steps[-1], "cluster_centers_", None), "dtype", None) == np.float32:
@@ -87,10 +89,27 @@ def of_model(model: Any, walk: Walk, call: Callable[[Any], Any]) -> Predictor:
         inputs = [structs.replace(one, type="float32") if one.type == "float64" else one for one in predictor.inputs]
         predictor = replace(predictor, inputs=inputs)
     predictor = replace(predictor, labels=labels_of(model), independent=why_independent(model))
-    return with_columns(predictor, walk) if predictor.form in ("array", "frame") else predictor
+    predictor = with_columns(predictor, walk) if predictor.form in ("array", "frame") else predictor
+    explainer = explainer_of(model, walk, rounds)
+    return with_explainer(predictor, explainer, lambda call: _predictor(model, walk, as_trained(walk, call)))
 
 
-def _predictor(model: Any, walk: Walk, call: Callable[[Any], Any]) -> Predictor:
+def with_explainer(
+    predictor: Predictor, explainer: Explainer, make: Callable[[Callable[..., Any]], Predictor]
+) -> Predictor:
+    """`make` has made `predictor` of a function. So the explainer gets the same batch."""
+    if explainer.of_batch is not None:
+        explainer = explainer._replace(of_batch=make(explainer.of_batch).predict)
+    if isinstance(predictor, ExplainingPredictor):
+        return replace(predictor, explainer=explainer)
+    return ExplainingPredictor(**_fields(predictor), explainer=explainer)
+
+
+def _fields(predictor: Predictor) -> dict[str, Any]:
+    return {one.name: getattr(predictor, one.name) for one in fields(Predictor)}
+
+
+def _predictor(model: Any, walk: Walk, call: Callable[..., Any]) -> Predictor:
     steps, names = steps_of(model), walk.names
     if hasattr(steps[0], "build_analyzer"):
         return Predictor(call, "texts")
@@ -103,7 +122,7 @@ def _predictor(model: Any, walk: Walk, call: Callable[[Any], Any]) -> Predictor:
     used = {name: column for name, column in walk.columns.items() if column.use}
     if not names:
         if any(column.needs_cells or Use.TEXT in column.use for column in used.values()):
-            return Predictor(lambda frame: call(frame.to_numpy(object)), "frame")
+            return Predictor(lambda frame, **params: call(frame.to_numpy(object), **params), "frame")
         return Predictor(call, "array", [TensorSpec("input", "float64", (None, walk.width), 0, loose=not walk.width)])
     specs = [_input(name, column) for name, column in used.items()]
     is_booster = id(steps[0]) in walk.boosters

@@ -21,6 +21,7 @@ from idunno.features.accuracy.core.sheets import ERROR_MAX
 from idunno.formats.ensembles import CLASSIFIERS
 from idunno.inputs.common import cells
 from idunno.models.columns import listed
+from idunno.models.parameters import BASE_VALUE, CONTRIBUTION_OUTPUTS, CONTRIBUTIONS
 from idunno.models.results import CODES
 
 EVIDENCE_ROWS: Final = 20
@@ -49,6 +50,9 @@ def predicted(output: Any, tracking: Tracking, classes: Sequence[str]) -> Value 
     """The class or number in a row's output; None if it has none. `classes`: those that the version
     declares. Raises InvalidArgument."""
     is_regression, wanted = tracking.task == REGRESSION, tracking.output_name
+    if type(output) is dict and CONTRIBUTIONS in output and BASE_VALUE in output:
+        output = {key: part for key, part in output.items() if key not in CONTRIBUTION_OUTPUTS}
+        output = output["output"] if list(output) == ["output"] else output
     if type(output) is list and output and type(output[0]) is dict and "label" in output[0]:
         output = output[0]  # the first of the top labels
     if type(output) is dict:

@@ -38,11 +38,12 @@ from idunno.features.accuracy.core.segments import OTHER_ROW
 from idunno.features.canary.core.pairs import Pairs
 from idunno.formats import ensembles
 from idunno.gateway.applications.core import stage_rows
+from idunno.gateway.applications.core.contributions import predictions_in
 from idunno.gateway.applications.core.plans import Plan, StageState, VariantState
 from idunno.gateway.applications.core.shadows import FirstOutcome, Shadow
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.calls import Timer
-from idunno.gateway.inference.core.parameters import attach, declared_by, select
+from idunno.gateway.inference.core.parameters import attach, declared_by, select, take_contributions, with_contributions
 from idunno.gateway.inference.core.request import (
     Backend,
     Body,
@@ -54,6 +55,7 @@ from idunno.gateway.inference.core.request import (
     Stopping,
 )
 from idunno.models import envelopes, options
+from idunno.models.parameters import check_stage_contributions
 from idunno.models.signature import Signature
 from idunno.scheduler.api.applications import Application, VariantStats, trial_of
 
@@ -161,7 +163,7 @@ class Run:
 
     __slots__ = (
         *("_requests", "_input", "_pending", "_max_age_s", "note", "_parent", "_rows", "_shadows", "_stage"),
-        *("_timer", "_variants", "_kept", "applications", "plan"),
+        *("_timer", "_variants", "_kept", "_contributions", "applications", "plan"),
     )
 
     def __init__(self, applications: Applications, plan: Plan, parent: InferenceRequest, max_age_s: int) -> None:
@@ -173,6 +175,7 @@ class Run:
         self._shadows: list[Shadow] = []
         self._variants: list[str] = []
         self._kept: list[tuple[str, Outputs, bool]] = []  # until the request has its id
+        self._contributions = False  # whether the last stage adds them
         self.note = ""
         self._timer: Timer | None = None
 
@@ -187,6 +190,8 @@ class Run:
         try:
             if plan.application.input_type and isinstance(self._input, Body):
                 self._input = stage_rows.check_type(self._input, plan.application.input_type)
+            if self._input.options and not plan.application.trial:
+                self._take_contributions()
         except InvalidArgument as error:
             self._end(InvalidArgument(f"application {plan.application.name}: {error}"))
             return
@@ -220,6 +225,8 @@ class Run:
         routes = self.applications.versions(state.variant.model, state.variant.version)
         if not self.plan.application.trial and source.options:
             source = select(source, declared_by(routes))
+        if self._contributions and self._stage == len(self.plan.stages) and not state.variant.shadow:
+            source = with_contributions(source)
         signature = routes[0].signature if routes else None
         if signature is None or not signature.parameters or not isinstance(source, Body):
             return source
@@ -295,6 +302,14 @@ class Run:
             self._end(self._stage_error(error, request))
 
     # -- inside ------------------------------------------------------------------------------------
+
+    def _take_contributions(self) -> None:
+        """Raises InvalidArgument."""
+        variants, last = self.plan.application.variants(), self.plan.stages[-1]
+        routes = (route for one in variants for route in self.applications.versions(one.model, one.version))
+        self._input, self._contributions = take_contributions(self._input, routes)
+        if self._contributions:
+            check_stage_contributions(last.mode, last.output)
 
     def _begin_stage(self, values: Sequence[bytes]) -> None:
         """`values`: the outputs of the previous stage."""
@@ -396,6 +411,8 @@ class Run:
             first = FirstOutcome(self.plan.pairs, request.version, None if response is None else request.seconds)
             if not request.version:
                 first.alone()
+        if response is not None and replays and not isinstance(request.content, Relayed):
+            response = predictions_in(response, request.content.options)
         for state, stats in replays:
             if response is None:  # a bad request must not count as a failure of the shadow
                 stats = VariantStats(stats.stage, stats.model, stats.version)

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, Protocol
 from idunno.base.errors import IdunnoError
 from idunno.features.canary.core.pairs import Outcome, Pairs
 from idunno.gateway.applications.core import stage_rows
+from idunno.gateway.applications.core.contributions import predictions_in
 from idunno.gateway.applications.core.plans import VariantState
 from idunno.gateway.inference.core.request import (
     Backend,
@@ -96,6 +97,7 @@ class Shadow(InferenceRequest):
     def done(self, response: Outputs) -> None:
         stats, seconds = self._stats, self._applications.clock() - self._began
         self._release(seconds)
+        response = predictions_in(response, self._source.options)
         if stats.shadow:
             stats.answered += 1
             stats.seconds += seconds

@@ -5,18 +5,28 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
 from idunno.gateway import compat
 from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
 from idunno.models import envelopes, options
-from idunno.models.parameters import check_declared, ignored_note
+from idunno.models.parameters import (
+    CONTRIBUTIONS,
+    check_declared,
+    declares_contributions,
+    ignored_note,
+    wants_contributions,
+    without_contributions,
+)
 
 Content = TypeVar("Content", bound=Body | PackedRows)
 Declared: TypeAlias = tuple[str, ...] | None
 """The names of parameters. None: only the model's process knows them."""
+
+
+_CONTRIBUTIONS: Final = {CONTRIBUTIONS: True}
 
 
 def declared_by(routes: Iterable[ModelRoute | None]) -> Declared:
@@ -49,7 +59,12 @@ def attach(
         envelopes.check_once(given, [name for name in changed if declared is None or name in declared])
         params, offered = params | more_params, {**offered, **more_offered}
     if declared is not None:
+        added = {}
+        if CONTRIBUTIONS not in declared:  # never just offered: a process that lacks them must refuse
+            added = _CONTRIBUTIONS if wants_contributions(offered | params) else {}
+            params = without_contributions(params)
         check_declared(declared, params)
+        params |= added
         note, offered = ignored_note(declared, offered), _only(declared, offered)
     return replace(content, options=options.encode(replace(chosen, params=params, offered=offered))), note
 
@@ -62,6 +77,22 @@ def select(content: Content, declared: Declared) -> Content:
     given = chosen.offered | chosen.params
     offered = given if declared is None else _only(declared, given)
     return replace(content, options=options.encode(replace(chosen, params={}, offered=offered)))
+
+
+def take_contributions(content: Content, routes: Iterable[ModelRoute]) -> tuple[Content, bool]:
+    """The content without the built-in parameter, and whether that was true. `routes`: the models,
+    which may have their own of that name. Raises InvalidArgument."""
+    chosen = options.decode(content.options)
+    given = chosen.offered | chosen.params
+    if CONTRIBUTIONS not in given or any(declares_contributions(route.signature) for route in routes):
+        return content, False
+    rest = replace(chosen, params=without_contributions(chosen.params), offered=without_contributions(chosen.offered))
+    return replace(content, options=options.encode(rest)), wants_contributions(given)
+
+
+def with_contributions(content: Content) -> Content:
+    chosen = options.decode(content.options)
+    return replace(content, options=options.encode(replace(chosen, params=chosen.params | _CONTRIBUTIONS)))
 
 
 def _only(names: tuple[str, ...], given: Mapping[str, Any]) -> dict[str, Any]:

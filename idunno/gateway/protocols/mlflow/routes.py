@@ -21,7 +21,8 @@ from idunno.gateway.inference.parameters import of_query, signature_and_names
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bodies import content_of
 from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, check_serves, wait_for_signature
-from idunno.models import invocations, options
+from idunno.models import envelopes, invocations, options
+from idunno.models.parameters import CONTRIBUTIONS, declares_contributions, wants_contributions
 from idunno.models.signature import Signature, declares_tensors
 from idunno.wire.calls import Role
 
@@ -97,11 +98,20 @@ def _invoke(request: Request, service: InferenceService, endpoint: ModelEndpoint
     if signature is None and not is_application:
         check_serves(endpoint.route)
         raise NotReady(f"this node does not know the signature of {endpoint.route.model} yet: try again")
-    prediction = (_OfMlflow if signature is not None and _is_mlflow(signature) else _OfRows)(
-        service, request, endpoint, Body(b"")
-    )
+    by_mlflow = signature is not None and _is_mlflow(signature) and not _asks_contributions(request, signature)
+    prediction = (_OfMlflow if by_mlflow else _OfRows)(service, request, endpoint, Body(b""))
     prediction.content = prediction.repack(endpoint)
     prediction.submit()
+
+
+def _asks_contributions(request: Request, signature: Signature) -> bool:
+    """MLflow's own code cannot add them. Raises InvalidArgument, TooLarge."""
+    if declares_contributions(signature) or compat.may_lack_parameters(signature):
+        return False
+    given = of_query(request.target) if b"?" in request.target else {}
+    if CONTRIBUTIONS.encode() in request.body and (found := envelopes.split(request.body, signature, ())):
+        given |= found.offered | found.params
+    return wants_contributions(given)
 
 
 def _is_mlflow(signature: Signature) -> bool:

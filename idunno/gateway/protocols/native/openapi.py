@@ -19,6 +19,7 @@ from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common.predictions import wait_for_signature
 from idunno.gateway.protocols.native import examples
 from idunno.models.openai import CHAT, COMPLETIONS, EMBEDDINGS, GENERATING, RERANK, TRANSCRIPTIONS
+from idunno.models.parameters import CONTRIBUTIONS
 from idunno.models.signature import IMAGE, Parameter, Signature
 from idunno.wire.calls import Role
 
@@ -243,7 +244,8 @@ def _served(service: InferenceService) -> Iterator[tuple[str, Served]]:
     for name, route in service.backend.routes.items():
         if route.state == "deployed" and (one := route.signature) is not None:
             summary = f"{one.task or one.kind} model, version {route.version}"
-            yield name, Served(summary, one, one.parameters, one.endpoints)
+            added = [Parameter(CONTRIBUTIONS, "bool", False)] if one.contributions else []
+            yield name, Served(summary, one, [*one.parameters, *added], one.endpoints)
     for name, plan in service.applications.plans.items():
         application, versions = plan.application, service.applications.versions
         routes = [route for one in application.variants() for route in versions(one.model, one.version)]

@@ -27,6 +27,7 @@ from idunno.gateway.inference.core.request import ROWS_MAX, Body, ModelRoute, Pa
 from idunno.inputs.common.column_matching import column_spec, fold_name
 from idunno.models import results
 from idunno.models.options import typed_kind
+from idunno.models.parameters import CONTRIBUTION_OUTPUTS
 from idunno.models.signature import (
     BYTES,
     IMAGE,
@@ -170,7 +171,7 @@ class Reader:
             return request, Body(body[:json_size], "json")
         if request.outputs and self._outputs:
             for wanted in request.outputs:
-                if wanted.name not in self._outputs:
+                if wanted.name not in self._outputs and wanted.name not in CONTRIBUTION_OUTPUTS:
                     raise no_output(wanted.name, self._outputs)
         if len(request.outputs or ()) > OUTPUTS_MAX:
             raise InvalidArgument(f"{len(request.outputs or ())} outputs are requested; the limit is {OUTPUTS_MAX}")

@@ -108,7 +108,7 @@ class Writer:
         default = tensors
         if self._has_mlserver_output:  # a request may use either name
             renamed = (_as_in_mlserver(tensors[0]),)
-            default, tensors = renamed if self._is_mlserver else tensors, tensors + renamed
+            default, tensors = renamed + tensors[1:] if self._is_mlserver else tensors, tensors + renamed
         for wanted in request.outputs or default:
             for tensor in tensors:
                 if tensor.name == wanted.name:

@@ -1,0 +1,136 @@
+"""Computes the contributions of boosters and linear models (docs/guides/contributions.md).
+
+Rule 1: they are those of the last step, for the features that it gets.
+Rule 2: a booster's values are its library's. Each call checks that they add up to the raw score,
+        since the libraries return other numbers for some of their settings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+import numpy as np
+
+from idunno.runner.interface.contributions import Contributions, Explainer
+from idunno.runtimes.common.tables import labels_of, library_of
+from idunno.runtimes.tabular.boosters import Booster, LightGBM, XGBoost, best_rounds
+from idunno.runtimes.tabular.walk import Walk, steps_of
+
+TOLERANCE: Final = 1e-3
+"""Relative to the sum of the magnitudes. XGBoost adds thousands of trees in float32."""
+_LINEAR_MODULES: Final = ("sklearn.linear_model", "sklearn.svm", "sklearn.discriminant_analysis")
+_Compute: TypeAlias = Callable[[Any], Any]
+"""From the last step's input to `Contributions.values`."""
+
+
+def explainer_of(model: Any, walk: Walk, rounds: int = 0) -> Explainer:
+    """For the batch that `model` takes. `rounds`: those that an XGBoost Booster uses; 0: all."""
+    *steps, last = steps_of(model, exact=library_of(model) != "imblearn")
+    steps = [step for step in steps if step != "passthrough" and not hasattr(step, "fit_resample")]
+    booster, classes = walk.boosters.get(id(last)), labels_of(last)
+    if isinstance(booster, LightGBM) and booster.has_linear_trees:
+        return Explainer(why_not="LightGBM computes none for linear trees")
+    if booster is not None:
+        shap = _lightgbm if isinstance(booster, LightGBM) else _catboost
+        call = partial(_xgboost, rounds=rounds) if isinstance(booster, XGBoost) else shap
+        compute, size = partial(call, last, booster), booster.width * max(1, len(classes))
+    elif _is_linear(last):
+        compute, size = partial(_linear, last), int(np.prod(last.coef_.shape))
+    else:
+        return Explainer(why_not=f"it predicts with {type(last).__name__}")
+    own_names = booster.names if booster is not None else list(getattr(last, "feature_names_in_", ()))
+    return Explainer(_Steps(steps, compute, own_names, classes), size)
+
+
+class _Steps:
+    def __init__(
+        self, steps: Sequence[Any], compute: _Compute, own_names: Sequence[str], classes: Sequence[str]
+    ) -> None:
+        self._steps, self._compute, self._own_names, self._classes = steps, compute, own_names, classes
+        self._features: list[str] = []
+
+    def __call__(self, batch: Any, names: Sequence[str] = ()) -> Contributions:
+        for step in self._steps:
+            batch = step.transform(batch)
+        values = self._compute(batch)
+        self._features = self._features or self._name_features(names, values.shape[2] - 1)
+        return Contributions(values, self._features, self._classes)
+
+    def _name_features(self, inputs: Sequence[str], width: int) -> list[str]:
+        names: Any = list(inputs) or None
+        for step in () if self._own_names else self._steps:
+            try:
+                names = step.get_feature_names_out(getattr(step, "feature_names_in_", names))
+            except (AttributeError, TypeError, ValueError):  # the step does not say what it makes
+                names = None
+        found = list(map(str, self._own_names or (() if names is None else names)))
+        return found if len(found) == len(set(found)) == width else [f"x{at}" for at in range(width)]
+
+
+def _is_linear(model: Any) -> bool:
+    if not type(model).__module__.startswith(_LINEAR_MODULES) or not hasattr(model, "intercept_"):
+        return False
+    scores_pairs = hasattr(model, "support_") and len(labels_of(model)) > 2
+    return hasattr(model, "coef_") and not scores_pairs
+
+
+def _linear(model: Any, table: Any) -> Any:
+    weights, rows = np.atleast_2d(_dense(model.coef_)), _dense(table)
+    values = np.empty((len(rows), len(weights), rows.shape[1] + 1))
+    values[..., :-1] = rows[:, None, :] * weights + 0.0  # without negative zeros
+    values[..., -1] = model.intercept_
+    return values
+
+
+def _xgboost(model: Any, columns: Booster, table: Any, rounds: int) -> Any:
+    import xgboost
+
+    booster, missing, is_frame = model, np.nan, hasattr(table, "columns")
+    if hasattr(model, "get_booster"):
+        booster, missing = model.get_booster(), model.missing
+        rounds = best_rounds(booster)
+    types = None if is_frame else booster.feature_types
+    matrix = xgboost.DMatrix(
+        columns.with_categoricals(table), missing=missing, feature_types=types, enable_categorical=True
+    )
+    predict = partial(booster.predict, matrix, iteration_range=(0, rounds), validate_features=False)
+    return _checked(predict(pred_contribs=True), predict(output_margin=True))
+
+
+def _lightgbm(model: Any, columns: Booster, table: Any) -> Any:
+    booster = getattr(model, "booster_", model)
+    values = booster.predict(table, pred_contrib=True)
+    if isinstance(values, list):  # a sparse matrix for each class
+        values = np.stack(list(map(_dense, values)), axis=1)
+    return _checked(values, booster.predict(table, raw_score=True))
+
+
+def _catboost(model: Any, columns: Booster, table: Any) -> Any:
+    import catboost
+
+    if columns.names and set(columns.names) <= set(getattr(table, "columns", ())):
+        table = table[columns.names]
+    pool = catboost.Pool(
+        table,
+        cat_features=model.get_cat_feature_indices() or None,
+        text_features=model.get_text_feature_indices() or None,
+        embedding_features=model.get_embedding_feature_indices() or None,
+        thread_count=1,
+    )
+    values = model.get_feature_importance(pool, type="ShapValues", thread_count=columns.threads)
+    return _checked(values, catboost.CatBoost.predict(model, pool, "RawFormulaVal", thread_count=1))
+
+
+def _checked(values: Any, raw: Any) -> Any:
+    """Raises ValueError."""
+    raw = np.reshape(raw, (len(raw), -1))
+    values = _dense(values).reshape(*raw.shape, -1)
+    if (np.abs(values.sum(axis=2) - raw) > TOLERANCE * (np.abs(values).sum(axis=2) + TOLERANCE)).any():
+        raise ValueError("the library's contributions do not add up to this model's raw score: omit the parameter")
+    return values
+
+
+def _dense(table: Any) -> Any:
+    return np.asarray(table.toarray() if hasattr(table, "toarray") else table, float)
