@@ -5,7 +5,7 @@
 # Rule 2: one request at a time, each with exactly one response. The child sends Ready first.
 #         Only Stop may follow a request before its response, and has none of its own.
 # Rule 3: bulk data never passes here: inputs and outputs are files, named by path. Only a small
-#         output may be part of the response, and a record to replay, which must stay off the disk.
+#         output may be part of the response, and rows that must stay off the disk.
 # Rule 4: the agent does not trust the child. It kills a child whose response cannot be decoded.
 from __future__ import annotations
 
@@ -106,6 +106,14 @@ class Sample(msgspec.Struct, frozen=True, tag="sample"):
     crashes: int = 0  # how many processes this sample has killed
 
 
+class Answer(msgspec.Struct, frozen=True, tag="answer"):
+    """Answer rows of a deploy's example as a request, without sampling them."""
+
+    rows: bytes
+    kind: str
+    left_s: float
+
+
 class Replay(msgspec.Struct, frozen=True, tag="replay"):
     """Run rows that another version has answered."""
 
@@ -117,7 +125,7 @@ class Stop(msgspec.Struct, frozen=True, tag="stop"):
     with Refused. If the response is already sent, this has no effect."""
 
 
-Request: TypeAlias = Prepare | Load | Settle | Survey | Count | Run | Inspect | Sample | Replay | Stop
+Request: TypeAlias = Prepare | Load | Settle | Survey | Count | Run | Inspect | Sample | Answer | Replay | Stop
 
 
 class Ready(msgspec.Struct, frozen=True, tag="ready"):
@@ -169,6 +177,11 @@ class Sampled(msgspec.Struct, frozen=True, tag="sampled"):
     note: str = ""
 
 
+class Answered(msgspec.Struct, frozen=True, tag="answered"):
+    outputs: bytes = b""  # a line of JSON for each row
+    is_too_large: bool = False
+
+
 class Replayed(msgspec.Struct, frozen=True, tag="replayed"):
     errors: dict[str, int]  # the failed rows, by the type of their error
     labels_differ: int = 0
@@ -182,7 +195,7 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
     text: str
 
 
-Response: TypeAlias = Ready | Loaded | Surveyed | Counted | Ran | Inspected | Sampled | Replayed | Refused
+Response: TypeAlias = Ready | Loaded | Surveyed | Counted | Ran | Inspected | Sampled | Answered | Replayed | Refused
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)

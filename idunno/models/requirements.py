@@ -18,6 +18,8 @@ CONSTRAINT: Final = "constraint: "
 """Begins a line that limits the versions of a package without installing it."""
 NO_DEPS: Final = "--no-deps"
 """A line by which only the named packages are installed, and not what they depend on."""
+OWN_PACKAGES: Final = "# idunno: a worker that has exactly these versions uses its own"
+"""As the first line. To pip and to earlier releases it is a comment."""
 BYTES_MAX: Final = 1_000_000
 """A file with all hashes of 200 packages is a third of this size."""
 _HASH: Final = re.compile(r"\s--hash[= ]\s*(sha\d+:[0-9a-fA-F]+)")
@@ -62,6 +64,20 @@ def applies(line: str) -> bool:
         return not marker or Marker(marker).evaluate({"extra": ""})
     except (ValueError, KeyError):  # pip reports a marker that cannot be evaluated
         return True
+
+
+def are_installed(lines: list[str]) -> bool:
+    """Whether each line of `read_requirements` that applies is NAME or NAME==VERSION of a package
+    that this Python has. A build without GPU code counts as the package."""
+    from importlib.metadata import distributions
+
+    for line in filter(applies, lines):
+        name, _, version = line.partition(";")[0].strip().partition("==")
+        names = (name.removesuffix("-cpu") + suffix for suffix in ("", "-cpu"))
+        installed = next((package for one in names for package in distributions(name=one)), None)
+        if installed is None or version not in ("", installed.version.partition("+")[0]):
+            return False
+    return True
 
 
 def _text(content: bytes) -> str:

@@ -36,6 +36,7 @@ from idunno.inputs.tensors.feeds import Group
 from idunno.ipc import control
 from idunno.ipc.activity import Activity
 from idunno.ipc.control import (
+    Answer,
     Count,
     Inspect,
     Load,
@@ -67,7 +68,7 @@ from idunno.runner.jobs.sources import InThread
 from idunno.runner.jobs.tasks import Tasks
 from idunno.runner.jobs.time_slicer import TimeSlicer
 from idunno.runner.load import import_libraries, load_model
-from idunno.runner.requests import RequestHandler
+from idunno.runner.requests import RequestHandler, answer_example
 from idunno.runner.spinning import Spinner
 from idunno.runner.watchdog import Watchdog
 from idunno.sandbox.child.launcher import PACKAGES
@@ -138,6 +139,8 @@ class ModelRunner:
                     for one in (ran, *ran.more):
                         self._adopt(one.signature)
                     return ran
+                case Answer():
+                    return answer_example(self.model(), request)
                 case Replay():
                     return replay(self.model(), request.record)
                 case Stop():

@@ -18,10 +18,12 @@ from idunno.base.errors import DeadlineExceeded, InvalidArgument, ModelFailed, T
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.activity import Activity
 from idunno.ipc.chunk_size import ChunkSize
+from idunno.ipc.control import FRAME_BYTES_MAX, Answer, Answered
 from idunno.ipc.inference import (
     ROWS_MAX,
     BatchRequest,
     BatchResponse,
+    BodyRequest,
     Output,
     RowsRequest,
     StreamRequest,
@@ -150,6 +152,16 @@ class BatchRunner:
                 batch.add_note(request, note)
         per_request = len(signature.outputs) + contributions * len(parameters.CONTRIBUTION_OUTPUTS)
         return batch.response(message.id, began_s, outputs, apart=len(outputs) > per_request), parts
+
+
+def answer_example(model: BatchedModel, request: Answer) -> Answered:
+    """Answer as a request, but without an observer, which would sample the rows. Raises ModelFailed."""
+    message = BodyRequest(0, request.kind, [len(request.rows)], tensors=False, left_s=request.left_s)
+    response, parts = BatchRunner(lambda: model).run(message, memoryview(request.rows), time.monotonic())
+    if response.refused and response.refused[0].code != TooLarge.code:
+        raise ModelFailed(response.refused[0].text)
+    outputs = b"".join(parts)
+    return Answered(is_too_large=True) if response.refused or len(outputs) > FRAME_BYTES_MAX // 2 else Answered(outputs)
 
 
 class RequestVerdicts:

@@ -198,8 +198,10 @@ def test_what_runs_a_node_loads_little_before_the_collector_is_off() -> None:
 
 
 def test_nothing_from_outside_is_unpickled_or_evaluated() -> None:
+    writer = TOP / "features/notebook/client/pickling.py"
+    assert not re.search(r"\.(loads?|Unpickler)\b", writer.read_text())
     for path in TOP.rglob("*.py"):
-        for module in imports(path):
+        for module in set(imports(path)) - ({"cloudpickle"} if path == writer else set()):
             assert module.split(".")[0] not in ("pickle", "marshal", "shelve", "dill", "cloudpickle"), path
         for node in nodes(path):
             if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):

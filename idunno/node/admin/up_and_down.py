@@ -227,6 +227,11 @@ def _make(directory: Path, nodes: int, port: int, http: int | None, serve: Seque
     configs = with_served(configs, served)
     for config in configs:
         _check_port(config)
+    return create_nodes(directory, configs)
+
+
+def create_nodes(directory: Path, configs: list[NodeConfig]) -> list[Path]:
+    """Make the directories of a new cluster's nodes, without starting them. Raises Conflict."""
     directories = [directory / config.name for config in configs]
     begun = half_made(directory)
     for node in directories:

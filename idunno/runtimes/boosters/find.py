@@ -15,7 +15,7 @@ from idunno.models.kinds.requirements import pinned, without_gpu
 _LEARNER: Final = re.compile(rb'\{\s*"learner"\s*:|\{L\0{7}\x07learner')
 """How a model of XGBoost begins, as JSON and as UBJSON."""
 _VERSION: Final = re.compile(rb'"version":\s*\[\s*(\d+),\s*(\d+),\s*(\d+)|version\[#L\0{7}\x03i(.)i(.)i(.)', re.DOTALL)
-_XGBOOST_RECENT: Final = [2, 1, 4]
+XGBOOST_RECENT: Final = [2, 1, 4]
 """Earlier releases have no build without GPU code, and do not work with today's scikit-learn."""
 OLD_SCIKIT_LEARN: Final = "scikit-learn<1.6"
 _OLD_NUMPY: Final = 'numpy<2 ; python_version < "3.13"'
@@ -33,7 +33,7 @@ def _is_old(model: Path) -> bool:
 
 def xgboost_requirements(model: Path) -> list[str]:
     version = xgboost_version(tail(model))
-    if release(version) >= _XGBOOST_RECENT:
+    if release(version) >= XGBOOST_RECENT:
         return [*without_gpu(f"xgboost=={version}"), "pandas", "scikit-learn"]
     needed = without_gpu("xgboost<3.1" if _is_old(model) else "xgboost")  # 3.1 dropped that format
     return [*needed, "pandas", "scikit-learn"]
@@ -61,7 +61,7 @@ def pickle_requirements(package: str, version: str) -> list[str]:
         return [f"lightgbm=={version}.*", *old]
     if package != "xgboost":
         return [package]
-    if not version or release(version) >= _XGBOOST_RECENT:
+    if not version or release(version) >= XGBOOST_RECENT:
         return without_gpu(pinned(package, version))
     old = [_OLD_NUMPY, "setuptools<82"] if release(version) < [2] else []
     old += ['pandas<2 ; python_version < "3.12"'] if release(version) < [1, 6] else []

@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from idunno.base.errors import ModelFailed
-from idunno.models import model_toml
+from idunno.base.text import some_of
+from idunno.models import model_toml, objects
 from idunno.models.kinds.contents import head
 from idunno.models.kinds.files import REQUIREMENTS
 from idunno.models.kinds.folders import ENTRY
@@ -29,6 +30,7 @@ from idunno.runtimes.tabular.formulas import of_formula
 
 
 def load(setup: Setup) -> Predictor:
+    _check_python(setup.folder)
     if not is_alone(setup.folder):
         enter(setup.folder)  # for modules of the user's own steps
     with _naming_versions(setup.entry):
@@ -36,10 +38,21 @@ def load(setup: Setup) -> Predictor:
     return replace(predictor, predict=partial(_call, setup.entry, predictor.predict))
 
 
+def _check_python(folder: Path) -> None:
+    """Bytecode of another Python would crash, or compute something else."""
+    saved = objects.of_folder(folder)
+    if saved is not None and saved.code and saved.python != objects.PYTHON:
+        raise ModelFailed(
+            f"the code of {some_of(saved.code)} was saved by Python {saved.python}, but here is Python {objects.PYTHON}: "
+            f"deploy it from Python {objects.PYTHON}, or as a folder with the saved model and a module with that code"
+        )
+
+
 def is_alone(folder: Path) -> bool:
     """Whether the pickle has no file beside it that its code could import or open. Loading it then
     leaves the process as it is."""
-    return len([path for path in folder.iterdir() if path.name not in (ENTRY, REQUIREMENTS, model_toml.NAME)]) == 1
+    ours = (ENTRY, REQUIREMENTS, model_toml.NAME, objects.NAME)
+    return len([path for path in folder.iterdir() if path.name not in ours]) == 1
 
 
 def _predictor(model: Any, setup: Setup) -> Predictor:

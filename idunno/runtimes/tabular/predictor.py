@@ -11,7 +11,7 @@ import numpy as np
 from msgspec import structs
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.models import model_toml
+from idunno.models import model_toml, objects
 from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import DATETIME, JSON, TEXT, Column, TensorSpec
@@ -23,6 +23,7 @@ from idunno.runtimes.tabular.boosters import Booster, LightGBM
 from idunno.runtimes.tabular.categories import bare
 from idunno.runtimes.tabular.columns import UNKNOWN, Name, TrainedColumn, Use
 from idunno.runtimes.tabular.contributions import explainer_of
+from idunno.runtimes.tabular.example_types import like_example
 from idunno.runtimes.tabular.restore import Restorer
 from idunno.runtimes.tabular.walk import Walk, steps_of
 
@@ -52,18 +53,32 @@ def walk_through(model: Any, setup: Setup, *, may_doubt: bool = True) -> Walk:
         walk.columns = dict(zip(walk.columns, booster.columns(), strict=True))
     for booster in walk.boosters.values():
         booster.adapt(setup.threads)
+    walk.saved = objects.of_folder(setup.folder)
+    if walk.saved is not None:
+        _mark_float32(walk, walk.saved)
     return walk
+
+
+def _mark_float32(walk: Walk, saved: objects.SavedObject) -> None:
+    """Few fitted steps show that their numbers were float32. The example does."""
+    dtypes = [column.dtype.lower() for column in saved.columns] or [saved.dtype] * len(walk.columns)
+    by_name = {column.name: column.dtype.lower() for column in saved.columns}
+    for name, dtype in zip(list(walk.columns), dtypes, strict=False):
+        if by_name.get(name, dtype) == "float32":
+            walk.columns[name] = replace(walk.columns[name], is_float32=True)
 
 
 def as_trained(walk: Walk, call: Callable[..., Any]) -> Callable[..., Any]:
     """`call` under the training's `set_config`. A sparse matrix shows that there was none."""
-    return partial(_with_frames, call) if walk.had_frames and not walk.has_sparse else call
+    if walk.saved is not None and walk.saved.transform_output != "default":
+        return partial(_with_frames, walk.saved.transform_output, call)
+    return partial(_with_frames, "pandas", call) if walk.had_frames and not walk.has_sparse else call
 
 
-def _with_frames(call: Callable[..., Any], batch: Any, /, **params: Any) -> Any:
+def _with_frames(library: str, call: Callable[..., Any], batch: Any, /, **params: Any) -> Any:
     import sklearn
 
-    with sklearn.config_context(transform_output="pandas"):
+    with sklearn.config_context(transform_output=library):
         return call(batch, **params)
 
 
@@ -115,6 +130,9 @@ def _predictor(model: Any, walk: Walk, call: Callable[..., Any]) -> Predictor:
         return Predictor(call, "texts")
     if type(steps[0]).__name__ in ("DictVectorizer", "FeatureHasher"):
         return Predictor(call, "values")
+    is_custom = not walk.columns or any(Use.UNKNOWN in column.use for column in walk.columns.values())
+    if walk.saved is not None and is_custom:
+        return like_example(walk.saved, call)
     if walk.width is None and _takes_texts(model):
         return Predictor(call, "texts")
     if walk.width is None and _takes_table(steps):

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
+from idunno.models.objects import SavedObject
 from idunno.runtimes.common.tables import class_of, library_of
 from idunno.runtimes.tabular import custom_steps
 from idunno.runtimes.tabular.boosters import Booster, as_in_lightgbm, booster_of, predicting_library
@@ -58,6 +59,8 @@ class Walk:
         self.had_frames = False
         """Whether a step returned a DataFrame in training without being set to."""
         self.has_sparse = False
+        self.saved: SavedObject | None = None
+        """Of a model that was deployed as an object, with an example."""
         self._use(self._visit(model, inputs), NUMBER)
 
     def booster(self, model: Any) -> Booster | None:

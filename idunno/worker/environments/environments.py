@@ -2,7 +2,8 @@
 #
 # Rule 1: one worker resolves, and stores the wheels (resolver.py, wheel_lists.py). All install
 #         exactly these, from the store (installed.py). A failure is not stored.
-# Rule 2: a model without requirements has the node's own packages.
+# Rule 2: a model without requirements has the node's own packages. So has one that allows it
+#         (OWN_PACKAGES), if they are the versions that it names.
 # Rule 3: a worker without a sandbox does not run the code of a user who is not an admin.
 from __future__ import annotations
 
@@ -157,7 +158,9 @@ class Environments(ModelCode):
         if file.size > requirements.BYTES_MAX:
             raise InvalidArgument(f"{file.path} has more than {requirements.BYTES_MAX:,} bytes")
         content = await self._content(file)
-        return await on_disk(lambda: requirements.read_requirements(content))
+        wanted = await on_disk(lambda: requirements.read_requirements(content))
+        may_use_own = content.startswith(requirements.OWN_PACKAGES.encode())
+        return [] if may_use_own and await on_disk(lambda: requirements.are_installed(wanted)) else wanted
 
     async def _content(self, file: ModelFile) -> bytes:
         content = bytearray()

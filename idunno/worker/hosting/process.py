@@ -29,6 +29,8 @@ from idunno.features.datasets.core.pieces import Scoring
 from idunno.ipc import control
 from idunno.ipc.control import (
     SOURCES_MAX,
+    Answer,
+    Answered,
     Count,
     Counted,
     Inspect,
@@ -96,7 +98,7 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "dead": {"died": "dead"},
 }
 
-A = TypeVar("A", Ready, Loaded, Surveyed, Counted, Ran, Inspected, Sampled, Replayed)
+A = TypeVar("A", Ready, Loaded, Surveyed, Counted, Ran, Inspected, Sampled, Answered, Replayed)
 
 
 class ChildFactory:
@@ -306,6 +308,9 @@ class ChildRunner:
         kept = SOURCES_MAX + len(request.copies)
         copies = [(await self._files.share_input(path, kept), piece) for path, piece in request.copies if self.alive]
         return await self._call(replace(request, copies=copies), Sampled, "run a sample", timeout_s)
+
+    async def answer(self, rows: bytes, kind: str, *, timeout_s: float) -> Answered:
+        return await self._call(Answer(rows, kind, timeout_s), Answered, "answer the example", timeout_s)
 
     async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
         return await self._call(Replay(record), Replayed, "replay rows", timeout_s)

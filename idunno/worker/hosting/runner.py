@@ -9,6 +9,7 @@ from typing import Protocol
 from idunno.base.errors import ModelFailed
 from idunno.features.datasets.core.pieces import Scoring
 from idunno.ipc.control import (
+    Answered,
     Counted,
     Inspect,
     Inspected,
@@ -125,6 +126,10 @@ class Runner(Protocol):
     async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected: ...
 
     async def sample(self, request: Sample, *, timeout_s: float) -> Sampled: ...
+
+    async def answer(self, rows: bytes, kind: str, *, timeout_s: float) -> Answered:
+        """Answer an input file as a request. Its errors may quote a row."""
+        ...
 
     async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
         """Run rows that another version has answered."""

@@ -1,0 +1,92 @@
+"""`idunno.local_cluster`: a temporary cluster. A process of its own starts and removes it
+(node/admin/temporary.py), so that this works however the program ends."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import selectors
+import shutil
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import DeadlineExceeded, InvalidArgument, Unavailable
+from idunno.client.sync import Cluster, connect
+
+NODES_MAX: Final = 16
+START_S: Final = 120.0
+STOP_S: Final = 60.0
+
+
+class TemporaryCluster(Cluster):
+    """A `Cluster` that ends when it is closed. `idunno.local_cluster` returns it.
+
+    Its `directory` is what `idunno.connect_async` and $IDUNNO_CLUSTER take.
+    """
+
+    def __init__(self, cluster: Cluster, directory: Path, cleanup: ExitStack) -> None:
+        super().__init__(cluster._address, cluster._own)
+        self.directory, self._cleanup, self._process = directory, cleanup, os.getpid()
+        atexit.register(self.close)
+
+    def __enter__(self) -> TemporaryCluster:
+        return self
+
+    def close(self) -> None:
+        """End all its processes, and delete its files. A call in a forked child does nothing.
+
+        >>> cluster.close()
+        """
+        if self._process == os.getpid():
+            atexit.unregister(self.close)
+            self._cleanup.close()
+
+
+def local_cluster(nodes: int = 1, *, timeout_s: float | None = None) -> TemporaryCluster:
+    """Start a temporary cluster on free ports of this machine, and connect to it.
+
+    Its processes and files are gone after the `with` block, `close()`, or the end of this program,
+    even by a kill. It is independent of `idunno up` and of your logins. `timeout_s` is as in
+    `connect`. Raises InvalidArgument, Unavailable, DeadlineExceeded.
+
+    >>> with idunno.local_cluster() as cluster:
+    ...     cluster.deploy("iris", "example:iris")
+    """
+    if type(nodes) is not int or not 1 <= nodes <= NODES_MAX:
+        raise InvalidArgument(f"nodes is {nodes!r}: a temporary cluster has 1 to {NODES_MAX}")
+    if not sys.platform.startswith("linux"):
+        raise Unavailable("nodes run only on Linux: connect to a cluster there, or use idunno.load")
+    with ExitStack() as cleanup:
+        leftovers = cleanup.enter_context(ExitStack())
+        directory = _start(nodes, cleanup)
+        leftovers.callback(shutil.rmtree, directory, ignore_errors=True)  # if its keeper was killed
+        cluster = cleanup.enter_context(connect(directory, timeout_s=timeout_s))
+        return TemporaryCluster(cluster, directory, cleanup.pop_all())
+
+
+def _start(nodes: int, cleanup: ExitStack) -> Path:
+    with tempfile.TemporaryFile() as errors, selectors.DefaultSelector() as selector:
+        keeper = subprocess.Popen(
+            [sys.executable, "-m", "idunno.node.admin.temporary", str(os.getpid()), str(nodes)],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+            start_new_session=True,  # interrupting a notebook's cell must not end it
+            cwd="/",
+        )
+        cleanup.callback(keeper.wait, STOP_S)
+        cleanup.callback(keeper.terminate)
+        assert keeper.stdout is not None
+        with keeper.stdout as output:
+            selector.register(output, selectors.EVENT_READ)
+            if not selector.select(START_S):
+                raise DeadlineExceeded(f"the temporary cluster has not started within {START_S:g} s: try fewer nodes")
+            if line := output.readline():
+                return Path(os.fsdecode(line.removesuffix(b"\n")))
+        errors.seek(0)
+        why = errors.read().decode(errors="replace").strip().rpartition("\n")[2]
+        raise Unavailable(f"the temporary cluster did not start: {why or 'its process was ended'}")

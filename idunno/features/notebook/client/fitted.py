@@ -1,0 +1,105 @@
+"""A fitted object with its example: its own answers, and the files that stand for it."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from contextlib import nullcontext
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import one_line, some_of
+from idunno.base.toml_writer import toml_value
+from idunno.features.notebook.client import pickling
+from idunno.features.notebook.client.example import dense, describe, rows_of
+from idunno.features.notebook.client.packages import Packages
+from idunno.models import model_toml, objects, requirements
+from idunno.models.kinds import FoundModel, find_model
+from idunno.runtimes.common.tables import class_of, lists_targets, methods_of
+from idunno.runtimes.tabular.boosters import LightGBM, as_in_lightgbm
+from idunno.runtimes.tabular.walk import Walk
+
+LIBRARIES: Final = frozenset(("sklearn", "xgboost", "lightgbm", "catboost"))
+PIECE_ROWS: Final = 1_000
+
+
+class FittedObject:
+    """`settings`: those of `sklearn.set_config` in the caller's thread. All methods block, and
+    raise InvalidArgument."""
+
+    def __init__(self, model: Any, example: Any, api: str, settings: Mapping[str, Any]) -> None:
+        self._model, self.example, self._api, self._settings = model, example, api, settings
+        self._name = type(model).__name__
+        if isinstance(model, type):
+            raise InvalidArgument(f"{model.__name__} is a class: create an object of it, fit that, and deploy it")
+        if LIBRARIES.isdisjoint(base.__module__.partition(".")[0] for base in type(model).__mro__):
+            raise InvalidArgument(
+                f"an object of type {self._name} cannot be deployed: give a fitted model of scikit-learn, XGBoost, "
+                "LightGBM or CatBoost, or the path of any saved model (see `idunno docs models`)"
+            )
+        if example is None:
+            raise InvalidArgument(f"deploying this {self._name} needs some rows that it can predict: add example=X")
+        self._saved = describe(example)
+        self.methods = methods_of(model, api)
+        if not all(callable(getattr(model, method, None)) for method in self.methods.values()):
+            raise InvalidArgument(
+                f"this {self._name} has no method {api or 'predict'}: fit it, or name another as `api`"
+            )
+        classes = getattr(model, "classes_", None)
+        self.has_labels = classes is not None and len(classes) > 0  # a regressor of CatBoost has an empty list
+
+    def save(self, folder: Path) -> tuple[FoundModel, str]:
+        """The files, and a line about the code in them."""
+        packages, head = Packages(), np.asarray(dense(rows_of(self.example, range(PIECE_ROWS))), object).tolist()
+        rows = [tuple(row) if isinstance(row, list) else row for row in head]
+        contents = pickling.dump(self._model, folder / "model.pkl", packages, rows)
+        self.answers(range(PIECE_ROWS))  # only now, because a step may keep what it gets
+        output, code = self._settings.get("transform_output", "default"), sorted(contents.code)
+        saved = msgspec.structs.replace(self._saved, transform_output=output, python=objects.PYTHON, code=tuple(code))
+        (folder / objects.NAME).write_bytes(msgspec.json.encode(saved))
+        (folder / requirements.NAME).write_text(packages.requirements({*contents.modules, saved.container, output}))
+        if categories := self._lightgbm_categories():
+            (folder / model_toml.NAME).write_text(f"categories = {toml_value(categories)}\n", "utf-8")
+        found = find_model(folder, self._api)
+        if contents.rows:
+            found.notes.append(
+                f"warning: the model itself holds rows, in {some_of(sorted(contents.rows))}, and every user can read "
+                "a model's files"
+            )
+        values = f", and the values of {', '.join(sorted(contents.variables))}" if contents.variables else ""
+        return found, f"the model's file has the code of {some_of(code)}{values}" if code else ""
+
+    def _lightgbm_categories(self) -> list[str]:
+        """LightGBM does not record which columns were categoricals. The example shows it."""
+        if "lightgbm" not in sys.modules:
+            return []
+        names = [str(column.name) for column in self._saved.columns if column.dtype == "category"]
+        boosters = [booster for booster in Walk(self._model).boosters.values() if isinstance(booster, LightGBM)]
+        fits = [
+            len(booster.pairing.lists) == len(names) and set(map(as_in_lightgbm, names)) <= set(booster.names)
+            for booster in boosters
+        ]
+        return names if fits and all(fits) else []
+
+    def answers(self, rows: range) -> dict[str, Any]:
+        """An array for each output, by the object's own methods."""
+        try:
+            with sys.modules["sklearn"].config_context(**self._settings) if self._settings else nullcontext():
+                return {name: self._call(method, rows_of(self.example, rows)) for name, method in self.methods.items()}
+        except Exception as error:
+            if "NotFitted" in type(error).__name__ or not getattr(self._model, "is_fitted", lambda: True)():
+                raise InvalidArgument(f"this {self._name} is not fitted: call its fit(X, y) first") from error
+            raise InvalidArgument(
+                f"this {self._name} fails on the example here ({type(error).__name__}: {one_line(str(error))}): give "
+                "rows like those that it was fitted on"
+            ) from error
+
+    def _call(self, method: str, rows: Any) -> Any:
+        if class_of(self._model) == "xgboost.Booster":
+            rows = sys.modules["xgboost"].DMatrix(rows, enable_categorical=True)
+        result = getattr(self._model, method)(rows)
+        return np.hstack(result) if lists_targets(self._model, method) else np.asarray(dense(result))

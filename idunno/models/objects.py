@@ -1,0 +1,45 @@
+"""What is stored beside the pickle of a deployed object: the types of its example, but no cell."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+
+NAME: Final = "idunno-object.json"
+PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
+DATE: Final = "date"
+"""Stands for pandas' type of a column of `datetime.date` objects."""
+
+Container: TypeAlias = Literal["pandas", "polars", "numpy", "list"]
+
+
+class ExampleColumn(msgspec.Struct, frozen=True):
+    name: str | int
+    type: str  # as in a signature's Column; "": the input decides
+    dtype: str  # its name in the example's library
+
+
+class SavedObject(msgspec.Struct, frozen=True):
+    container: Container
+    form: Literal["frame", "array", "texts", "values"]
+    columns: tuple[ExampleColumn, ...] = ()  # of a frame
+    dtype: str = ""  # of an array
+    shape: tuple[int, ...] = ()  # of an array's row
+    transform_output: str = "default"  # as in `sklearn.set_config`
+    python: str = ""
+    code: tuple[str, ...] = ()  # the functions that the pickle holds as bytecode of that Python
+
+
+def of_folder(folder: Path) -> SavedObject | None:
+    """None for a model that was deployed from files. Raises InvalidArgument."""
+    try:
+        return msgspec.json.decode((folder / NAME).read_bytes(), type=SavedObject)
+    except FileNotFoundError:
+        return None
+    except msgspec.DecodeError as error:
+        raise InvalidArgument(f"{NAME} is damaged ({error}): deploy the object again") from None

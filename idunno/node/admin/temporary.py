@@ -1,0 +1,105 @@
+"""The process that owns the nodes and the folder of an `idunno.local_cluster()`.
+
+It prints the folder once the cluster is ready. On SIGTERM, or when its parent is gone, it kills
+all its descendants and deletes the folder. A pipe would not show the parent's end, because forked
+children keep it open.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Final
+
+from idunno.base.errors import IdunnoError, Unavailable
+from idunno.node.admin.background import spawn
+from idunno.node.admin.local_ports import HOST
+from idunno.node.admin.readiness import until_ready
+from idunno.node.admin.up_and_down import WARM_NODES_MAX, create_nodes
+from idunno.node.admin.up_directory import empty_directory
+from idunno.node.directory.config import NodeConfig
+from idunno.node.run import run_async
+from idunno.node.system.cores import usable_cores
+from idunno.sandbox.host import folders
+
+POLL_S: Final = 0.1
+STARTS_MAX: Final = 3
+"""Another program may take a free port before the node does."""
+_PR_SET_CHILD_SUBREAPER: Final = 36
+
+
+def keep(parent: int, nodes: int) -> None:
+    # Orphans become children of this process, so that none escapes.
+    ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    ending: list[int] = []
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        signal.signal(number, lambda received, _: ending.append(received))
+    directory = Path(tempfile.mkdtemp(prefix="idunno-cluster-"))
+    try:
+        _processes = _start(directory, nodes)  # the nodes stop when these pipes close
+        os.write(1, os.fsencode(directory) + b"\n")
+        while os.getppid() == parent and not ending:
+            time.sleep(POLL_S)
+    finally:
+        _kill_descendants()
+        folders.remove(str(directory))
+
+
+def _start(directory: Path, count: int, tries: int = STARTS_MAX) -> list[subprocess.Popen[bytes]]:
+    processes = {node: spawn(node, attended=True) for node in create_nodes(directory, _configs(count))}
+    try:
+        run_async(until_ready(list(processes), processes))
+    except Unavailable:
+        if tries == 1:
+            raise
+        _kill_descendants()
+        empty_directory(directory)
+        return _start(directory, count, tries - 1)
+    return list(processes.values())
+
+
+def _configs(count: int) -> list[NodeConfig]:
+    with ExitStack() as held:
+
+        def free_address() -> str:
+            return f"{HOST}:{held.enter_context(socket.create_server((HOST, 0))).getsockname()[1]}"
+
+        cores, is_warm = max(1, usable_cores() // count), count <= WARM_NODES_MAX
+        return [
+            NodeConfig(
+                name=f"n{at + 1}", listen=free_address(), http=f"{free_address()}+", cores=cores, warm_runner=is_warm
+            )
+            for at in range(count)
+        ]
+
+
+def _kill_descendants() -> None:
+    """A child's id stays reserved until it is reaped here, so no other process can be hit."""
+    while children := list(_children()):
+        for pid in children:
+            os.kill(pid, signal.SIGKILL)
+        for pid in children:
+            os.waitpid(pid, 0)
+
+
+def _children() -> Iterator[int]:
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError):  # it has ended, or is another user's
+            if int(Path("/proc", name, "stat").read_bytes().rpartition(b")")[2].split()[1]) == os.getpid():
+                yield int(name)
+
+
+if __name__ == "__main__":
+    try:
+        keep(int(sys.argv[1]), int(sys.argv[2]))
+    except (IdunnoError, OSError) as error:
+        sys.exit(str(error))

@@ -1,0 +1,65 @@
+"""Holds a new version back until its deployer has accepted its answers for an example.
+
+Rows, outputs and errors go only to that client. The reason for a refusal is stored, so it is a
+fixed text (decision 68).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from idunno.base.errors import IdunnoError
+from idunno.features.notebook.api import STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
+from idunno.models.signature import Signature
+from idunno.worker.hosting.replays import VersionRefused
+from idunno.worker.hosting.runner import Runner
+
+STEPS_MAX: Final = 4
+"""A client sends one at a time, but may repeat it through another node."""
+
+
+class ExampleCheck:
+    def __init__(self) -> None:
+        self._steps: asyncio.Queue[tuple[ExampleStep, asyncio.Future[ExampleAnswer | None]]] | None = None
+
+    async def take(self, step: ExampleStep) -> ExampleAnswer | None:
+        """None: the version does not wait for a step here."""
+        if self._steps is None or self._steps.full():
+            return None
+        answer: asyncio.Future[ExampleAnswer | None] = asyncio.get_running_loop().create_future()
+        self._steps.put_nowait((step, answer))
+        return await asyncio.shield(answer)
+
+    async def run(self, runner: Runner, signature: Signature | None) -> None:
+        """Serve steps until the verdict. The caller must then end the process, because it has seen
+        the rows. Raises VersionRefused."""
+        steps = self._steps = asyncio.Queue(STEPS_MAX)
+        passed = None
+        try:
+            while passed is None:
+                step, waiter = await asyncio.wait_for(steps.get(), STEP_S)
+                answer = None
+                try:
+                    answer = await _answer(runner, step) if step.rows else ExampleAnswer(signature=signature)
+                finally:
+                    waiter.set_result(answer)
+                passed = step.passed
+        except TimeoutError:
+            raise VersionRefused("the client left before it had checked the version on its example") from None
+        finally:
+            self._steps = None
+            while not steps.empty():
+                steps.get_nowait()[1].set_result(None)
+        if not passed:
+            raise VersionRefused("it did not pass the check on its example; the deploying client has the details")
+
+
+async def _answer(runner: Runner, step: ExampleStep) -> ExampleAnswer:
+    try:
+        answered = await runner.answer(step.rows, step.kind, timeout_s=STEP_S)
+    except IdunnoError as error:
+        return ExampleAnswer(error=str(error))
+    if answered.is_too_large or len(answered.outputs) > STEP_BYTES_MAX:
+        return ExampleAnswer(is_too_large=True)
+    return ExampleAnswer(outputs=answered.outputs)
