@@ -275,6 +275,9 @@ class Agent:
             raise NotReady(f"model {model} version {version} is not held here")
         await host.wake(timeout_s)
 
+    def host(self, model: str, version: int) -> ModelHost | None:
+        return self._hosts.get((model, version))
+
     def progress(self, model: str, version: int) -> str:
         """What this worker does to set the version up; "": nothing to report."""
         host = self._hosts.get((model, version))

@@ -44,6 +44,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     source: str = ""
     fingerprint: str = ""
     followed: str = ""
+    has_example: bool = False  # it serves only after CHECK_EXAMPLE; needs state machine version 7
 
     @property
     def is_guarded(self) -> bool:

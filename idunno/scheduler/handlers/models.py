@@ -123,6 +123,8 @@ class ModelCalls:
             raise Conflict(f"state machine version {version} cannot check who names a server: run `idunno upgrade`")
         if request.keep_owner and (version := machine.roster.machine_version) < 7:
             raise Conflict(f"state machine version {version} cannot keep a model's owner: run `idunno upgrade`")
+        if request.has_example and (version := machine.roster.machine_version) < 7:
+            raise Conflict(f"state machine version {version} cannot check an example: run `idunno upgrade`")
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
         command = Deploy(
@@ -138,6 +140,7 @@ class ModelCalls:
             strict=request.strict,
             rule=rules.encode(request.rule),
             keep_owner=request.keep_owner,
+            has_example=request.has_example,
             assign=self._first_workers(
                 request.model, request.workers, request.workers_min, request.workers_max, actor.name, request.runtime
             ),

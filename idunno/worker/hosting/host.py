@@ -12,7 +12,8 @@
 # Rule 4: A failure of the first set-up is reported at once. A failure to restart is reported after
 #         RESTARTS_MAX consecutive attempts.
 # Rule 5: Rows of the serving version are replayed in a process that serves nothing, and that ends
-#         before the first one that does.
+#         before the first one that does. The same holds for a deploy's example. Until that has
+#         passed, no signature is stored, so no worker reports the version ready.
 from __future__ import annotations
 
 import asyncio
@@ -29,6 +30,7 @@ from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
+from idunno.worker.hosting.example_check import ExampleCheck
 from idunno.worker.hosting.loads import Content, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode, Unresolvable
 from idunno.worker.hosting.model_processes import MEASURE_MS, ModelProcesses
@@ -78,6 +80,7 @@ class ModelHost:
         self.error_is_final = False  # the set-up would fail on every other worker too
         self.replay = b""  # the result of its replay, if this worker ran it
         self._prepare_replay, self._is_replaying = prepare_replay, False
+        self.example = ExampleCheck()
         self._files = ModelFiles(cache)
         self._processes = ModelProcesses(assignment, runners, cores, self._on_process_exit)
         self._queue = ProcessQueue(self.key, self._processes, loads, lambda: self.state == "ready", self._load_extra)
@@ -366,6 +369,10 @@ class ModelHost:
         await self._loader.reserve(self.key)
         displaces, began_ms = self._loader.displaces(self.key), self._loader.now_ms()
         try:
+            if self.assignment.awaits_example and self.signature is None:
+                async with self._private_process() as runner:
+                    await self.example.run(runner, self._processes.signatures.get(runner))
+                    await self._store_signature(runner)  # which is from before the rows
             if replay is not None and replay.has_rows:
                 await self._run_replay(replay)
             await self._store_signature(await self._load_first())
@@ -382,17 +389,22 @@ class ModelHost:
         if self.signature is None and (derived := self._processes.signatures.get(runner)) is not None:
             self.signature = await self._signature_file.write(derived)
 
-    async def _run_replay(self, replay: PendingReplay) -> None:
-        """Raises VersionRefused."""
+    @asynccontextmanager
+    async def _private_process(self) -> AsyncIterator[Runner]:
         self._load_began_ms = self._loader.now_ms()
         runner = await self._load(is_private=True)
         try:
-            await self._store_signature(runner)  # before a row can get into it
-            self._is_replaying = True
-            await replay.run(runner, self.signature)
+            yield runner
         finally:
             self._is_replaying = False
             await asyncio.shield(self._start_reaper(self._reap(runner, crashed=False)))
+
+    async def _run_replay(self, replay: PendingReplay) -> None:
+        """Raises VersionRefused."""
+        async with self._private_process() as runner:
+            await self._store_signature(runner)  # before a row can get into it
+            self._is_replaying = True
+            await replay.run(runner, self.signature)
         self.replay = replay.conclude(self.signature)
 
     async def _preload(self) -> None:

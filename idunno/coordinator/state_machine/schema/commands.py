@@ -239,6 +239,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     source: str = ""  # as in ModelRecord; these three only from state machine version 7 on
     fingerprint: str = ""  # these two as in PastDeploy
     followed: str = ""
+    has_example: bool = False  # as in ModelRecord
 
 
 class Promote(Record, frozen=True, tag="promote"):

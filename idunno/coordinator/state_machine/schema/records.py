@@ -223,6 +223,7 @@ class ModelRecord(Record, frozen=True):
     is_upstream: bool = False  # an admin has deployed it as kind UPSTREAM, so its process may use the network
     deployer: str = ""  # if that is not the owner; written from state machine version 7 on
     source: str = ""  # where the client got it, such as "models:/churn/3"; written from state machine version 7 on
+    has_example: bool = False  # its deployer must accept its answers first; from state machine version 7 on
 
 
 def deployer_of(record: ModelRecord) -> str:

@@ -49,6 +49,7 @@ class Assignment(msgspec.Struct, frozen=True):
     is_untried: bool = False  # it replaces another version, and is ready nowhere: load it before reporting
     is_upstream: bool = False  # as in ModelRecord
     is_reported: bool = False  # the log has this worker as ready, so it need not say so again
+    awaits_example: bool = False  # its signature may be stored only after the check on its example
 
 
 class AskFiles(msgspec.Struct, frozen=True):
