@@ -36,6 +36,7 @@ from idunno.features.datasets.service.source import Inspectors
 from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
 from idunno.features.locations.service.service import LocationService
+from idunno.features.notebook.service import ExampleService
 from idunno.features.replay.service import ReplayService
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.streams.service.handlers import StreamService
@@ -290,6 +291,7 @@ class Parts:
                 self.agent.on_call_changed()
 
         applier.subscribe(follow_on_call, ApplicationChanged, ModelChanged)
+        ExampleService(me, self.machine, self.peers, self.server, self.agent.host)
         ModelSetups(config.name, self.machine, self.peers, self.server, self.agent.progress)
         self.requests: DurableRequests | None = None
         self.batches: BatchService | None = None

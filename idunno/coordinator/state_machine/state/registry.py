@@ -242,6 +242,7 @@ class Registry:
                 workers=_assigned(command.assign, now_ms),
                 before=NEVER_SERVED if machine_version >= 5 else 0,
                 strict=command.strict,
+                has_example=command.has_example,
                 source=command.source,
                 is_upstream=command.runtime == UPSTREAM and machine_version >= 6,
                 deployer="" if deployer == owner else deployer,
