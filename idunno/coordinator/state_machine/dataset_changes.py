@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from idunno.coordinator.state_machine import job_targets
 from typing import Final
 
 from msgspec.structs import replace
@@ -10,6 +9,7 @@ from msgspec.structs import replace
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.latency import check_timing
+from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.job_retention import kept_ms_of
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import effects as e
@@ -46,7 +46,7 @@ def _submit(machine: MachineState, command: SubmitDataset, caller: Caller) -> Jo
         client=client,
         model=model.model,
         model_version=model.version,
-application=pipeline,
+        application=pipeline,
         input_name="",
         input_version=0,
         input_size=0,

@@ -1,13 +1,13 @@
 # Command handlers for jobs and durable requests. The rules of machine.py apply.
 from __future__ import annotations
 
-from idunno.coordinator.state_machine import job_targets
 from typing import Final
 
 import msgspec
 
 from idunno.base.errors import Conflict, InvalidArgument
 from idunno.base.latency import check_timing
+from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.dataset_changes import give_up_split
 from idunno.coordinator.state_machine.job_retention import drop_input, kept_ms_of
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, stored_blocks

@@ -1,7 +1,6 @@
 # Command handlers for models and applications. The rules of machine.py apply.
 from __future__ import annotations
 
-from idunno.coordinator.state_machine.schema.records import versions_of
 from functools import partial
 from typing import Final
 
@@ -15,7 +14,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, check_application, variants
 from idunno.coordinator.state_machine.schema.names import model_directory, tracking_name
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, versions_of
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, MODEL
 from idunno.coordinator.state_machine.state.block_references import model_blocks

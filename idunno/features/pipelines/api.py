@@ -71,4 +71,4 @@ class FoundPipeline(msgspec.Struct, frozen=True):
     pipeline: Pipeline | None  # None: a job takes the name for that of a model
 
 
-GET_PIPELINE: Final = Method("jobs.pipeline", GetPipeline, FoundPipeline, Role.READER)
+GET_PIPELINE: Final = Method("job.pipeline", GetPipeline, FoundPipeline, Role.READER)

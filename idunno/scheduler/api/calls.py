@@ -2,7 +2,6 @@
 # changed.
 from __future__ import annotations
 
-from idunno.features.pipelines.api import Pipeline
 from typing import Final, Literal, TypeAlias
 
 import msgspec
@@ -10,6 +9,7 @@ import msgspec
 from idunno.base.structs import AsDataclass
 from idunno.features.canary.api import CanaryRule
 from idunno.features.datasets.api import DatasetInfo
+from idunno.features.pipelines.api import Pipeline
 from idunno.features.replay.api import Replay
 from idunno.wire.calls import Empty, Method, Role
 

@@ -7,24 +7,24 @@
 #         forwarded to it. Outputs are read on any node.
 from __future__ import annotations
 
-from idunno.coordinator.state_machine import job_targets
-from msgspec.structs import replace
-from idunno.features.pipelines.api import GET_PIPELINE, FoundPipeline, GetPipeline
 import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, InvalidArgument, NotLeader, PermissionDenied
 from idunno.base.ids import begun_by
 from idunno.coordinator.ports import Cluster, at_leader
+from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import SINCE, CancelJob, ForgetJob, SubmitJob, SubmitRequest
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.features.durable.api import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS, DurableRequest
+from idunno.features.pipelines.api import GET_PIPELINE, FoundPipeline, GetPipeline
 from idunno.models import options
 from idunno.scheduler.api.calls import (
     CANCEL,

@@ -185,6 +185,7 @@ class SchedulerLeader:
             versions = self._cluster.machine.registry.versions(record.model) if record is not None else ()
             if record is not None and (len(versions) > 1 or any(one.unloaded_by for one in versions)):
                 self.holders.check(record.model)  # it may have been the last job of its version
+            self.holders.job_ended(job)
             self._unopened.pop(job, None)
             self.dispatch.poison.drop(job)
             self.cuts.job_ended(job)
@@ -332,6 +333,9 @@ class SchedulerLeader:
         )
         if record.dataset is not None:
             head = replace(head, task_queries=record.dataset.split_rows, is_dataset=True)
+        if record.application is not None:
+            head = replace(head, needs=record.application.versions)
+            self.holders.job_opened(record)
         self.dispatch.open(head, old=old)
 
     def _may_hold_tasks(self) -> set[NodeId]:

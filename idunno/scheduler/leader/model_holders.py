@@ -15,11 +15,12 @@ from typing import Final
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.commands import Assign, Unassign
-from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, deployer_of
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned
+from idunno.scheduler.core.placement.companions import Companions
 from idunno.scheduler.core.placement.failed_setups import FailedSetups
 from idunno.scheduler.core.placement.placement import Move
 from idunno.scheduler.leader.proposals import Proposals
@@ -54,6 +55,9 @@ class ModelHolders:
         self._moves_from: dict[tuple[str, int], NodeId] = {}  # the worker that each version last left
         self.due: dict[str, None] = {}  # the models to check now
         self.later: set[str] = set()  # the models to check at the next tick
+        self._companions = Companions()
+        for job in cluster.machine.ledger.unfinished():
+            self.job_opened(job)
         for record in cluster.machine.registry.models():
             self.model_changed(record.model)
 
@@ -64,7 +68,15 @@ class ModelHolders:
         self._moves_from = {
             key: node for key, node in self._moves_from.items() if key[0] != model or (key[1], node) in held
         }
-        self.check(model)
+        self.due.update(dict.fromkeys((model, *self._companions.followers(model))))
+
+    def job_opened(self, job: JobRecord) -> None:
+        if job.application is not None:
+            self._companions.add(job.job, (job.model, job.model_version), job.application.versions)
+            self.due.update(dict.fromkeys(self._companions.followers(job.model)))
+
+    def job_ended(self, job: str) -> None:
+        self.due.update(dict.fromkeys(self._companions.remove(job)))
 
     def check(self, model: str) -> None:
         self.due[model] = None
@@ -132,7 +144,10 @@ class ModelHolders:
             if record.state == "failed":
                 return holders.retry(record, [node for node in able if node not in paused], retried)
         source = self._moves_from.get((model, version))
-        return holders.changes(record, able, present, load, machine.roster.name, retried, paused, source)
+        commands = holders.changes(record, able, present, load, machine.roster.name, retried, paused, source)
+        leads = (machine.registry.version(*key) for key in self._companions.leads((model, version)))
+        beside = {worker.node for lead in leads if lead for worker in lead.workers if worker.state != "failed"}
+        return holders.also_on(record, commands, sorted(beside.intersection(able) - paused), retried)
 
     def _propose(self, command: Assign | Unassign) -> None:
         subject = "deploy", command.model, command.version, command.node

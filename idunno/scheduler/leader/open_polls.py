@@ -155,4 +155,5 @@ class OpenPolls:
             plan=record.plan,
             may_plan=machine.roster.machine_version >= 6,
             is_dataset=record.dataset is not None,
+            pipeline=None if record.application is None or record.application.is_plain else record.application,
         )

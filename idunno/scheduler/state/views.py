@@ -23,6 +23,8 @@ from idunno.coordinator.state_machine.schema.records import (
     NodeRecord,
     WorkerRecord,
     may_work,
+    target_of,
+    versions_of,
 )
 from idunno.coordinator.state_machine.state.leaps import time_after
 from idunno.coordinator.state_machine.state.ledger import FINISHED
@@ -176,7 +178,7 @@ def job_info(machine: ClusterStateMachine, record: JobRecord, work: Work | None,
     return JobInfo(
         job=record.job,
         client=record.client,
-        model=record.model,
+        model=target_of(record),
         state=record.state,
         queries=rows,
         done=done,
@@ -186,7 +188,7 @@ def job_info(machine: ClusterStateMachine, record: JobRecord, work: Work | None,
         finished=iso_time(record.finished_ms) if finished else None,
         seconds=max(0, (record.finished_ms if finished else now_ms) - record.submitted_ms) / 1000,
         reason=record.reason if finished else job_waits_for(machine, record, work),
-        note=record.note,
+        note="; ".join(filter(None, (record.application.note if record.application else "", record.note))),
         is_request=bool(record.digest),
         stored_bytes=machine.namespace.usage.of_job(record.job),
         dataset=None if record.dataset is None else dataset_info(record.dataset),
@@ -239,7 +241,7 @@ def job_waits_for(machine: ClusterStateMachine, record: JobRecord, work: Work | 
     ready = dispatch.queues.ready_of_job(record.job)
     if dispatch.recovering and ready:
         return f"recovering: the new scheduler is waiting for {work.awaited()} to report their tasks"
-    if not leased and (why := work.model_waits_for(record.model, record.model_version)):
+    if not leased and (why := _models_wait_for(record, work)):
         return why
     if not ready and leased:
         return "; ".join(work.slow().get(record.job, [])[:SLOW_SHOWN])
@@ -253,6 +255,14 @@ def job_waits_for(machine: ClusterStateMachine, record: JobRecord, work: Work | 
         what = "planning" if record.state == "planning" else "what is left"
         return f"{what} failed on {_names(machine, failed_on)}, and waits for another worker of {record.model}"
     return "planning: the input's rows are counted next" if record.state == "planning" else ""
+
+
+def _models_wait_for(record: JobRecord, work: Work) -> str:
+    versions = versions_of(record)
+    why = next(filter(None, (work.model_waits_for(*key) for key in versions)), "")
+    if why or len(versions) == 1 or any(worker.has_ready(versions) for worker in work.dispatch.workers.values()):
+        return why
+    return f"no worker has all of {_join_names(list(dict(versions)))} ready: see `idunno models`"
 
 
 def _slow_tasks(dispatch: Dispatch) -> dict[str, list[str]]:

@@ -7,7 +7,6 @@
 #         sets. Times are state machine time in ms since 1970.
 from __future__ import annotations
 
-from idunno.features.pipelines.api import Pipeline
 import hashlib
 from typing import Final, TypeVar
 
@@ -15,6 +14,7 @@ import msgspec
 
 from idunno.base.errors import Incompatible
 from idunno.base.ids import BlockId, NodeId
+from idunno.features.pipelines.api import Pipeline
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""

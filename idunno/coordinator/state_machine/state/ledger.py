@@ -11,8 +11,6 @@
 #         (features/durable/service.py), so it is not among the `unfinished` jobs.
 from __future__ import annotations
 
-from idunno.coordinator.state_machine.schema.records import target_of, versions_of
-from idunno.features.pipelines.api import Pipeline
 from collections import Counter
 from collections.abc import Iterator, Set
 from contextlib import contextmanager
@@ -45,6 +43,8 @@ from idunno.coordinator.state_machine.schema.records import (
     TaskRecord,
     VersionRecord,
     not_after,
+    target_of,
+    versions_of,
 )
 from idunno.coordinator.state_machine.schema.results import Done, JobResult, TaskResult
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
@@ -62,6 +62,7 @@ from idunno.coordinator.state_machine.state.job_tasks import (
     job_rows,
     task_count,
 )
+from idunno.features.pipelines.api import Pipeline
 
 JOBS_MAX: Final = 100_000
 """The limit for all jobs. Finished jobs count until they are forgotten."""
@@ -274,7 +275,14 @@ class Ledger:
         return JobResult(old.job, old.state, changed=False)
 
     def submit(
-        self, command: SubmitJob, client: str, model: ModelRecord, source: VersionRecord, now_ms: int, kept_ms: int, application: Pipeline | None = None
+        self,
+        command: SubmitJob,
+        client: str,
+        model: ModelRecord,
+        source: VersionRecord,
+        now_ms: int,
+        kept_ms: int,
+        application: Pipeline | None = None,
     ) -> JobResult:
         """Add a new job. Call `retried_submit` first. `kept_ms`: as in JobRecord."""
         check_label("job", command.job)

@@ -19,7 +19,7 @@ import msgspec
 from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import BEGINNING_MIN
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.records import JobRecord
+from idunno.coordinator.state_machine.schema.records import JobRecord, target_of
 from idunno.features.tracing.api import JOIN_TRACE, TRACE, GetTrace, JoinTrace, Span, Trace
 from idunno.features.tracing.core.propagation import checked, is_sampled, long_id, parse_traceparent
 from idunno.features.tracing.core.spans import context_of, span_id, with_stages
@@ -251,7 +251,7 @@ class TraceService:
         error = job.state if job.state in ("failed", "cancelled") else ""
         parent = context_of(job.job, traceparent).parent
         trace.spans.append(
-            Span(span_id(job.job), parent, f"job of {job.model}", "", job.submitted_ms / 1000, seconds, error)
+            Span(span_id(job.job), parent, f"job of {target_of(job)}", "", job.submitted_ms / 1000, seconds, error)
         )
         trace.spans.extend(span for spans in shown for span in spans)
         for worker in workers:

@@ -9,6 +9,7 @@ from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
+from idunno.features.pipelines.api import Pipeline
 from idunno.wire.calls import Empty, Method, Role
 
 
@@ -34,6 +35,7 @@ class Lease(msgspec.Struct, frozen=True):
     plan: bytes = b""  # models/plans.py
     may_plan: bool = False  # the cluster can store the `plan` and `whole_rows` of a PlanDone
     is_dataset: bool = False  # the worker finds all else in the ledger
+    pipeline: Pipeline | None = None  # None: the task only calls `model`
 
 
 class Assignment(msgspec.Struct, frozen=True):

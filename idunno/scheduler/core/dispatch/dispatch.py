@@ -316,13 +316,20 @@ class Dispatch:
             only_failed = only_retries or self.kept.defers_tasks(worker.node, (model, max(versions)), holders)
 
             def may_retry(history: History, model: str = model) -> bool:
-                holders = self._holders_of(model, history.version)
+                holders = self._holders_of(model, history)
                 return self.health.may_retry(worker.node, model, history.failed_on, holders)
 
             pick: Pick | None = None
             while pick is None:
                 found = self.queues.peek(
-                    model, versions, self._planning, may_retry, worker.node, now_ms, only_failed=only_failed
+                    model,
+                    versions,
+                    self._planning,
+                    may_retry,
+                    worker.node,
+                    now_ms,
+                    only_failed=only_failed,
+                    has_ready=worker.has_ready,
                 )
                 if found is None:
                     break
@@ -357,10 +364,10 @@ class Dispatch:
             free += worker.waiting and len(worker.leases) < worker.slots and self.switching.has(node, model)
         return self.queues.ready_of_model(model) <= free
 
-    def _holders_of(self, model: str, version: int) -> set[NodeId]:
-        """The workers that can do tasks of jobs of that version."""
-        version = self._ready.version(model, version)
-        return {node for node in self._holders[model] if version in self.workers[node].ready[model]}
+    def _holders_of(self, model: str, history: History) -> set[NodeId]:
+        """The workers that can do such a task."""
+        needs = (model, self._ready.version(model, history.version)), *history.needs
+        return {node for node in self._holders[model] if self.workers[node].has_ready(needs)}
 
     def _set_models(self, worker: Worker, loaded: dict[str, set[int]]) -> None:
         worker.loaded = loaded
@@ -472,7 +479,7 @@ class Dispatch:
     def _may_take_over(self, worker: Worker, lease: Lease, now_ms: int) -> bool:
         """Whether the worker may run a task that is leased to another."""
         model = lease.head.model
-        if worker.node in self._ready.failed_on(lease.head.job, lease.task):
+        if worker.node in self._ready.failed_on(lease.head.job, lease.task) or not worker.has_ready(lease.head.needs):
             return False
         return self.health.may_take(worker.node, model, self._holders[model], set(), now_ms)
 

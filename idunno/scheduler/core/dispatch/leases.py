@@ -1,6 +1,7 @@
 # The dispatcher's records of workers and their tasks, and its inputs and outputs.
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TypeAlias
 
 import msgspec
@@ -47,6 +48,9 @@ class Worker(msgspec.Struct):
     has_spare: bool = False
     waiting: bool = False  # a poll of the worker is open
     leases: dict[tuple[str, int], Lease] = msgspec.field(default_factory=dict)
+
+    def has_ready(self, versions: Iterable[tuple[str, int]]) -> bool:
+        return all(version in self.ready.get(model, ()) for model, version in versions)
 
 
 class PollInput(msgspec.Struct, frozen=True):  # input

@@ -34,6 +34,7 @@ PATIENCE_MS: Final = 30_000
 """How long a task waits for a worker on which it has not failed yet."""
 
 FailedOn: TypeAlias = frozenset[NodeId]
+Versions: TypeAlias = tuple[tuple[str, int], ...]
 NO_NODES: Final[FailedOn] = frozenset()
 
 
@@ -43,6 +44,7 @@ class History(NamedTuple):
     failed_on: FailedOn
     is_last: bool  # one more failure may end the task
     version: int  # of the model, as in JobHead
+    needs: Versions = ()
 
     @property
     def is_new(self) -> bool:
@@ -61,6 +63,10 @@ class JobHead(msgspec.Struct, frozen=True):
     planned: bool = True  # False: the job has no tasks yet, and only its planning can be handed out
     cuts: tuple[Cut, ...] = ()
     is_dataset: bool = False  # then `task_queries` is an estimate, and planning may take minutes
+    needs: Versions = ()  # all models of an application, which a worker must have ready
+
+    def history(self, failed_on: FailedOn = NO_NODES, *, is_last: bool = False) -> History:
+        return History(failed_on, is_last, self.version, self.needs)
 
     def queries(self, task: int) -> int:
         """The rows that the task counts as in fair queueing."""
@@ -125,7 +131,7 @@ class _Job(msgspec.Struct):
     def unlist(self, task: int) -> History:
         """Remove the task from `requeued`, if it is there. Returns where it failed, as far as is
         known."""
-        history, attempts = self.requeued.pop(task, (History(NO_NODES, False, self.head.version), -1))
+        history, attempts = self.requeued.pop(task, (self.head.history(), -1))
         if attempts >= 0:
             tasks = self.lists[history]
             del tasks[bisect_left(tasks, (attempts, task))]
@@ -259,7 +265,7 @@ class Queues:
         attempts = self._ready.attempts(job.head.job, task)
         if attempts >= 0:
             failed_on, is_last = self._ready.failed_on(job.head.job, task), attempts >= ATTEMPTS_ALLOWED - 1
-            history = History(failed_on, is_last, job.head.version)
+            history = job.head.history(failed_on, is_last=is_last)
             job.requeue(task, history, attempts)
 
     def take(self, job: str, task: int) -> Pick | None:
@@ -334,6 +340,7 @@ class Queues:
         now_ms: int,
         *,
         only_failed: bool = False,
+        has_ready: Callable[[Versions], bool] = lambda needs: not needs,
     ) -> tuple[str, int] | None:
         """The (job, task) that `model` would hand out next to `node`, or None.
 
@@ -346,7 +353,9 @@ class Queues:
         if queue is None or (only_failed and not queue.failed):
             return None
 
-        can_run = cache(lambda version: self._ready.version(model, version) in versions)
+        can_run = cache(
+            lambda history: self._ready.version(model, history.version) in versions and has_ready(history.needs)
+        )
 
         def is_refused(history: History) -> bool:
             if may_retry(history):
@@ -357,7 +366,7 @@ class Queues:
             failed.refused_ms = now_ms if failed.refused_ms is None else failed.refused_ms
             return now_ms - failed.refused_ms < PATIENCE_MS
 
-        refused = {history for history in queue.failed if can_run(history.version) and is_refused(history)}
+        refused = {history for history in queue.failed if can_run(history) and is_refused(history)}
         while (found := self._next_job(queue, can_run, planning, refused, node, only_failed)) is not None:
             job, history = self._jobs[found[0]], found[1]
             if not job.head.planned:
@@ -376,7 +385,7 @@ class Queues:
     def _next_job(
         self,
         queue: _Model,
-        can_run: Callable[[int], bool],
+        can_run: Callable[[History], bool],
         planning: Collection[str],
         refused: set[History],
         node: NodeId,
@@ -388,7 +397,7 @@ class Queues:
             """Tasks that failed on other workers go first: that soon shows whether the task or the
             worker is to blame."""
             for history, jobs in listed.items():
-                if history not in refused and can_run(history.version) and not (only_failed and history.is_new):
+                if history not in refused and can_run(history) and not (only_failed and history.is_new):
                     yield jobs[0], 1 if history.is_new else 2 if node in history.failed_on else 0, history
 
         def best(found: Iterable[tuple[tuple[int, str], int, History]]) -> tuple[str, History] | None:
@@ -432,7 +441,7 @@ class Queues:
         listed = {history: len(tasks) for history, tasks in job.lists.items()}
         never_taken = queued - len(job.requeued)
         if never_taken:
-            new = History(NO_NODES, False, job.head.version)
+            new = job.head.history()
             listed[new] = listed.get(new, 0) + never_taken
         self._set_listed(job, listed)
 
@@ -441,7 +450,7 @@ class Queues:
             return
         head, model = job.head, self._models.setdefault(job.head.model, _Model())
         # Nearly always: the job stays in its lists.
-        new = History(NO_NODES, False, head.version)
+        new = head.history()
         if queued.keys() == job.listed.keys() == {new}:
             model.ready += queued[new] - job.listed[new]
             job.listed = queued

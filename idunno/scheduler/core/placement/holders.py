@@ -158,6 +158,18 @@ def changes(
     return commands
 
 
+def also_on(
+    record: ModelRecord, commands: list[Assign | Unassign], nodes: Collection[NodeId], retried: Collection[NodeId]
+) -> list[Assign | Unassign]:
+    """`commands`, changed so that these nodes hold the version too, beyond its limits."""
+    if not nodes or record.state == "failed":
+        return commands
+    settled = {worker.node for worker in record.workers if worker.state != "failed" or worker.node not in retried}
+    why = "a job of an application needs its models on the same worker"
+    added = [Assign(record.model, record.version, node, why) for node in nodes if node not in settled]
+    return [*(command for command in commands if command.node not in nodes), *added]
+
+
 def _classify(record: ModelRecord, nodes: list[NodeId], present: set[NodeId], paused: Collection[NodeId]) -> _Workers:
     groups = _Workers([], [], [], [])
     for worker in record.workers:
