@@ -89,6 +89,7 @@ from idunno.scheduler.api.applications import (
 )
 from idunno.scheduler.api.calls import (
     Decision,
+    Deployment,
     Explanation,
     JobInfo,
     ModelInfo,
@@ -178,6 +179,7 @@ __all__ = [
     "DecodeError",
     "DeleteAnswer",
     "DeleteResponse",
+    "Deployment",
     "DiskFailed",
     "Drift",
     "DriftDay",

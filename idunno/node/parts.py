@@ -26,6 +26,7 @@ from idunno.coordinator.service import CoordinatorService
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, Effect, ModelChanged
 from idunno.features.accuracy.service.service import AccuracyService
+from idunno.features.audit.service import AuditService
 from idunno.features.batches.service import BatchService
 from idunno.features.canary.service import CanaryService
 from idunno.features.dashboard.service.service import DashboardService
@@ -37,6 +38,7 @@ from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
 from idunno.features.locations.service.service import LocationService
 from idunno.features.notebook.service import ExampleService
+from idunno.features.owners.service import OwnerService
 from idunno.features.replay.service import ReplayService
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.streams.service.handlers import StreamService
@@ -389,6 +391,8 @@ class Parts:
         """The administrative services."""
         platform, name = self.platform, self.config.name
         ClockService(self.clocks, self.coordinator, self.membership, self.server, platform.now_ms)
+        OwnerService(self.coordinator, self.server, self.schedules)
+        AuditService(self.coordinator, self.server, self.schedules.owners)
         BackupService(
             self.coordinator,
             self.peers,

@@ -82,7 +82,7 @@ class World:
         return world
 
     def apply(self, command: c.Command, actor: Actor = ALICE, request: str = "") -> Applied:
-        entry = c.Entry(c.FORMAT, self.now_ms, actor.name, actor.role.value, request, command)
+        entry = c.Entry(c.FORMAT, self.now_ms, actor.name, actor.role.value, request, command, actor.key)
         self.log.append(c.encode_entry(entry))
         return self.machine.apply(Index(len(self.log)), self.log[-1])
 

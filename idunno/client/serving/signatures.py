@@ -32,7 +32,7 @@ from idunno.models.signature import (
     takes_files,
     takes_raw,
 )
-from idunno.scheduler.api.calls import GET_MODEL, VERSIONS, ByModel, GetModel, ModelInfo
+from idunno.scheduler.api.calls import GET_MODEL, VERSIONS, ByModel, Deployment, GetModel, ModelInfo
 
 HOW_TO_MERGE: Final = (
     "if each row's output depends on that row alone, `batch = true` in its model.toml lets requests share a call, "
@@ -50,6 +50,9 @@ class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_def
     state: str  # undeployed | deployed | failed
     versions: list[int]  # the one that serves, and those to which `rollback` can go
     loading: bool = False  # workers are loading it; `state` is "undeployed" until they finish
+    owner: str = ""
+    co_owners: list[str] = []
+    deployments: list[Deployment] = []  # of all kept versions
 
 
 class Signatures(Base):
@@ -68,12 +71,15 @@ class Signatures(Base):
             raise NotFound(
                 f"{model} version {info.version} {state}, so its signature is not known yet: see `idunno explain {model}`"
             )
-        versions = (await self._call(VERSIONS, ByModel(model), deadline)).versions
+        kept = await self._call(VERSIONS, ByModel(model), deadline)
         return ModelSignature(
             model=model,
             version=info.version,
             state=info.state,
-            versions=versions,
+            versions=kept.versions,
+            owner=info.owner,
+            co_owners=kept.co_owners,
+            deployments=kept.deployments,
             loading=info.loading,
             **msgspec.structs.asdict(found),
         )

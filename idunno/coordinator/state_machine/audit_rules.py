@@ -38,7 +38,8 @@ def record(
     """Call this after the command has succeeded. A retry changes nothing, and so is left out."""
     if machine.roster.machine_version < 7 or not getattr(result, "changed", machine.effects):
         return
-    who = AUTOMATIC if actor.role is Role.NODE else actor.name
+    # A limited key acts as USER@KEY.
+    who = AUTOMATIC if actor.role is Role.NODE else actor.name.removesuffix(f"@{actor.key}")
     for change in changes:
         if isinstance(result, ModelResult | PutDone):
             version = f"{'to ' if isinstance(command, c.Rollback) else ''}version {result.version}"

@@ -20,7 +20,7 @@ SHORT_ID: Final = 8
 def search(
     machine: MachineState, query: AuditQuery, reader: Actor, schedule_owners: Mapping[str, str]
 ) -> Iterator[AuditRecord | None]:
-    """The newest first. It yields None for each entry that it skips, so that the caller can pause."""
+    """The newest first. Yields None for each skipped entry, so that the caller can pause."""
     is_admin = reader.may(Role.ADMIN)
     for record in reversed(machine.audit.records()):
         if not is_admin and (record.action, record.name) == ("user.release", reader.name):

@@ -126,11 +126,22 @@ class LoadModel(msgspec.Struct, frozen=True):
     request: str
 
 
+class Deployment(msgspec.Struct, AsDataclass, frozen=True):
+    """Who has deployed a kept version, and when."""
+
+    version: int
+    deployer: str
+    time: str  # ISO 8601, in UTC
+    source: str = ""  # in a registry or the file store
+
+
 class Versions(msgspec.Struct, frozen=True):
     """Those that can serve, ascending: the current one, and the earlier ones whose files are
     kept."""
 
     versions: list[int]
+    deployments: list[Deployment] = []  # also of a canary, or a version that is loading
+    co_owners: list[str] = []
 
 
 class BatchSize(msgspec.Struct, frozen=True):

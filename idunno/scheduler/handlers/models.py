@@ -12,6 +12,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, NotLeader, Unconfirmed
 from idunno.base.ids import NodeId, check_label
+from idunno.base.times import iso_time
 from idunno.coordinator.ports import Cluster, at_leader
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.commands import (
@@ -24,6 +25,7 @@ from idunno.coordinator.state_machine.schema.commands import (
     Undeploy,
 )
 from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.canary.core import rules
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
@@ -37,6 +39,7 @@ from idunno.scheduler.api.calls import (
     VERSIONS,
     BatchSize,
     ByModel,
+    Deployment,
     DeployModel,
     GetModel,
     ListModels,
@@ -216,7 +219,12 @@ class ModelCalls:
     async def versions(self, call: Call[ByModel]) -> Versions:
         machine = await self._cluster.read(left_s(call))
         model = machine.registry.get(call.request.model).model
-        return Versions(versions_that_can_serve(machine, model))
+        deployments = [
+            Deployment(record.version, deployer_of(record), iso_time(record.created_ms), record.source)
+            for record in sorted(machine.registry.versions(model), key=lambda record: record.version)
+        ]
+        co_owners = machine.shares.co_owners(MODEL, model, machine.registry.get(model).owner)
+        return Versions(versions_that_can_serve(machine, model), deployments, co_owners)
 
     async def get(self, call: Call[GetModel]) -> ModelInfo:
         request = call.request

@@ -6,19 +6,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from idunno.wire.calls import Actor, Role
-
 LAST_LINES: Final = "; last lines: "
 """In an error message, everything after this marker is what the process printed."""
 
 
 def without_lines(error: str) -> str:
     return error.partition(LAST_LINES)[0]
-
-
-def redact_for(actor: Actor, owner: str, error: str) -> str:
-    """`owner`: the model's owner."""
-    return error if actor.name == owner or actor.may(Role.ADMIN) else without_lines(error)
 
 
 def redact_with_hint(model: str, reason: str) -> str:

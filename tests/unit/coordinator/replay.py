@@ -11,6 +11,7 @@ from blake3 import blake3
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
+from idunno.coordinator.state_machine.schema import team_commands as team
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import (
@@ -89,10 +90,22 @@ def _story(rng: random.Random, world: World, job: str) -> None:
     ]
     if world.machine.roster.machine_version >= 7:
         steps += _dataset_steps(random.Random(job), f"d{job}")
+        steps += _team_steps(job)
     for command, actor in steps:
         for _ in range(2):
             world.now_ms += rng.randrange(10)
             world.apply(command, actor, f"{job}-{type(command).__name__}")
+
+
+def _team_steps(job: str) -> list[tuple[c.Command, Actor]]:
+    objects = ("model", "story"), ("file", "models/story"), ("job", job)
+    return [
+        (c.AddKey(key("k-alice", "alice"), user("alice", i=60)), ADMIN),
+        (team.Share(objects[:1], "alice", "bob@local"), ALICE),
+        (team.Transfer(objects, "alice", "root@local"), ALICE),
+        (team.Transfer(objects[:2], "root@local", "alice"), ADMIN),
+        (team.RecordChange("stream.add", job), ADMIN),
+    ]
 
 
 def _dataset_steps(rng: random.Random, job: str) -> list[tuple[c.Command, Actor]]:

@@ -72,6 +72,7 @@ class VersionRow(msgspec.Struct, frozen=True):
     version: int
     created: float
     state: str  # that of a model, or: kept
+    deployer: str = ""
 
 
 class ModelRow(msgspec.Struct, frozen=True, kw_only=True):
@@ -80,6 +81,7 @@ class ModelRow(msgspec.Struct, frozen=True, kw_only=True):
     state: str
     why: str
     owner: str
+    co_owners: list[str] = []
     runtime: str
     weight: float
     batch_size: int
@@ -121,6 +123,8 @@ class FailureRow(msgspec.Struct, frozen=True):
 class ScheduleRow(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     owner: str
+    co_owners: list[str] = []
+    runs_as: str = ""
     model: str
     input: str
     output: str
@@ -223,9 +227,11 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
         runs = list(map(_without_failed_files, runs))
         requests = [msgspec.structs.replace(one, error="") if one.error else one for one in requests[:REQUESTS_SHOWN]]
     if not actor.may(Role.ADMIN):
-        schedules = [schedule for schedule in schedules if schedule.owner == actor.name]
+        schedules = [row for row in schedules if actor.name and actor.name in (row.owner, row.runs_as, *row.co_owners)]
         models = [
-            msgspec.structs.replace(model, differs="") if model.differs and model.owner != actor.name else model
+            msgspec.structs.replace(model, differs="")
+            if model.differs and actor.name not in (model.owner, *model.co_owners)
+            else model
             for model in models
         ]
     return msgspec.structs.replace(

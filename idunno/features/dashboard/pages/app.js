@@ -1,4 +1,4 @@
-// The frame: logo, six views, the disconnected state, and files dropped anywhere.
+// The frame: logo, seven views, the disconnected state, and files dropped anywhere.
 import { html, draw } from './dom.js'
 import { store, listen, connect, proof, signOut } from './store.js'
 import { Logo } from './ring.js'
@@ -10,8 +10,9 @@ import { Models } from './views/models.js'
 import { Work } from './views/work.js'
 import { Requests } from './views/requests.js'
 import { Datasets } from './views/datasets.js'
+import { Audit } from './views/audit.js'
 
-const VIEWS = [['now', 'Now', Now], ['machines', 'Machines', Machines], ['models', 'Models', Models], ['work', 'Work', Work], ['requests', 'Requests', Requests], ['datasets', 'Datasets', Datasets]]
+const VIEWS = [['now', 'Now', Now], ['machines', 'Machines', Machines], ['models', 'Models', Models], ['work', 'Work', Work], ['requests', 'Requests', Requests], ['datasets', 'Datasets', Datasets], ['audit', 'Audit', Audit]]
 // Updates arrive each second while tasks run. Redraw every two seconds to halve the cost, or every
 // three for long tables.
 const pace = ({ members, models }) => Math.max(members.length, models.length) > 40 ? 2500 : 1500

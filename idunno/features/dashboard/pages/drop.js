@@ -81,7 +81,7 @@ export const Drop = part((redraw, signal) => {
   const Form = (may, you, scheduler, old) => html`<form .onsubmit=${deploy}><h2 id="deploy-title">Deploy ${pending.name}</h2>
     <label class="field"><span>Name</span><input .value=${name} .oninput=${rename} required autocomplete="off" spellcheck="false"></label>
     <p class="note">${!you.name ? 'Sign in to deploy: idunno dashboard prints a link.' : !may ? 'You are signed in as a reader: ask an admin to deploy.' : !scheduler ? 'The cluster has no scheduler, so nothing can be deployed now.' : old ? `Replaces version ${old.version}${old.state === 'deployed' ? ', which serves until the new one is ready' : ''}.` : `A new model, ${pending.files ? `${many(pending.files, 'file')}, ` : ''}${bytes(pending.size)}.`}</p>
-    ${old && you.role === 'admin' && old.owner !== you.name && html`<p class="note"><label><input type="checkbox" .checked=${keepOwner} .onchange=${event => { keepOwner = event.target.checked }}> Leave it to its owner, ${old.owner}. Otherwise it becomes yours.</label></p>`}
+    ${old && you.role === 'admin' && old.owner !== you.name && !old.co_owners.length && html`<p class="note"><label><input type="checkbox" .checked=${keepOwner} .onchange=${event => { keepOwner = event.target.checked }}> Leave it to its owner, ${old.owner}. Otherwise it becomes yours.</label></p>`}
     ${error && html`<p class="bad" role="alert">✕ ${error}</p>`}
     ${sent !== null && html`<p class="sent">${Bar({ value: sent, label: 'sent' })}</p>`}
     <p class="actions"><button type="button" .onclick=${close}>Cancel</button>

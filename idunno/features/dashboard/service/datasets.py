@@ -50,6 +50,8 @@ def schedule_row(schedule: ScheduleInfo) -> ScheduleRow:
     return ScheduleRow(
         name=schedule.name,
         owner=schedule.owner,
+        co_owners=schedule.co_owners,
+        runs_as=schedule.runs_as,
         model=schedule.dataset.model,
         input=schedule.dataset.input,
         output=schedule.dataset.output,

@@ -18,7 +18,8 @@ from idunno.base.ids import APPLICATION_PREFIX, NodeId
 from idunno.coordinator.api import Member
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import StageRecord, VariantRecord
-from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord
+from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.dashboard.core.snapshot import (
     ApplicationRow,
     FailureRow,
@@ -124,6 +125,7 @@ class Rows:
             rows.append(
                 msgspec.structs.replace(
                     kept[1],
+                    co_owners=machine.shares.co_owners(MODEL, model, record.owner),
                     loaded=loaded[model],
                     rate=round(rates.get(model, 0.0) + sum(part.per_s(part.rows) for part in parts or ()), 1),
                     median=online.percentile_s(0.5, BOUNDS_S) if online else None,
@@ -154,6 +156,7 @@ class Rows:
                     one.version,
                     one.created_ms / 1000,
                     shown_state(one) if one in (record, coming) or one.state == "failed" else "kept",
+                    deployer_of(one),
                 )
                 for one in sorted(registry.versions(record.model), key=lambda one: -one.version)
             ],

@@ -3,6 +3,7 @@ from __future__ import annotations
 
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
+from idunno.coordinator.state_machine.schema import team_commands as team
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import ModelFile, Receipt
 from idunno.coordinator.state_machine.state.block_checks import small_block
@@ -78,6 +79,9 @@ COMMANDS: list[c.Command] = [
     c.RestoreTrash("gone"),
     c.Purge((1,)),
     c.RemoveOrphan(".idunno/jobs/job9/input", 1),
+    team.Transfer((("model", "digits"),), "alice", "root@local"),
+    team.Share((("model", "digits"),), "alice", "root@local"),
+    team.RecordChange("stream.add", "clicks", "digits", "alice"),
 ]
 
 

@@ -9,7 +9,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from idunno.base.errors import InvalidArgument
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.state.block_checks import small_block
-from tests.support.state_machine import N2, SYSTEM, World, done, machine_from, snapshot_of
+from tests.support.state_machine import N1, N2, SYSTEM, World, done, machine_from, snapshot_of, user
+from tests.unit.coordinator.state_machine.every_command import FILES
 
 
 def fail(job: str, task: int, attempt: int, error: str = "it broke", *, fatal: bool = False) -> c.FailAttempt:
@@ -121,3 +122,18 @@ class Jobs(RuleBasedStateMachine):
 
 def small(put: str, name: str, content: bytes = b"hello", if_version: int | None = None) -> c.PutSmall:
     return c.PutSmall(put, name, small_block(content).block, content, if_version)
+
+
+def team_world() -> World:
+    """Three users, of whom Alice has deployed `digits`."""
+    world = World.newest()
+    for i, name in enumerate(("alice", "bob", "carol")):
+        world.do(c.AddUser(user(name, i=60 + i), "t-user"), SYSTEM)
+    world.deployed()
+    return world
+
+
+def redeploy(world, actor, runtime="onnx", **more):
+    command = c.Deploy("digits", runtime, FILES, 0, 0, 1_000, 0, 0, (N1,), **more)
+    version = world.do(command, actor, f"r{len(world.log)}").version
+    world.do(c.ReportWorker("digits", version, N1), SYSTEM)

@@ -74,6 +74,7 @@ def test_row(row: list[str]) -> None:
         expected = {
             "no": (False, False),
             "own": (True, False),
+            "owner": (True, False),
             "yes": (True, True),
             "itself": (True, False),
             "first entry": (True, True),

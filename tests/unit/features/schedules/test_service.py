@@ -228,7 +228,7 @@ async def test_bad_schedules_and_too_many_are_refused(monkeypatch):
         for options in ({"name": "a/b"}, {"cron": "daily"}, {"dry_run": True}, {"column": "x" * 9_000}):
             with pytest.raises(InvalidArgument):
                 await cluster.add(**options)
-        for actor, limit in ((ALICE, "you have 1"), (ADMIN, "the cluster has 2")):
+        for actor, limit in ((ALICE, "alice has 1"), (ADMIN, "the cluster has 2")):
             await cluster.add(name=actor.name, actor=actor)
             with pytest.raises(Exhausted, match=limit):
                 await cluster.add(actor=actor)

@@ -27,10 +27,10 @@ function Run(job, now) {
 }
 
 function Schedule(schedule, now) {
-  const { name, owner, model, cron, time_zone, state, reason, next_run, last_run, last_state, last_error } = schedule
+  const { name, owner, runs_as, model, cron, time_zone, state, reason, next_run, last_run, last_state, last_error } = schedule
   const last = last_run ? html`${State(last_state, last_state === 'success' ? 'succeeded' : last_state)} ${span(now - last_run)} ago` : 'No run has ended yet'
   const next = next_run > now ? html`next in <b>${span(next_run - now)}</b>` : 'due'
-  return html`<li class="job"><div class="who"><h3>${name}</h3><p class="quiet">${model}, ${owner}</p></div>
+  return html`<li class="job"><div class="who"><h3>${name}</h3><p class="quiet">${model}, ${owner}${runs_as && runs_as !== owner && `, runs as ${runs_as}`}</p></div>
     <div class="far">${Folders(schedule)}<p><span><code>${cron}</code> ${time_zone}</span><span>${last}</span></p>
       ${[reason, last_error].filter(Boolean).map(text => html`<div class="reasons">${withCode(text)}</div>`)}</div>
     <p class="left">${state === 'idle' ? next : State(reason ? 'held' : state, state)}</p></li>`

@@ -49,11 +49,11 @@ const Details = part((redraw, signal) => {
       <div class="parts"><div>${list(m.state === 'deployed' && about?.inputs ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, samples: a.samples, images: a.pictures, takesAudio: a.audio, labels: a.labels }))}</div>
       <div>${about?.accuracy?.task && Accuracy(about.accuracy)}
       ${about?.quality && Drift(about.quality)}</div>
-      <div><h3>Deployment</h3><dl><dt>Workers</dt><dd>${Machines(m.workers)}</dd><dt>Loaded on</dt><dd>${Machines(m.loaded)}</dd>
+      <div><h3>Deployment</h3><dl><dt>Owner</dt><dd>${m.owner}${m.co_owners.length > 0 && `, shared with ${m.co_owners.join(', ')}`}</dd><dt>Workers</dt><dd>${Machines(m.workers)}</dd><dt>Loaded on</dt><dd>${Machines(m.loaded)}</dd>
         ${about?.inputs && html`<dt>Inputs</dt><dd>${about.inputs.slice(0, 6).map(specOf).join('; ')}${about.inputs.length > 6 && ` and ${about.inputs.length - 6} more`}</dd>`}
         ${about?.source && html`<dt>Source</dt><dd>${about.source.replace(/(@[0-9a-f]{8})[0-9a-f]{32}$/, '$1')}</dd>`}
         <dt>Kind, weight</dt><dd>${m.runtime}, ${m.weight}</dd><dt>Served</dt><dd>${many(m.queries_done, 'row')}${m.batch_size > 0 && `, ${count(m.batch_size)} per task`}</dd></dl>
-      <h3>Versions</h3><ul class="versions">${m.versions.slice(0, 6).map(v => html`<li><b>${v.version}</b> ${State(v.state, v.state === 'deployed' ? 'serving' : v.state)} <span class="quiet">${span(now - v.created)} ago</span></li>`)}</ul>
+      <h3>Versions</h3><ul class="versions">${m.versions.slice(0, 6).map(v => html`<li><b>${v.version}</b> ${State(v.state, v.state === 'deployed' ? 'serving' : v.state)} <span class="quiet">${span(now - v.created)} ago${v.deployer && `, by ${v.deployer}`}</span></li>`)}</ul>
       ${m.versions.some(v => v.version < m.version && v.state === 'kept') && Command({ text: `idunno rollback ${m.model}` })}</div></div></aside>`
   }
 })

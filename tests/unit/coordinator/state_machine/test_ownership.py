@@ -1,0 +1,138 @@
+"""Transfers and shares."""
+
+from __future__ import annotations
+
+import pytest
+
+from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
+from idunno.coordinator.state_machine.ownership import code_owners
+from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
+from idunno.coordinator.state_machine.schema.records import deployer_of
+from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
+from idunno.wire.calls import Actor, Role
+from tests.support.state_machine import (
+    ADMIN,
+    ALICE,
+    BOB,
+    N1,
+    block,
+    key,
+    machine_from,
+    snapshot_of,
+    user,
+)
+from tests.unit.coordinator.state_machine.support import redeploy, small, team_world
+
+CAROL = Actor("carol", Role.USER)
+DIGITS = (("model", "digits"),)
+
+
+FRONT = c.SetApplication(ApplicationRecord("digits", (StageRecord((VariantRecord("digits"),)),)))
+
+
+@pytest.fixture
+def world():
+    world = team_world()
+    yield world
+    assert machine_from(snapshot_of(world.machine)).digest() == world.machine.digest()
+    assert world.machine.recount() == world.machine.references
+
+
+def people(world):
+    return sorted((r.version, r.owner, deployer_of(r)) for r in world.machine.registry.versions("digits"))
+
+
+def is_denied(world, command, actor):
+    return isinstance(world.apply(command, actor).error, PermissionDenied)
+
+
+def test_transfer_moves_all_versions_and_keeps_their_deployers(world):
+    redeploy(world, ADMIN)
+    world.do(Transfer(DIGITS, "root", "bob"), ADMIN)
+    assert people(world) == [(1, "bob", "alice"), (2, "bob", "root")]
+    assert is_denied(world, c.Rollback("digits", 0, (N1,)), ALICE)
+    world.do(c.Rollback("digits", 0, (N1,)), BOB)
+
+
+def test_owner_of_an_earlier_version_transfers_only_that(world):
+    redeploy(world, ADMIN)
+    world.do(Transfer(DIGITS, "alice", "bob"))
+    assert people(world) == [(1, "bob", "alice"), (2, "root", "root")]
+
+
+def test_objects_of_others_do_not_move(world):
+    assert not world.do(Transfer((*DIGITS, ("file", "models/digits")), "bob", "carol"), BOB).changed
+    with pytest.raises(Conflict):
+        world.do(Share(DIGITS, "bob", "carol"), BOB)
+
+
+@pytest.mark.parametrize("kind", [Transfer, Share])
+def test_recipient_must_be_able_to_act(world, kind):
+    world.do(c.RevokeUser("bob"), ADMIN)
+    world.do(c.AddKey(key("k", "rita"), user("rita", "reader", i=70)), ADMIN)
+    for name in ("bob", "nobody", "rita"):
+        with pytest.raises((NotFound, InvalidArgument)):
+            world.do(kind(DIGITS, "alice", name))
+
+
+@pytest.mark.parametrize("objects", [DIGITS, (("user", "alice"),)])
+def test_co_owner_deploys_but_passes_nothing_on(world, objects):
+    world.do(Share(objects, "alice", "bob"))
+    world.do(c.RevokeUser("alice"), ADMIN)
+    redeploy(world, BOB)
+    redeploy(world, ADMIN)
+    assert people(world)[1:] == [(2, "alice", "bob"), (3, "alice", "root")]
+    assert is_denied(world, Share(DIGITS, "alice", "carol"), BOB)
+    assert is_denied(world, Transfer(DIGITS, "alice", "bob"), BOB)
+    with pytest.raises(PermissionDenied):
+        redeploy(world, BOB, "upstream")
+    world.do(Share(objects, "alice", "bob", remove=True), BOB)
+    assert is_denied(world, c.Undeploy("digits"), BOB)
+
+
+def test_application_in_front_of_a_shared_model_stays_with_its_owner(world):
+    world.do(Share(DIGITS, "alice", "bob"))
+    world.do(FRONT, BOB)
+    assert world.machine.applications.get("digits").owner == "alice"
+    world.do(c.RemoveApplication("digits"), BOB)
+
+
+def test_share_ends_with_the_model_and_with_the_co_owner(world):
+    world.do(Share(DIGITS, "alice", "bob"))
+    world.do(Share(DIGITS, "alice", "carol"))
+    world.do(c.RevokeUser("bob"), ADMIN)
+    assert world.machine.shares.co_owners("model", "digits", "alice") == ["carol"]
+    world.do(c.Undeploy("digits"))
+    redeploy(world, ALICE)
+    assert is_denied(world, c.Undeploy("digits"), CAROL)
+
+
+def test_co_owners_put_leaves_a_file_to_its_owner(world):
+    world.do(Share((("user", "alice"),), "alice", "bob"))
+    world.put("notes")
+    world.put("notes", actor=BOB)
+    world.do(small("p", "notes"), BOB)
+    assert {record.owner for record in world.machine.namespace.history("notes")} == {"alice"}
+    assert is_denied(world, small("q", "notes"), CAROL)
+
+
+def test_finished_job_moves_with_the_right_to_its_blocks(world):
+    world.planned(4, 4)
+    command = Transfer((("job", "job1"),), "alice", "bob")
+    assert not world.do(command).changed
+    world.do(c.CancelJob("job1"))
+    world.do(command)
+    readers = [name for name in ("alice", "bob") if world.machine.references.is_readable_by(block("job1").block, name)]
+    assert readers == ["bob"]
+    assert world.machine.ledger.newest(9, "bob") == ["job1"]
+    world.do(c.ForgetJob("job1"), BOB)
+
+
+def test_trust_in_an_owner_follows_transfers_but_not_a_taken_name(world):
+    world.do(Transfer(DIGITS, "alice", "bob"))
+    world.do(Transfer(DIGITS, "bob", "carol"), BOB)
+    assert code_owners(world.machine, "digits", ["alice"]) == []
+    world.do(c.Undeploy("digits"), CAROL)
+    redeploy(world, BOB)
+    assert code_owners(world.machine, "digits", ["alice"]) == ["bob"]
