@@ -28,6 +28,7 @@ from idunno.client.serving import removals
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.conversions import convert
 from idunno.client.serving.model_files import discard_model, new_owner_in_words, owner_of, put_model
+from idunno.client.serving.predictions import encoded
 from idunno.client.serving.servers import servers
 from idunno.client.serving.setup_progress import reporting_setup
 from idunno.client.serving.signatures import (
@@ -40,6 +41,7 @@ from idunno.client.serving.signatures import (
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.features.canary.core import rules
+from idunno.features.notebook.client import save_object
 from idunno.features.replay.core import in_words
 from idunno.features.streams.api import STREAMS
 from idunno.models.examples import example_or_path
@@ -98,8 +100,9 @@ class Models(Base):
     async def deploy(
         self,
         model: str,
-        path: str | os.PathLike[str],
+        path: str | os.PathLike[str] | object,
         *,
+        example: Any = None,
         workers: int = 0,
         batch_size: int = 0,
         weight: float = 1.0,
@@ -127,6 +130,10 @@ class Models(Base):
         `path` is a model folder, a model file (sent with the files that it references and the .toml
         file of the same name), or a built-in example: "example:echo", "example:iris" or
         "example:diabetes". `api` names the entry point if the model has several.
+
+        In place of a path, give a fitted model of scikit-learn, XGBoost, LightGBM or CatBoost, and
+        some rows as `example`. It serves only if the cluster answers them as the object does: the
+        same labels, and numbers within 0.01 %. The rows are not stored (`idunno docs notebooks`).
 
         The string "hf:ORG/NAME[@REVISION]" names a model on the Hugging Face Hub, which this
         machine downloads first. For such a model or its folder, `task` says what it does if its
@@ -172,15 +179,20 @@ class Models(Base):
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
         report = told or log.warning
+        check = None
         async with AsyncExitStack() as copies:
-            if is_in_bucket(path):
+            if not isinstance(path, str | os.PathLike):
+                found, check = await save_object(self, path, example, api, choices, copies, encoded, told or log.info)
+            elif example is not None:
+                raise InvalidArgument("`example` is for a fitted object: a saved model names one in its model.toml")
+            elif is_in_bucket(path):
                 found = await copies.enter_async_context(fetched_model(str(path), api, choices, downloaded))
             else:
                 found = await self._find(path, api, choices, report, downloaded)
             deadline = self._deadline(DEPLOY_S)
             for text in found.notes:
                 report(text)
-            if len(found.local) > 1:
+            if len(found.local) > 1 and check is None:
                 (told or log.info)(f"{path} is sent as {found.listed()}")
             request = new_request()
             files = await put_model(self, model, request, found, deadline, sent)
@@ -205,6 +217,7 @@ class Models(Base):
                     strict=strict,
                     rule=rule,
                     keep_owner=keep_owner,
+                    has_example=check is not None,
                 ),
                 deadline,
             )
@@ -214,7 +227,8 @@ class Models(Base):
                 raise Incompatible(f"{model} is not deployed, because the scheduler {why}") from None
             raise
         async with reporting_setup(self.session, model, info.version, deadline, told or log.info):
-            info = await self._deployed(info, deadline, progress)
+            deployed = self._deployed(info, deadline, progress)
+            info = await (deployed if check is None else check.during(deployed, info, deadline))
         if owner and info.owner != owner:
             back = f"`idunno rollback {model}` returns it, and `idunno deploy --keep-owner` leaves it to {owner}"
             report(f"{new_owner_in_words(model, owner, info.owner, is_later=bool(canary or shadow))}; {back}")
