@@ -11,7 +11,8 @@
 
 `connect()` finds the cluster that `idunno up` started on this machine, or the one
 of `idunno login`. `help(idunno.Cluster)` describes every method. Programs with
-asyncio use `idunno.connect_async`. `idunno.load` runs a model without a cluster.
+asyncio use `idunno.connect_async`. `idunno.load` runs a model without a cluster,
+and `idunno.local_cluster()` starts a temporary one.
 """
 
 # Importing this is light: the client is loaded when one of its names is first asked for.
@@ -23,7 +24,7 @@ if sys.platform == "win32":
 
 from idunno.base.version import VERSION as __version__
 
-__all__ = ["__version__", "connect", "connect_async", "load"]
+__all__ = ["__version__", "connect", "connect_async", "load", "local_cluster"]
 
 
 def __getattr__(name: str) -> object:

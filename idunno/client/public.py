@@ -44,6 +44,7 @@ from idunno.client.serving.failures import Failure, FinishedJob
 from idunno.client.serving.predictions import Prediction
 from idunno.client.serving.signatures import ModelSignature
 from idunno.client.sync import Cluster, Job, connect
+from idunno.client.temporary import TemporaryCluster, local_cluster
 from idunno.coordinator.api import (
     Attention,
     ClockResponse,
@@ -270,6 +271,7 @@ __all__ = [
     "StoreRow",
     "StreamInfo",
     "TaskCounts",
+    "TemporaryCluster",
     "TensorSpec",
     "Times",
     "TokenRow",
@@ -298,4 +300,5 @@ __all__ = [
     "connect",
     "connect_async",
     "load",
+    "local_cluster",
 ]

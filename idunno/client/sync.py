@@ -26,6 +26,7 @@ from idunno.client.engines.spark import column_function
 from idunno.client.engines.trust import pin
 from idunno.client.loop import LoopThread
 from idunno.client.serving.failures import FinishedJob
+from idunno.features.notebook.client import with_callers_settings
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -213,7 +214,7 @@ class Cluster(_Mirror[api.Cluster]):
     scrub = _waits(api.Cluster.scrub)
 
     # models
-    deploy = _waits(api.Cluster.deploy)
+    deploy = _waits(with_callers_settings(api.Cluster.deploy))
     rollback = _waits(api.Cluster.rollback)
     promote = _waits(api.Cluster.promote)
     set_rule = _waits(api.Cluster.set_rule)
