@@ -14,10 +14,11 @@ import msgspec
 
 from idunno.base.errors import Conflict, Corrupt, NotReady
 from idunno.base.structs import AsDataclass
-from idunno.client.serving.models import shortened
 from idunno.models import results
 from idunno.scheduler.api.calls import JobInfo, ModelInfo
 
+REASON_CHARS: Final = 240
+"""The most characters of a reason in an error, so that the error is readable as one line."""
 REASONS_SHOWN: Final = 4
 """The most reasons in one line. If there are more, the last entry counts the rest."""
 _NUMBER: Final = re.compile(r"\b\d+(\.\d+)?\b")
@@ -119,3 +120,9 @@ def failure_text(job: FinishedJob) -> str:
         others = len(reasons) - REASONS_SHOWN + 1
         reasons[-others:] = [f"{others} other reasons"]
     return f"{text}: {'; '.join(reasons)}"
+
+
+def shortened(reason: str, most: int = REASON_CHARS) -> str:
+    """A reason cut to fit one line. `idunno explain` shows all of it."""
+    line = " ".join(reason.split())
+    return line if len(line) <= most else line[:most].rstrip() + " ..."

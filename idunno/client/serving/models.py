@@ -27,6 +27,7 @@ from idunno.client.hub.sources import source_of, suggestion
 from idunno.client.serving import removals
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.conversions import convert
+from idunno.client.serving.failures import shortened
 from idunno.client.serving.model_files import discard_model, new_owner_in_words, owner_of, put_model
 from idunno.client.serving.predictions import encoded
 from idunno.client.serving.servers import servers
@@ -87,10 +88,8 @@ from idunno.scheduler.api.calls import (
 )
 from idunno.wire.calls import Empty
 
-REASON_CHARS: Final = 240
-"""The most characters of a reason in an error, so that the error is readable as one line."""
 FAILURE_CHARS: Final = 900
-"""The same for a deploy, whose reason ends with the last lines of a model or an installer."""
+"""The most of a failed deploy's reason, which ends with the last lines of a model or an installer."""
 
 
 log = logging.getLogger("idunno.client")
@@ -509,12 +508,6 @@ class Models(Base):
 
 def _changed_since(seen: ModelInfo) -> Callable[[float], GetModel]:
     return lambda wait_s: GetModel(seen.model, wait_s, seen)
-
-
-def shortened(reason: str, most: int = REASON_CHARS) -> str:
-    """A reason cut to fit one line. `idunno explain` shows all of it."""
-    line = " ".join(reason.split())
-    return line if len(line) <= most else line[:most].rstrip() + " ..."
 
 
 def _why(info: ModelInfo) -> str:
