@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
+from idunno.features.audit.api import AuditEntry, AuditPage
 from idunno.features.dashboard.core.log_lines import ShownLine
 from idunno.features.dashboard.core.snapshot import changes
 from idunno.features.dashboard.routes.pages import CONTENT_TYPES, POLICY
@@ -50,6 +51,9 @@ class Handler(BaseHTTPRequestHandler):
                 "train-1", "churn", "ana", "failed", "2026-03-02T10:00:00Z", reason=f"line 3{scene.mark}"
             )
             self.answer({"trainings": [failed] * bool(scene.models)})
+        elif url.path == "/api/audit":
+            entry = AuditEntry(1, "2026-03-02T10:00:00.000Z", "ana", "0a1b2c3d4e5f", "file.put", f"a{scene.mark}", "")
+            self.answer(AuditPage([entry], more=True))
         elif url.path == "/api/logs":
             self.answer(logs(dict(parse_qsl(url.query))["pattern"], scene.mark))
         else:

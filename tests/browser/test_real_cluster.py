@@ -33,6 +33,7 @@ def test_the_dashboard_of_a_real_cluster(page, tmp_path):
             a_page_at_another_port_reads_and_changes_nothing(page, cluster, client)
             metrics_have_all_that_the_board_for_grafana_asks_for(cluster)
             an_admin_can_leave_a_dropped_model_to_its_owner(page, cluster, client)
+            the_audit_log_shows_who_deployed_with_which_key(page, client)
             signing_out_ends_links_and_cookies(page, cluster, client)
             the_last_node_still_shows_the_cluster_and_answers(page, cluster, client)
         leave(page)
@@ -232,6 +233,15 @@ def an_admin_can_leave_a_dropped_model_to_its_owner(page, cluster, client):
     page.click("dialog[open] .actions button")
     assert (client.model("iris").version, client.model("iris").owner) == (first + 1, "alice")
     client.undeploy("iris")
+
+
+def the_audit_log_shows_who_deployed_with_which_key(page, client):
+    page.go("audit")
+    page.shows("model.undeploy", ".audit")
+    page.fill("input[name=user]", "alice")
+    page.click("form .main")
+    page.wait("document.querySelectorAll('.audit tbody tr').length === 1")
+    page.shows(next(row.id for row in client.tokens() if row.user == "alice"), ".audit")
 
 
 def signing_out_ends_links_and_cookies(page, cluster, client):

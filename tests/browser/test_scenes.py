@@ -10,7 +10,7 @@ import pytest
 from tests.browser.scenes import MARKUP, SCENES
 from tests.browser.stand_in import StandIn
 
-VIEWS = ("now", "machines", "models", "work", "requests", "datasets")
+VIEWS = ("now", "machines", "models", "work", "requests", "datasets", "audit")
 
 
 @pytest.fixture
@@ -52,6 +52,7 @@ def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
     assert [headings["calm", view] for view in VIEWS] == [
         *("Nothing needs attention.", "5 machines", "3 models", "2 jobs running", "Recent requests"),
         "1 run in progress",
+        "Audit log",
     ]
     assert [headings["two-dead", view] for view in VIEWS[:2]] == ["Two issues need attention.", "3 of 5 machines"]
     assert [headings["nothing-deployed", view] for view in VIEWS[2:]] == [
@@ -59,6 +60,7 @@ def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
         "No job yet",
         "No request yet",
         "No dataset run yet",
+        "Audit log",
     ]
     assert (headings["many", "models"], headings["hundred", "machines"]) == ("200 models", "100 machines")
     assert headings["not-signed-in", "work"] == headings["not-signed-in", "requests"] == "Sign in"

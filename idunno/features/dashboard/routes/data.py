@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
+from idunno.features.audit.api import AUDIT, AuditQuery
 from idunno.features.dashboard.api import WATCH, Watch
 from idunno.features.dashboard.core.log_lines import newest
 from idunno.features.dashboard.routes.pages import PRIVATE, query_of, respond_json, serve_file
@@ -64,6 +65,7 @@ class Dashboard:
         yield HttpRoute("GET", "/api/events", action(self._events), early=True)
         yield HttpRoute("GET", "/api/models/{model}", action(self._model))
         yield HttpRoute("GET", "/api/trainings", action(self._trainings))
+        yield HttpRoute("GET", "/api/audit", action(self._audit))
         yield HttpRoute("GET", "/api/logs", action(self._logs), early=True)
         yield HttpRoute("POST", "/api/try/{model}", action(self._predict))
         yield HttpRoute("POST", "/api/chat", action(self._chat))
@@ -173,15 +175,25 @@ class Dashboard:
                 found = (await cluster.trainings())[-TRAININGS_SHOWN:]
         respond_json(request, {"trainings": found})
 
+    async def _audit(self, request: Request) -> None:
+        user, args = await self._viewers.user(request), query_of(request)
+        query = AuditQuery(
+            user=args.get("user", ""),
+            object=args.get("object", ""),
+            action=args.get("action", ""),
+            since_ms=_since_ms(args.get("since", "")),
+        )
+        async with self._clients.cluster_of(user.name) as cluster:
+            respond_json(request, await cluster._call(AUDIT, query))
+
     async def _logs(self, request: Request) -> None:
         user, args = await self._viewers.user(request), query_of(request)
-        since = args.get("since", "")
         try:
             async with self._clients.cluster_of(user.name) as cluster:
                 found = await cluster.grep(
                     args.get("pattern") or ".",
                     ignore_case=True,
-                    since_ms=int(since) * 1000 if since.isascii() and since.isdigit() and len(since) < 12 else None,
+                    since_ms=_since_ms(args.get("since", "")),
                     nodes=args.get("node", "").split(),
                     limit=LOG_LINES_MAX,
                 )
@@ -250,3 +262,7 @@ def _is_for_ollama(request: Request) -> bool:
 
 def _cancel(task: asyncio.Task[Any]) -> None:
     task.cancel()
+
+
+def _since_ms(seconds: str) -> int | None:
+    return int(seconds) * 1000 if seconds.isascii() and seconds.isdigit() and len(seconds) < 12 else None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from itertools import count
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -11,8 +12,9 @@ from msgspec.structs import replace
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, PermissionDenied, Unavailable
 from idunno.base.tasks import is_set_within
 from idunno.coordinator.state_machine.schema import commands as c
+from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
 from idunno.features.dashboard.service.metrics import of_schedules
-from idunno.features.schedules.api import PAUSE_SCHEDULE, REMOVE_SCHEDULE, RESUME_SCHEDULE, SCHEDULES
+from idunno.features.schedules.api import ACCEPT_SCHEDULE, PAUSE_SCHEDULE, REMOVE_SCHEDULE, RESUME_SCHEDULE, SCHEDULES
 from idunno.features.schedules.service import launcher, records, service
 from idunno.node.services.status_report import status
 from idunno.wire.calls import Empty
@@ -191,9 +193,8 @@ async def test_a_run_that_cannot_start_has_failed(cause):
         await cluster.at(15)
         assert cause in (await cluster.info()).last_error
         assert monitored(cluster) == (["The last run of schedule s failed"], {"failed": 1})
-        for attempt in (cluster.run, cluster.add):  # an admin does not lend it rights
-            with pytest.raises((PermissionDenied, NotFound), match=cause):
-                await attempt(actor=ADMIN)
+        with pytest.raises((PermissionDenied, NotFound), match=cause):  # an admin does not lend it rights
+            await cluster.run(actor=ADMIN)
         assert cluster.started == []
 
 
@@ -255,3 +256,58 @@ async def test_nodes_make_no_calls_between_runs_and_an_unchanged_schedule_is_not
         calls = [node.calls for node in cluster.nodes]
         await cluster.at(23 * 60)
         assert ([node.calls for node in cluster.nodes], len(cluster.log)) == (calls, entries)
+
+
+def clients(cluster):
+    return [job.client for job in cluster.machine.ledger.jobs()]
+
+
+async def transfer(cluster, actor):
+    cluster.do(Transfer((("model", "digits"),), "alice", "bob"), actor)
+    call = SimpleNamespace(actor=actor, remaining_s=lambda: 10)
+    return await cluster.leader.service.transfer(call, "s", "alice", "bob")
+
+
+async def test_transferred_schedule_runs_as_its_giver_until_it_is_accepted():
+    async with running() as cluster:
+        cluster.run_s = 120
+        await cluster.add()
+        assert await transfer(cluster, ALICE)
+        await cluster.at(11)
+        await cluster.call(ACCEPT_SCHEDULE, actor=BOB)
+        cluster.put("s/part-0.parquet")  # by the run in progress
+        await cluster.at(25)
+        assert clients(cluster) == ["alice", "bob"]
+        assert cluster.machine.namespace.latest("s/part-0.parquet").owner == "bob"
+        with pytest.raises(PermissionDenied):
+            await cluster.call(PAUSE_SCHEDULE)
+
+
+@pytest.mark.parametrize("has_location", [True, False])
+async def test_admins_transfer_accepts_for_a_user_who_has_the_locations(has_location):
+    async with running() as cluster:
+        await cluster.add()
+        if not has_location:
+            cluster.refusals[BOB] = PermissionDenied("may not read")
+        assert bool(await transfer(cluster, ADMIN)) != has_location
+        await cluster.at(15)
+        assert clients(cluster) == ["bob" if has_location else "alice"]
+
+
+async def test_co_owner_cannot_use_the_locations_of_the_owner():
+    async with running() as cluster:
+        await cluster.add()
+        cluster.do(Share((("schedule", "s"),), "alice", "bob"))
+        cluster.refusals[BOB] = PermissionDenied("may not read")
+        await cluster.call(PAUSE_SCHEDULE, actor=BOB)
+        calls = [cluster.call(method, actor=BOB) for method in (ACCEPT_SCHEDULE, RESUME_SCHEDULE)]
+        for attempt in (*calls, cluster.run(actor=BOB), cluster.add(output="sdfs:bob/", actor=BOB)):
+            with pytest.raises(PermissionDenied):
+                await attempt
+        cluster.refusals.clear()
+        info = await cluster.add("@daily", actor=BOB)
+        assert (info.owner, info.runs_as) == ("alice", "bob")
+        await cluster.call(REMOVE_SCHEDULE, actor=BOB)
+        assert (await cluster.add()).co_owners == []
+        actions = [record.action for record in cluster.machine.audit.records() if record.actor == "bob"]
+        assert actions == ["user.login", "schedule.pause", "schedule.change", "schedule.remove"]
