@@ -376,6 +376,10 @@ class NewHttpKey(msgspec.Struct, frozen=True):
     request: str
     role: str = ""  # "": the one that the user has, or else user
     requests_per_s: int = REQUESTS_PER_S  # the rate limit on each node; 0: no limit
+    # Only with LIMITED_KEY_NEW:
+    allow: tuple[str, ...] = ()
+    models: tuple[str, ...] = ()
+    ttl_ms: int = 0  # 0: until it is revoked
 
 
 class NewTokenResponse(msgspec.Struct, AsDataclass, frozen=True):
@@ -390,6 +394,9 @@ class NewHttpKeyResponse(msgspec.Struct, AsDataclass, frozen=True):
     token: str  # the key's text, shown once; only its hash is stored
     user: str
     role: str
+    allow: list[str] = []  # empty: it has all rights of its user
+    models: list[str] = []
+    expires: str = ""  # "": it holds until it is revoked
 
 
 class TokenRow(msgspec.Struct, AsDataclass, frozen=True):
@@ -400,6 +407,9 @@ class TokenRow(msgspec.Struct, AsDataclass, frozen=True):
     state: str  # valid | expired | revoked
     user: str = ""  # for whom it acts, if it is a key for HTTP; `role` is this user's
     name: str = ""  # the only user name that may log in with it, if there is one
+    allow: list[str] = []  # a key's actions; empty: it has all rights of its user
+    models: list[str] = []  # the names and patterns for which it has them
+    last_used: str = ""  # of a key, on any node; up to a minute early; "": no use is recorded
 
 
 class TokenRows(msgspec.Struct, frozen=True):
@@ -451,6 +461,8 @@ class Revocation(msgspec.Struct, AsDataclass, frozen=True):
 
 TOKEN_NEW: Final = Method("token.new", NewToken, NewTokenResponse, Role.ADMIN, known_by="request")
 HTTP_KEY_NEW: Final = Method("token.new-http", NewHttpKey, NewHttpKeyResponse, Role.ADMIN, known_by="request")
+LIMITED_KEY_NEW: Final = Method("token.new-limited", NewHttpKey, NewHttpKeyResponse, Role.ADMIN, known_by="request")
+"""The same call. A node or leader that would ignore the limits does not know this name."""
 TOKEN_LIST: Final = Method("token.ls", Empty, TokenRows, Role.ADMIN)
 TOKEN_REVOKE: Final = Method("token.revoke", ById, Empty, Role.ADMIN, known_by="request")
 USERS: Final = Method("users.ls", Empty, UserRows, Role.ADMIN)

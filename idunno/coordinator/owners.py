@@ -7,6 +7,7 @@ import re
 from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any, Final
 
+from idunno.base.times import iso_time
 from idunno.coordinator.api import Owned
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -78,6 +79,8 @@ def left_out_access(machine: ClusterStateMachine) -> dict[str, list[Any]]:
     roster = machine.roster
     keys = [
         {"user": key.user, "role": user.role, "requests_per_s": key.requests_per_s}
+        | ({"allow": list(key.allow), "models": list(key.models)} if key.allow else {})
+        | ({"expires": iso_time(key.expires_ms)} if key.expires_ms else {})
         for key in roster.tokens()
         if not key.revoked and (user := roster.user(key.user)) is not None
     ]

@@ -36,10 +36,12 @@ from idunno.coordinator.views import token_row, user_row
 from idunno.wire import certificates
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
 from idunno.wire.http_keys import make_key
+from idunno.wire.key_rights import check_rights
 from idunno.wire.tokens import make_token
 
 log = logging.getLogger("idunno.coordinator")
 
+KEY_TTL_MAX_MS: Final = 100 * 366 * 24 * 3600 * 1000
 TTL_MAX_S: Final = 366 * 24 * 3600
 """A token lets a user in; it is not meant to be kept."""
 REQUESTS_PER_S_MAX: Final = 1_000_000
@@ -69,6 +71,7 @@ class CoordinatorService:
         registrar.register(api.ENROLL, self._enroll)
         registrar.register(api.TOKEN_NEW, self._token_new)
         registrar.register(api.HTTP_KEY_NEW, self._http_key_new)
+        registrar.register(api.LIMITED_KEY_NEW, self._http_key_new)
         registrar.register(api.TOKEN_LIST, self._token_list)
         registrar.register(api.TOKEN_REVOKE, self._token_revoke)
         registrar.register(api.USERS, self._users)
@@ -155,22 +158,40 @@ class CoordinatorService:
         request, actor = call.request, call.actor
         if not 0 <= request.requests_per_s <= REQUESTS_PER_S_MAX:
             raise InvalidArgument(f"a key may send 1 to {REQUESTS_PER_S_MAX} requests/s, or 0 for no limit")
+        if not 0 <= request.ttl_ms <= KEY_TTL_MAX_MS:
+            raise InvalidArgument("a key expires within 100 years: leave the expiry out for one that never does")
+        check_rights(request.allow, request.models)
+        method = api.LIMITED_KEY_NEW if request.allow or request.ttl_ms else api.HTTP_KEY_NEW
 
         async def here(timeout_s: float) -> api.NewHttpKeyResponse:
             machine = self._coordinator.machine
             if machine.roster.machine_version < SINCE[AddKey]:  # nodes of older releases would stop at the command
                 raise Conflict("the nodes of this cluster may be too old for keys: run `idunno upgrade`")
+            if method is api.LIMITED_KEY_NEW and machine.roster.machine_version < 7:
+                raise Conflict(
+                    "a key with limits or an expiry needs state machine version 7, since an older node would give it "
+                    "all rights of its user: upgrade all nodes, then run `idunno upgrade`"
+                )
+            expires_ms = request.ttl_ms and self._now_ms() + request.ttl_ms
             existing = machine.roster.user(request.user)
             role = request.role or (existing.role if existing is not None else Role.USER.value)
             text, key, secret_hash = make_key()
             record = TokenRecord(
-                key, KEY_ROLE, secret_hash, 0, user=request.user, requests_per_s=request.requests_per_s
+                key,
+                KEY_ROLE,
+                secret_hash,
+                expires_ms,
+                user=request.user,
+                requests_per_s=request.requests_per_s,
+                allow=request.allow,
+                models=request.models,
             )
             command = AddKey(record, UserRecord(request.user, role, secrets.token_bytes(32)))
             await self._coordinator.propose_here(command, actor=actor, request=request.request, timeout_s=timeout_s)
-            return api.NewHttpKeyResponse(key, text, request.user, role)
+            row = token_row(record, self._now_ms())
+            return api.NewHttpKeyResponse(key, text, request.user, role, row.allow, row.models, row.expires)
 
-        return await self._coordinator.respond_at_leader(api.HTTP_KEY_NEW, call, here)
+        return await self._coordinator.respond_at_leader(method, call, here)
 
     async def _token_list(self, call: Call[Empty]) -> api.TokenRows:
         machine = await self._coordinator.read(left_s(call))

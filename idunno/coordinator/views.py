@@ -9,8 +9,17 @@ from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRec
 def token_row(token: TokenRecord, now_ms: int, user: UserRecord | None = None) -> TokenRow:
     """`user`: for whom it acts, if it is a key for HTTP."""
     if token.user:
-        role, state = user.role if user is not None else "", "revoked" if token.revoked else "valid"
-        return TokenRow(token.token, role, "", token.created_by, state, token.user)
+        return TokenRow(
+            token.token,
+            user.role if user is not None else "",
+            iso_time(token.expires_ms) if token.expires_ms and not token.revoked else "",
+            token.created_by,
+            "revoked" if token.revoked else "expired" if token.has_ended(now_ms) else "valid",
+            token.user,
+            allow=list(token.allow),
+            models=list(token.models),
+            last_used=iso_time(token.used_ms) if token.used_ms else "",
+        )
     state = "revoked" if token.revoked else "expired" if token.expires_ms <= now_ms else "valid"
     return TokenRow(token.token, token.role, iso_time(token.expires_ms), token.created_by, state, name=token.name)
 

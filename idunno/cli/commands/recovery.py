@@ -7,6 +7,7 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from idunno.base.text import some_of
+from idunno.cli.commands.tokens_and_users import key_command
 from idunno.cli.common import render
 from idunno.cli.common.options import LOCAL, TEXT, Section, command, settings
 from idunno.cli.common.running import can_ask, decline, note, protect_inputs, result, usage, work
@@ -166,11 +168,7 @@ def _missing_access(response: dict[str, Any]) -> None:
         f"idunno token new --role {login['role']} {'--name' if login['name'] in named else '  # for'} {login['name']}"
         for login in logins
     ]
-    commands += [
-        f"idunno token new --http {key['user']} --role {key['role']}"
-        + (f" --rate {key['requests_per_s']}" if key["requests_per_s"] else "")
-        for key in response["keys_missing"]
-    ]
+    commands += filter(None, (key_command(key, time.time()) for key in response["keys_missing"]))
     if reserved:
         note(f"names that own something or were revoked cannot be taken: {some_of(reserved, SHOWN_MAX)}")
     if not commands:

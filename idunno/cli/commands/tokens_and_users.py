@@ -1,13 +1,15 @@
 # The commands about who may join the cluster and log in to it.
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from idunno.base.times import seconds_of
 from idunno.cli.common import render
-from idunno.cli.common.options import TEXT, Duration, Section, group
+from idunno.cli.common.options import TEXT, Age, Duration, Section, group
 from idunno.cli.common.running import agree, can_ask, note, result, work
 
 if TYPE_CHECKING:
@@ -28,7 +30,7 @@ def token() -> None:
     type=click.Choice(["node", "admin", "user", "reader"]),
     help="The role that it grants: node to join, any other to log in.",
 )
-@click.option("--ttl", type=Duration(), metavar="TIME", help="How long it is valid. [default: 1d]")
+@click.option("--ttl", type=Duration(), metavar="TIME", help="How long a token is valid. [default: 1d]")
 @click.option("--http", "user", type=TEXT, metavar="NAME", help="Create an HTTP API key that acts as the user NAME.")
 @click.option(
     "--rate",
@@ -39,16 +41,42 @@ def token() -> None:
 @click.option(
     "--name", type=TEXT, metavar="NAME", help="Only the user NAME may log in with it, also if the name is reserved."
 )
-def token_new(role: str | None, ttl: float | None, user: str | None, rate: int | None, name: str | None) -> None:
-    """Create a token, or an HTTP API key, which is valid until it is revoked. The secret is shown
-    only once: the cluster keeps only its hash."""
+@click.option(
+    "--allow",
+    type=click.Choice(["predict", "jobs", "feedback", "metrics"]),
+    multiple=True,
+    help="Limit the key to this action. Repeat it for several.",
+)
+@click.option(
+    "--model",
+    "models",
+    type=TEXT,
+    multiple=True,
+    metavar="NAME",
+    help="With --allow: a model, an application, or a pattern such as 'shop-*'. Repeat it for several.",
+)
+@click.option("--expires", type=Age(), metavar="TIME", help="A key's lifetime, such as 90d. [default: until revoked]")
+def token_new(
+    role: str | None,
+    ttl: float | None,
+    user: str | None,
+    rate: int | None,
+    name: str | None,
+    allow: tuple[str, ...],
+    models: tuple[str, ...],
+    expires: float | None,
+) -> None:
+    """Create a token, or an HTTP API key. A key has all rights of its user, unless --allow and
+    --model limit it. The secret is shown only once: the cluster keeps only its hash."""
     if user is not None:
         if ttl is not None or role == "node":
-            raise click.UsageError("an HTTP API key is valid until it is revoked, and cannot have the role node")
+            raise click.UsageError("an HTTP API key takes --expires instead of --ttl, and cannot have the role node")
         if name is not None:
             raise click.UsageError("--name is for a token to log in with; --http names the user of a key")
-        _new_key(user, role or "", rate)
+        _new_key(user, role or "", rate, allow, models, expires)
         return
+    if allow or models or expires is not None:
+        raise click.UsageError("--allow, --model and --expires are for API keys: add --http NAME; a token takes --ttl")
     if role is None or rate is not None:
         raise click.UsageError("give --role ROLE for a token, or --http NAME for an API key")
     response = work(lambda cluster: cluster.new_token(role, ttl_s=max(1, round(ttl or TOKEN_TTL_S)), name=name or ""))
@@ -61,31 +89,69 @@ def token_new(role: str | None, ttl: float | None, user: str | None, rate: int |
     result(response, show)
 
 
-def _new_key(user: str, role: str, rate: int | None) -> None:
+def _new_key(
+    user: str, role: str, rate: int | None, allow: tuple[str, ...], models: tuple[str, ...], expires: float | None
+) -> None:
     from idunno.coordinator.api import REQUESTS_PER_S
+    from idunno.wire.key_rights import Rights
 
-    async def create(cluster: Cluster) -> tuple[NewHttpKeyResponse, Path | None]:
-        key = await cluster.new_http_key(user, role=role, requests_per_s=rate or REQUESTS_PER_S)
-        return key, cluster.session.place.ca_file
+    async def create(cluster: Cluster) -> tuple[NewHttpKeyResponse, Path | None, list[str]]:
+        names = []
+        if models:  # first, since a later failure would lose the secret
+            names = [info.model for info in await cluster.models()] + [app.name for app in await cluster.applications()]
+        key = await cluster.new_http_key(
+            user,
+            role=role,
+            requests_per_s=rate or REQUESTS_PER_S,
+            allow=allow or None,
+            models=models or None,
+            expires=expires,
+        )
+        return key, cluster.session.place.ca_file, names
 
-    response, ca_file = work(create)
+    response, ca_file, names = work(create)
 
     def show() -> None:
         click.echo(response.token)
-        note(f"key {response.id} acts as {response.user} ({response.role}) until `idunno token revoke {response.id}`")
+        what = f"acts as {response.user} ({response.role})"
+        if allow:
+            what = f"of {response.user} allows only {Rights(response.allow, response.models)},"
+        note(f"key {response.id} {what} until {response.expires or f'`idunno token revoke {response.id}`'}")
+        if unmatched := [model for model in response.models if not Rights(allow, [model]).visible(names)]:
+            note(f"no model or application matches {', '.join(unmatched)} yet")
         if ca_file is not None:
             note(f"clients on other machines verify the nodes with a copy of {ca_file}")
 
     result(response, show)
 
 
+def key_command(key: dict[str, Any], now_s: float) -> str:
+    """The command that creates a key of `keys_missing` again, with the rest of its lifetime. Empty
+    if it has expired."""
+    words = ["idunno", "token", "new", "--http", key["user"], "--role", key["role"]]
+    words += ["--rate", str(key["requests_per_s"])] if key["requests_per_s"] else []
+    for option, field in (("--allow", "allow"), ("--model", "models")):
+        words += [word for value in key.get(field, ()) for word in (option, value)]
+    if "expires" in key:
+        if (left_s := int((seconds_of(key["expires"]) or 0) - now_s)) <= 0:
+            return ""
+        words += ["--expires", f"{left_s // 3600}h" if left_s >= 86_400 else f"{left_s}s"]
+    return shlex.join(words)
+
+
 @token.command("ls", example="idunno token ls")
 def token_ls() -> None:
-    """List the tokens and keys, without their secrets."""
+    """List the tokens and keys, with the rights, expiry and last use of each key."""
     rows = work(lambda cluster: cluster.tokens())
     columns = ["id", "role", "expires", "created_by", "state", "user"]
     columns += ["name"] if any(row.name for row in rows) else []
-    result(rows, lambda: render.table_of(rows, columns, spare=("created_by",)))
+    cells = [[getattr(row, column) for column in columns] for row in rows]
+    if any(row.user for row in rows):
+        columns += ["allow", "models", "last_used"]
+        for row, line in zip(rows, cells, strict=True):
+            rights = [",".join(row.allow) or "all", ",".join(row.models) or "*"]
+            line += [*rights, row.last_used] if row.user else ["", "", ""]
+    result(rows, lambda: render.table(columns, cells, spare=("created_by", "role")))
 
 
 @token.command("revoke", example="idunno token revoke 5f3a9c")

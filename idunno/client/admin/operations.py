@@ -12,12 +12,13 @@ import msgspec
 from idunno.base.errors import DecodeError, InvalidArgument, NotFound
 from idunno.base.ids import begun_by
 from idunno.base.text import some_of
-from idunno.base.times import parse_until
+from idunno.base.times import age_ms, parse_until
 from idunno.client import compat
 from idunno.client.connection.base import Base, Deadline, log, new_request
 from idunno.coordinator.api import (
     CLOCK,
     HTTP_KEY_NEW,
+    LIMITED_KEY_NEW,
     MEMBER_EVENTS,
     MEMBERS,
     NODE_LEAVE,
@@ -137,17 +138,37 @@ class Operations(Base):
         return await self._call(TOKEN_NEW, NewToken(role, ttl_s, new_request(), name))
 
     async def new_http_key(
-        self, user: str, *, role: str = "", requests_per_s: int = REQUESTS_PER_S
+        self,
+        user: str,
+        *,
+        role: str = "",
+        requests_per_s: int = REQUESTS_PER_S,
+        allow: str | Sequence[str] | None = None,
+        models: str | Sequence[str] | None = None,
+        expires: str | float | timedelta | None = None,
     ) -> NewHttpKeyResponse:
-        """Create an HTTP API key that acts as `user` until it is revoked.
+        """Create an HTTP API key for `user` (see `idunno docs limited-keys`).
 
-        If the user does not exist, it is created with `role` (default: "user"). `requests_per_s` is
-        the key's rate limit on each node; 0 means no limit. The secret is returned only once.
-        Raises InvalidArgument, Conflict.
+        If the user does not exist, it is created with `role` (default: "user"). The key has all
+        rights of that user, or only the actions in `allow` (predict, jobs, feedback, metrics) for
+        the names and patterns in `models`. `expires` is its lifetime, as "90d" or in seconds.
+        `requests_per_s` is its rate limit on each node; 0 means no limit. The secret is returned
+        only once. Raises InvalidArgument, Conflict, Incompatible.
 
         >>> (await cluster.new_http_key("web-shop")).token
+        >>> await cluster.new_http_key("shop", allow="predict", models="churn", expires="90d")
         """
-        return await self._change_routes(HTTP_KEY_NEW, NewHttpKey(user, new_request(), role, requests_per_s))
+        actions, names = (tuple(dict.fromkeys([x] if isinstance(x, str) else x or ())) for x in (allow, models))
+        if not (actions or names) and (allow is not None or models is not None):
+            raise InvalidArgument(
+                "`allow` or `models` is empty: fill both, or leave both out for a key with all rights"
+            )
+        ttl_ms = 0 if expires is None else age_ms(expires)
+        request = NewHttpKey(user, new_request(), role, requests_per_s, actions, names, ttl_ms)
+        if not (actions or names or ttl_ms):
+            return await self._change_routes(HTTP_KEY_NEW, request)
+        with compat.needs_version_7("keys with limits or an expiry"):
+            return await self._change_routes(LIMITED_KEY_NEW, request)
 
     async def tokens(self) -> list[TokenRow]:
         """List the tokens and API keys, without their secrets.

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from idunno.base.times import iso_time
 from idunno.coordinator.state_machine.machine_state import Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import can_transfer, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
@@ -20,6 +21,10 @@ from idunno.coordinator.state_machine.schema.retention_commands import RetainJob
 from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
 from idunno.coordinator.state_machine.state.audit_log import AUTOMATIC
 from idunno.wire.calls import Actor, Role
+from idunno.wire.key_rights import user_of
+
+YEAR_10000_MS: Final = 253_402_300_800_000
+"""From here on a time cannot be written as a date."""
 
 Rule: TypeAlias = Callable[[Any, MachineState], Iterable[RecordChange]]
 
@@ -39,7 +44,7 @@ def record(
     if machine.roster.machine_version < 7 or not getattr(result, "changed", machine.effects):
         return
     # A limited key acts as USER@KEY.
-    who = AUTOMATIC if actor.role is Role.NODE else actor.name.removesuffix(f"@{actor.key}")
+    who = AUTOMATIC if actor.role is Role.NODE else user_of(actor).removesuffix(f"@{actor.key}")
     for change in changes:
         if isinstance(result, ModelResult | PutDone):
             version = f"{'to ' if isinstance(command, c.Rollback) else ''}version {result.version}"
@@ -74,7 +79,9 @@ def _revoke_user(command: c.RevokeUser, machine: MachineState) -> Iterator[Recor
 
 def _add_key(command: c.AddKey, machine: MachineState) -> Iterator[RecordChange]:
     key = command.key
-    yield RecordChange("key.create", key.token, f"for {key.user}, role {command.user.role}", key.user)
+    until = f"until {iso_time(key.expires_ms)}" if 0 < key.expires_ms < YEAR_10000_MS else ""
+    rights = f"only {', '.join(key.allow)} for {', '.join(key.models)}" if key.allow else f"role {command.user.role}"
+    yield RecordChange("key.create", key.token, _listed(f"for {key.user}", until, rights), key.user)
 
 
 def _revoke_token(command: c.RevokeToken, machine: MachineState) -> Iterator[RecordChange]:

@@ -15,7 +15,7 @@ from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX, ENDPOINT, NodeId, check_file_name
 from idunno.coordinator.state_machine.ownership import owner_of
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.coordinator.state_machine.schema import dataset_commands, retention_commands
+from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.names import (
     ACCURACY,
@@ -327,6 +327,7 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.AddToken: (Role.ADMIN, None),
     c.RevokeToken: (Role.ADMIN, None),
     c.AddKey: (Role.ADMIN, None),
+    key_commands.NoteKeyUse: (Role.NODE, None),
     c.BeginPut: (Role.USER, _check_put),
     c.CommitPut: (Role.USER, _check_end_put),
     c.AbortPut: (Role.USER, _check_end_put),

@@ -10,10 +10,11 @@ from idunno.base.ids import Index
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
+from idunno.coordinator.state_machine.schema import key_commands
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import USER
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, with_leap
-from idunno.coordinator.state_machine.state.roster import TOKEN_KEPT_MS
+from idunno.coordinator.state_machine.state.roster import TOKEN_KEPT_MS, TOKENS_MAX
 
 
 def _genesis(machine: MachineState, command: c.Genesis, caller: Caller) -> Done:
@@ -110,7 +111,7 @@ def _revoke_user(machine: MachineState, command: c.RevokeUser, caller: Caller) -
 
 
 def _add_token(machine: MachineState, command: c.AddToken, caller: Caller) -> Done:
-    return machine.roster.add_token(command.token, caller.actor.name, machine.since(TOKEN_KEPT_MS, machine.now_ms))
+    return machine.roster.add_token(command.token, caller.actor.name, _forgotten_before_ms(machine))
 
 
 def _revoke_token(machine: MachineState, command: c.RevokeToken, caller: Caller) -> Done:
@@ -119,9 +120,21 @@ def _revoke_token(machine: MachineState, command: c.RevokeToken, caller: Caller)
 
 
 def _add_key(machine: MachineState, command: c.AddKey, caller: Caller) -> Done:
-    before_ms = machine.since(TOKEN_KEPT_MS, machine.now_ms)
+    before_ms = _forgotten_before_ms(machine)
     done = machine.roster.add_key(command.key, command.user, caller.actor.name, machine.now_ms, before_ms)
     return machine.emit_if(done, e.RosterChanged())
+
+
+def _forgotten_before_ms(machine: MachineState) -> int:
+    """Tokens and keys that have ended stay listed for a while, unless their room is needed."""
+    is_full = machine.roster.machine_version >= 7 and len(machine.roster.tokens()) >= TOKENS_MAX
+    return machine.now_ms if is_full else machine.since(TOKEN_KEPT_MS, machine.now_ms)
+
+
+def _note_key_use(machine: MachineState, command: key_commands.NoteKeyUse, caller: Caller) -> Done:
+    for key, used_ms in command.used:
+        machine.roster.note_use(key, min(used_ms, machine.now_ms))
+    return Done()
 
 
 HANDLERS: Final[Handlers] = {
@@ -141,4 +154,5 @@ HANDLERS: Final[Handlers] = {
     c.AddToken: _add_token,
     c.RevokeToken: _revoke_token,
     c.AddKey: _add_key,
+    key_commands.NoteKeyUse: _note_key_use,
 }

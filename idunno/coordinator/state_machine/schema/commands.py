@@ -16,7 +16,7 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.latency import Timing
-from idunno.coordinator.state_machine.schema import dataset_commands, retention_commands, team_commands
+from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands, team_commands
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import (
     Block,
@@ -520,6 +520,7 @@ Command: TypeAlias = (
     | team_commands.Transfer
     | team_commands.Share
     | team_commands.RecordChange
+    | key_commands.NoteKeyUse
 )
 
 
@@ -549,6 +550,7 @@ SINCE: Final[dict[type[Any], int]] = {
     team_commands.Transfer: 7,
     team_commands.Share: 7,
     team_commands.RecordChange: 7,
+    key_commands.NoteKeyUse: 7,
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
 A machine that knows only older versions stops at such a command. Until the cluster's version is

@@ -121,13 +121,21 @@ class TokenRecord(Record, frozen=True):
     token: str  # the token's public id
     role: str  # node | admin | user | reader | KEY_ROLE
     secret_hash: bytes  # SHA-256 of the secret (which is 32 random bytes), or of a key's whole text
-    expires_ms: int  # of a key: when it was revoked; 0 before
+    expires_ms: int  # of a key: when it expires or was revoked; 0: never
     created_by: str = ""
     revoked: bool = False
     # These two are written from state machine version 5 on.
     user: str = ""  # the user that a key acts as, with that user's current role
     requests_per_s: int = 0  # a key's rate limit on each node; 0: no limit
     name: str = ""  # the only user name that may log in with it; written from state machine version 7 on
+    # These three, and a key's expiry, are written from state machine version 7 on.
+    allow: tuple[str, ...] = ()  # wire/key_rights.py; empty: the key has all rights of its user
+    models: tuple[str, ...] = ()
+    used_ms: int = 0  # when the key was last used; 0: never
+
+    def has_ended(self, now_ms: int) -> bool:
+        """Whether this key is revoked or has expired."""
+        return self.revoked or 0 < self.expires_ms <= now_ms
 
 
 KEY_ROLE: Final = "http"

@@ -11,7 +11,13 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import DecodeError
-from idunno.coordinator.state_machine.schema import commands, dataset_commands, retention_commands, team_commands
+from idunno.coordinator.state_machine.schema import (
+    commands,
+    dataset_commands,
+    key_commands,
+    retention_commands,
+    team_commands,
+)
 from idunno.coordinator.state_machine.schema.records import NodeRecord, UserRecord, VersionRecord
 
 
@@ -159,6 +165,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     team_commands.Transfer: Done,
     team_commands.Share: Done,
     team_commands.RecordChange: Done,
+    key_commands.NoteKeyUse: Done,
 }
 """The result type of every command."""
 

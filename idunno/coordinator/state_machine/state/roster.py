@@ -32,6 +32,7 @@ from idunno.coordinator.state_machine.schema.results import Done, NodeAdded, Use
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.coordinator.state_machine.state.leaps import Leaps
 from idunno.wire.calls import Actor, Peer, Role
+from idunno.wire.key_rights import GRANTS, check_rights
 
 NODES_MAX: Final = 10_000
 USERS_MAX: Final = 10_000
@@ -391,7 +392,7 @@ class Roster:
 
     def add_token(self, token: TokenRecord, by: str, before_ms: int) -> Done:
         """Add a token. Tokens that expired before `before_ms` are forgotten."""
-        if token.user:
+        if token.user or token.allow or token.models:
             raise InvalidArgument(f"token {token.token[:40]} names a user, as only keys for HTTP do")
         if token.name:
             check_label("user", token.name)
@@ -403,8 +404,13 @@ class Roster:
         existing = self._users.get(user.name)
         if key.token in self._tokens:
             return self._add_token(key, by, before_ms)
-        if key.role != KEY_ROLE or key.user != user.name or key.name or key.expires_ms or key.requests_per_s < 0:
-            raise InvalidArgument("a key for HTTP names its user, and holds until it is revoked")
+        if key.role != KEY_ROLE or key.user != user.name or key.name or key.requests_per_s < 0:
+            raise InvalidArgument("a key for HTTP names its user, and has no negative rate")
+        if (key.expires_ms or key.allow) and self.machine_version < 7:
+            raise InvalidArgument("a key with limits or an expiry needs state machine version 7: run `idunno upgrade`")
+        check_rights(key.allow, key.models)
+        if user.role == Role.READER.value and not GRANTS.issuperset(key.allow):
+            raise InvalidArgument(f"{user.name} is a reader, and so may not predict or run jobs: name another user")
         if existing is not None and not existing.fingerprint:
             raise Conflict(
                 f"{user.name} was revoked, and what {user.name} stored is still there under that name; name another "
@@ -433,7 +439,8 @@ class Roster:
             raise InvalidArgument(f"role {token.role[:40]!r} is not one of {', '.join(TOKEN_ROLES)}")
         if len(token.secret_hash) != 32 or token.expires_ms < 0:
             raise InvalidArgument("a token has the 32 bytes SHA-256 of its secret, and expires after 1970")
-        expired = [t.token for t in self._tokens.values() if t.expires_ms < before_ms and (t.revoked or not t.user)]
+        ending = (t for t in self._tokens.values() if t.expires_ms or t.revoked or not t.user)
+        expired = [t.token for t in ending if t.expires_ms < before_ms]
         if len(self._tokens) - len(expired) >= TOKENS_MAX:
             raise Exhausted(
                 f"there are {TOKENS_MAX} tokens, which is the limit; they are deleted 30 days after they expire"
@@ -453,6 +460,10 @@ class Roster:
             old, revoked=True, expires_ms=now_ms if old.user else old.expires_ms
         )
         return Done()
+
+    def note_use(self, key: str, used_ms: int) -> None:
+        if (old := self._tokens.get(key)) is not None and used_ms > old.used_ms:
+            self._tokens[key] = msgspec.structs.replace(old, used_ms=used_ms)
 
     def set_time_back(self, from_ms: int, to_ms: int, undone: Leaps) -> None:
         """State machine time is set back to `to_ms`. `undone`: the leaps that led beyond it.
@@ -476,7 +487,9 @@ class Roster:
         for user in self.users():
             self._users[user.name] = not_after(user, to_ms)
         for token in self.tokens():
-            self._tokens[token.token] = msgspec.structs.replace(token, expires_ms=moved(token.expires_ms))
+            self._tokens[token.token] = msgspec.structs.replace(
+                token, expires_ms=moved(token.expires_ms), used_ms=min(token.used_ms, to_ms)
+            )
 
     def _check_token(self, token: str, role: str, now_ms: int) -> None:
         """Check that the token may admit a `role` now. The leader has compared its secret already;

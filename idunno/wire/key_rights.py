@@ -1,0 +1,93 @@
+"""What a limited HTTP key may do (decision 64)."""
+
+from __future__ import annotations
+
+import fnmatch
+import re
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from idunno.base.errors import InvalidArgument, PermissionDenied
+from idunno.base.ids import APPLICATION_PREFIX
+from idunno.wire.calls import Actor
+
+PREDICT: Final = "predict"
+JOBS: Final = "jobs"
+FEEDBACK: Final = "feedback"
+METRICS: Final = "metrics"
+ACTIONS: Final = (PREDICT, JOBS, FEEDBACK, METRICS)
+GRANTS: Final = frozenset((FEEDBACK, METRICS))
+"""An admin gives these whatever the key's user may do."""
+ALL_MODELS: Final = "*"
+MODELS_MAX: Final = 64
+
+_is_pattern: Final = re.compile(r"[A-Za-z0-9*?][A-Za-z0-9._*?-]{0,62}").fullmatch
+
+
+class Rights:
+    """Without actions, nothing is limited. `models`: names or patterns, of applications too."""
+
+    __slots__ = ("_matches", "allow", "is_limited", "models")
+
+    def __init__(self, allow: Sequence[str] = (), models: Sequence[str] = ()) -> None:
+        self.allow, self.models, self.is_limited = allow, models, bool(allow)
+        self._matches = re.compile("|".join(map(fnmatch.translate, models))).fullmatch
+
+    def __str__(self) -> str:
+        return f"{', '.join(self.allow)} for {', '.join(self.models)}" if self.is_limited else "all"
+
+    @property
+    def covers_all(self) -> bool:
+        return not self.is_limited or ALL_MODELS in self.models
+
+    def covers(self, name: str) -> bool:
+        return not self.is_limited or self._matches(name.removeprefix(APPLICATION_PREFIX)) is not None
+
+    def visible(self, names: Iterable[str]) -> list[str]:
+        """Those that it covers, sorted."""
+        return sorted(filter(self.covers, names))
+
+    def check(self, name: str) -> None:
+        """Raises PermissionDenied. Call it before the name is looked up."""
+        if not self.covers(name):
+            raise self.refusal()
+
+    def refusal(self) -> PermissionDenied:
+        """The same for every cause, so that it tells nothing about other models."""
+        return PermissionDenied(f"this key allows only {self}: for anything else, ask an admin for another key")
+
+
+UNLIMITED: Final = Rights()
+
+
+def check_rights(allow: Sequence[str], models: Sequence[str]) -> None:
+    """Raises InvalidArgument."""
+    for action in allow:
+        if action not in ACTIONS or allow.count(action) > 1:
+            raise InvalidArgument(f"a key cannot allow {action[:40]!r}: choose from {', '.join(ACTIONS)}, each once")
+    if allow and not models:
+        raise InvalidArgument(f"a key with actions needs models: add --model NAME, or --model '{ALL_MODELS}' for all")
+    if models and not allow:
+        raise InvalidArgument(f"a key with models needs actions: add --allow with one of {', '.join(ACTIONS)}")
+    if len(models) > MODELS_MAX:
+        raise InvalidArgument(f"a key names at most {MODELS_MAX} models: use a pattern, such as 'shop-*'")
+    for model in models:
+        if not _is_pattern(model):
+            raise InvalidArgument(
+                f"{model[:80]!r} is not the name of a model or application, or a pattern with * and ?: give one "
+                "name for each --model, without a version"
+            )
+
+
+def actor_name(user: str, key: str) -> str:
+    """The name under which a limited key owns its jobs and uploads. No user can have it."""
+    return f"{user}@{key}"
+
+
+def user_of(actor: Actor) -> str:
+    """The actor's name, or for a limited key that of its user."""
+    return actor.name.removesuffix(f"@{actor.key}")
+
+
+def is_limited(actor: Actor) -> bool:
+    return user_of(actor) != actor.name
