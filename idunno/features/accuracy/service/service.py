@@ -34,6 +34,7 @@ from idunno.features.accuracy.core import sheets, subjects
 from idunno.features.accuracy.core.sheets import DAY_MS, JOB_ROWS, JOBS, REQUESTS, Expired, State, Sums
 from idunno.features.accuracy.service.segments import SegmentWriter
 from idunno.features.accuracy.service.store import PREDICTIONS, Store, folder
+from idunno.features.audit.service import record_change
 from idunno.features.dashboard.api import METRICS_MODELS_MAX, Metric, Metrics
 from idunno.node.gateway.serving import Serving
 from idunno.scheduler.api.calls import ByModel
@@ -115,6 +116,14 @@ class AccuracyService:
             )
         return subject
 
+    async def _record(self, call: Call[Any], subject: str, action: str, detail: str = "") -> None:
+        name, record = (
+            subject.removeprefix(APPLICATION_PREFIX),
+            subjects.find_record(self._coordinator.machine, subject),
+        )
+        kind = "model" if name == subject else "application"
+        await record_change(self._coordinator, call, f"{kind}.{action}", name, detail, record.owner if record else "")
+
     async def _tracked(self, call: Call[Any]) -> tuple[str, State]:
         model = await self._check(call)
         if (state := await self._store.state(model)) is None:
@@ -127,6 +136,7 @@ class AccuracyService:
     async def _track(self, call: Call[api.Track]) -> Empty:
         model, tracking = await self._check(call), call.request.tracking
         if tracking is None:
+            await self._record(call, model, "untrack")
             await self._store.delete(tracking_name(model))
             return Empty()
         machine, owner = self._coordinator.machine, self._store.application_owner(model)
@@ -146,6 +156,8 @@ class AccuracyService:
                 )
             return new if state is None else replace(state, tracking=tracking)
 
+        if change(before := await self._store.state(model)) != before:
+            await self._record(call, model, "track", tracking.task)
         await self._store.change_state(model, change)
         return Empty()
 
@@ -207,6 +219,9 @@ class AccuracyService:
         else:
             return Scored(expired=True)
         is_open = sheets.time_of(sheet) > self._closed_ms(state, source)
+        if is_open:
+            count = sum(map(len, request.errors.values())) + sum(map(len, unanswered.values()))
+            await self._record(call, model, "feedback", f"{count} label{'s' * (count != 1)}")
         return Scored(
             expired=not (is_open and await self._store.score(model, state, source, sheet, request.errors, unanswered))
         )

@@ -101,6 +101,7 @@ class ApplicationRow(msgspec.Struct, frozen=True):
     name: str
     stages: list[str]
     rate: float = 0.0  # of its rows
+    tracked: bool = False
 
 
 class StreamRow(msgspec.Struct, frozen=True):

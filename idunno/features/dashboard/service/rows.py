@@ -18,6 +18,7 @@ from idunno.base.ids import APPLICATION_PREFIX, NodeId
 from idunno.coordinator.api import Member
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import StageRecord, VariantRecord
+from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.dashboard.core.snapshot import (
@@ -167,7 +168,10 @@ class Rows:
         for record in sorted(self._machine.applications.each(), key=lambda record: record.name):
             parts = [reported.traffic.get(APPLICATION_PREFIX + record.name) for reported in vitals.values()]
             rate = sum(part.per_s(part.rows) for part in parts if part is not None)
-            rows.append(ApplicationRow(record.name, [_stage(stage) for stage in record.stages], round(rate, 1)))
+            tracked = self._machine.namespace.find(tracking_name(APPLICATION_PREFIX + record.name)) is not None
+            rows.append(
+                ApplicationRow(record.name, [_stage(stage) for stage in record.stages], round(rate, 1), tracked=tracked)
+            )
         return rows
 
     def jobs_and_runs(

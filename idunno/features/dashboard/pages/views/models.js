@@ -34,7 +34,7 @@ const Details = part((redraw, signal) => {
     const response = await call(`/api/models/${encodeURIComponent(m.model)}`, {}, { signal }).catch(error => ({ error: error.message }))
     if (wanted !== fetchedFor) return
     // The form keeps its values as long as the inputs are the same.
-    const form = JSON.stringify([response.inputs, response.schema, response.samples, response.labels, response.chat, response.audio])
+    const form = JSON.stringify([response.inputs, response.schema, response.samples, response.labels, response.chat, response.audio, response.contributions])
     about = response.error && about ? about : form === about?.form ? { ...about, quality: response.quality, accuracy: response.accuracy, source: response.source } : { ...response, form }
     redraw()
   }
@@ -46,7 +46,7 @@ const Details = part((redraw, signal) => {
         <div><h2>${m.model}</h2><p>${State(m.state)} version ${m.version}</p></div><a class="close" href="#/models" aria-label="Close ${m.model}">✕</a></div>
       <p class="why ${m.state}">${/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why}.</p>
       ${about?.error && html`<p class="bad">✕ ${about.error}</p>`}
-      <div class="parts"><div>${list(m.state === 'deployed' && about?.inputs ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, samples: a.samples, images: a.pictures, takesAudio: a.audio, labels: a.labels }))}</div>
+      <div class="parts"><div>${list(m.state === 'deployed' && about?.inputs ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, samples: a.samples, images: a.pictures, takesAudio: a.audio, labels: a.labels, contributions: a.contributions }))}</div>
       <div>${about?.accuracy?.task && Accuracy(about.accuracy)}
       ${about?.quality && Drift(about.quality)}</div>
       <div><h3>Deployment</h3><dl><dt>Owner</dt><dd>${m.owner}${m.co_owners.length > 0 && `, shared with ${m.co_owners.join(', ')}`}</dd><dt>Workers</dt><dd>${Machines(m.workers)}</dd><dt>Loaded on</dt><dd>${Machines(m.loaded)}</dd>
@@ -58,9 +58,20 @@ const Details = part((redraw, signal) => {
   }
 })
 
+// A tracked application's accuracy is fetched when it is opened.
+const Tracked = part((redraw, signal) => {
+  let found = null
+  const load = async name => {
+    found = await call(`/api/applications/${encodeURIComponent(name)}`, {}, { signal }).catch(error => ({ error: error.message }))
+    redraw()
+  }
+  return ({ name }) => html`<details .ontoggle=${event => event.target.open && load(name)}><summary>Tracked</summary>
+    ${found?.error ? html`<p class="bad">✕ ${found.error}</p>` : found?.accuracy.task && Accuracy(found.accuracy)}</details>`
+})
+
 function Applications(applications) {
   return html`<h2 class="part">${many(applications.length, 'application')}</h2>
-    <dl class="applications">${list(applications, a => a.name, a => html`<dt>${a.name}</dt><dd>${a.stages.join(' → ')}${a.rate > 0 && html` <span class="quiet">${rate(a.rate)} queries/s</span>`}</dd>`)}</dl>`
+    <dl class="applications">${list(applications, a => a.name, a => html`<dt>${a.name}</dt><dd>${a.stages.join(' → ')}${a.rate > 0 && html` <span class="quiet">${rate(a.rate)} queries/s</span>`}${a.tracked && Tracked({ name: a.name })}</dd>`)}</dl>`
 }
 
 // The names of the models that contain `find`, in the selected order.

@@ -1,6 +1,7 @@
 // A form to try a model with an image, a string, a row or raw data, depending on its signature.
 import { html, part } from '../dom.js'
 import { callExactly } from '../store.js'
+import { Contributions } from './contributions.js'
 import { Score } from './score.js'
 import { Bar, Command, percent, took, quoted, WITH_KEY } from '../ui.js'
 
@@ -110,7 +111,7 @@ function scoresOf(value, labels) {
 const alone = value => Array.isArray(value) && value.length === 1 && value[0]?.label === undefined ? alone(value[0]) : value
 const cut = (text, most) => text.length > most ? `${text.slice(0, most)}…` : text
 
-function Prediction({ outputs, version, note, seconds }, labels) {
+function Prediction({ outputs, version, note, seconds, explained }, labels) {
   const out = alone(outputs[0]), isPlain = value => value === null || typeof value !== 'object' || JSON.isRawJSON?.(value)
   const parts = isPlain(out) || Array.isArray(out) || scoresOf(out, labels) ? [out] : Object.values(out).map(alone), top = parts.map(one => scoresOf(one, labels)).find(Boolean)
   const result = outputs.length > 1 ? `${outputs.length} predictions` : parts.find(isPlain) ?? top?.[0].label ?? ''
@@ -118,21 +119,30 @@ function Prediction({ outputs, version, note, seconds }, labels) {
   return html`<p class="result"><b>${cut(typeof result === 'string' ? result : JSON.stringify(result), 300)}</b> <span class="quiet">by version ${version} in ${took(seconds)}</span></p>
     ${top && outputs.length === 1 && html`<ul>${top.map(({ label, score }) => html`<li><span>${label}</span>${Bar({ value: shares ? score : Math.exp(score - top[0].score) })}
       <span class="n">${shares ? percent(score) : score.toFixed(2)}</span></li>`)}</ul>`}
-    <details open=${!top && (outputs.length > 1 || !isPlain(out))}><summary>As JSON</summary><code>${cut(JSON.stringify(outputs), 2000)}</code></details>
+    ${explained && outputs.length === 1 && Contributions({ row: explained[0], labels })}
+    <details open=${!top && (outputs.length > 1 || !isPlain(out))}><summary>As JSON</summary><code>${cut(JSON.stringify(explained ?? outputs), 2000)}</code></details>
     ${note && html`<p class="note">${note}</p>`}`
 }
 
+function withoutContributions({ contributions, base_value, ...rest }) {
+  return Object.keys(rest).join() === 'output' ? rest.output : rest
+}
+
 export const Try = part(redraw => {
-  let response = null, name, fields, sent = 0
+  let response = null, name, fields, explains, sent = 0
   const show = given => { response = given; redraw() }
   const fail = error => show({ error })
   const predict = async (body, type = 'text/plain') => {
     const began = performance.now(), mine = ++sent
-    const given = await callExactly(`/api/try/${encodeURIComponent(name)}`, { method: 'POST', body, headers: { 'Content-Type': type } }).catch(error => ({ error: error.message }))
+    const ask = query => callExactly(`/api/try/${encodeURIComponent(name)}${query}`, { method: 'POST', body, headers: { 'Content-Type': type } }).catch(error => ({ error: error.message }))
+    let given = await ask(explains ? '?contributions=true' : '')
+    if (explains && given.error) given = { note: given.error, ...await ask('') } // a canary may have none
+    else if (explains && given.outputs[0]?.contributions && 'base_value' in given.outputs[0]) given = { ...given, explained: given.outputs, outputs: given.outputs.map(withoutContributions) }
     if (mine === sent) show({ ...given, seconds: (performance.now() - began) / 1000 })
   }
-  return ({ model, inputs, schema = [], samples = {}, images, takesAudio, labels }) => {
+  return ({ model, inputs, schema = [], samples = {}, images, takesAudio, labels, contributions }) => {
     name = model
+    explains = contributions
     if (fields === undefined) fields = fieldsOf(inputs)
     const isText = fields?.length === 1 && fields[0].text, takesImages = images || inputs.some(input => input.type === 'bytes' && input.meaning === 'picture')
     const example = exampleOf(inputs, schema, samples), takesTables = !takesImages && inputs.every(input => input.type !== 'bytes')

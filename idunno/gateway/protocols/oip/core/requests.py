@@ -50,6 +50,8 @@ DATATYPES: Final = {
 """Every other type is BYTES: strings, and non-tensor values as JSON strings."""
 TYPES: Final = {name: type_ for type_, name in DATATYPES.items()} | {"BYTES": TEXT}
 ITEM_CODES: Final = results.CODES
+APPLICATION: Final = "application"
+"""The kind of a signature whose tensors always become rows, since several models read them."""
 OUTPUTS_MAX: Final = 1000
 """The limit on outputs per response. A request may name the same output repeatedly."""
 AXES_MAX: Final = 32
@@ -135,7 +137,7 @@ class Reader:
         if has_mlserver_output(signature):
             self._outputs |= {MLSERVER_OUTPUT}
         self._flat_decoder: msgspec.json.Decoder[FlatRequest[Any]] | None = None
-        specs = signature.inputs if signature is not None else ()
+        specs = signature.inputs if signature is not None and signature.kind != APPLICATION else ()
         self._passthrough = set[tuple[str, str, tuple[int | None, ...]]]()  # inputs whose bytes go on as they are
         specs = () if _precision(signature) == "float32" else specs  # its bytes would lose their type
         if all(spec.type in ITEM_CODES and spec.batch_axis == 0 and row_size(spec) for spec in specs):
@@ -268,7 +270,7 @@ def content(request: InferRequest, tensors: memoryview, route: ModelRoute) -> Pa
             values.items = _from_base64(values, route.signature)
     if route.signature is not None and not declares_tensors(route.signature.kind):
         kind = _kind_of(found, route.signature)
-        if kind != "json" or not _fit_inputs(found, route.signature.inputs):
+        if kind != "json" or route.signature.kind == APPLICATION or not _fit_inputs(found, route.signature.inputs):
             return Body(json.dumps(_undeclared_rows(found, route.signature)).encode(), kind)
     if route.signature is None:
         specs = tuple(TensorSpec(one.name, one.type, (None, *one.shape[1:]), 0) for one in found)
@@ -557,7 +559,7 @@ def metadata(route: ModelRoute) -> dict[str, Any]:
     one = is_single_row(signature)
     return {
         "name": route.model,
-        "versions": list(dict.fromkeys(filter(None, (str(route.version), stated_version(route))))),
+        "versions": list(dict.fromkeys(filter(None, (str(route.version or ""), stated_version(route))))),
         "platform": "onnx_onnxv1" if signature.kind == "onnx" else signature.kind,
         **{
             side: [
