@@ -90,7 +90,7 @@ class Process:
         self.service = InferenceService(self.dispatcher, clock, link.rng)
         self._rpcs = RpcRequests(self.service, link.respond)
         self.service.kept.send = lambda model, chunk: link.respond(Kept(model), [chunk])
-        self._link, self._keys = link, Keys()
+        self._link, self._keys = link, Keys(link.report_key)
         self._servers: list[HttpServer] = []
         self._tasks = Tasks(self.fail)
 
@@ -126,7 +126,7 @@ class Process:
             case RpcRequest() | RpcControl():
                 self._rpcs.receive(message, bytes(data))
             case ValidKeys():
-                self._keys.change(message.keys)
+                self._keys.change(message.keys, self.service.clock())
             case Routes():
                 self._change_routes(message)
             case ChannelCloses():

@@ -19,7 +19,7 @@ from idunno.gateway.access.core.keys import Keys
 from idunno.gateway.control.messages import GRPC, MLFLOW, Address
 from idunno.gateway.http import config, cors, request
 from idunno.gateway.http.guard import Guard
-from idunno.gateway.http.router import HttpRoute, Router
+from idunno.gateway.http.router import FOR_METRICS, HttpRoute, Router
 from idunno.gateway.http.server import Server
 from idunno.gateway.inference.core.request import Backend
 from idunno.gateway.inference.service import InferenceService
@@ -77,26 +77,29 @@ class HttpServer(Server):
             routes += NativeRoutes(service).health_routes()
         else:
             routes = own_routes(service, clients, durable, batches, read_large)
-        dashboard = None
+        dashboard, needs_key = None, address.is_open or address.requires_keys
         if connect is not no_node and not address.protocol:
-            dashboard = Dashboard(service, clients, is_open=address.is_open)
+            dashboard = Dashboard(service, clients, needs_key=needs_key, is_tls=address.is_open)
             metrics = clients.action(partial(scrape, service=service, clients=clients))
-            routes.append(HttpRoute("GET", "/metrics", metrics, early=True))
+            routes.append(HttpRoute("GET", "/metrics", metrics, early=True, allow=FOR_METRICS))
         # Where a key is needed, none can be checked before the node has caught up.
-        early = [one for one in routes if one.early and (one.role is Role.ANYONE or not address.is_open)]
+        early = [one for one in routes if one.early and (one.role is Role.ANYONE or not needs_key)]
         public = [one for one in routes if one.role is Role.ANYONE]
-        if address.is_open:
+        if needs_key:
             routes = access.with_keys(routes)
         if dashboard is not None:
             pages = list(dashboard.routes(index=next(route.action for route in routes if route.path == "/")))
-            routes += pages
+            routes += access.with_optional_keys(pages) if needs_key else pages
             early += [one for one in pages if one.early]  # they authenticate the caller themselves
         origins = frozenset(origin.encode() for origin in address.origins)
         guard = Guard(None if address.is_open else hosts, origins)
-        router: request.Router = Router(routes, guard)
-        if address.is_open:
-            router = access.before_bodies(router, Router(public, guard), dashboard.needs_no_key if dashboard else None)
-        router = until_caught_up(backend, Router(early, guard), router)
+        self.routes = routes
+        if needs_key:
+            needs_no_key = dashboard.needs_no_key if dashboard else None
+            router = access.before_bodies(Router(routes, guard), Router(public, guard), needs_no_key)
+        else:
+            router = _keys_optional(access, routes, guard)
+        router = until_caught_up(backend, _keys_optional(access, early, guard), router)
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 10
         super().__init__(
@@ -106,7 +109,7 @@ class HttpServer(Server):
             # However many addresses there are, each has room for the largest body.
             bytes_max=max(config.BODY_BYTES_MAX, min(config.MEMORY_BYTES_MAX, memory) // share),
         )
-        self._site.refusal, self._site.needs_key = refusal, address.is_open
+        self._site.refusal, self._site.needs_key = refusal, needs_key
         self._site.origins = origins
         if refusal is request.refusal:
             self._site.below = openai_errors.PREFIX, openai_errors.refusal
@@ -116,6 +119,12 @@ class HttpServer(Server):
             from idunno.gateway.protocols.grpc.connection import GrpcConnection
 
             self._connection = GrpcConnection
+
+
+def _keys_optional(access: Access, routes: list[HttpRoute], guard: Guard) -> request.Router:
+    """Requests without a key pay nothing for the checks: their handler is cached with the head."""
+    plain, checked = Router(routes, guard), Router(access.with_optional_keys(routes), guard)
+    return lambda request: (checked if b"authorization" in request.headers else plain)(request)
 
 
 def own_routes(

@@ -308,7 +308,7 @@ class Parts:
                 applier,
                 self.peers,
                 self.server,
-                read=self.coordinator.read,
+                cluster=self.coordinator,
                 channels=platform.channels,
                 spawn=platform.spawn_gateway,
                 pair=platform.packet_pair,

@@ -47,6 +47,10 @@ class Rights:
         """Those that it covers, sorted."""
         return sorted(filter(self.covers, names))
 
+    def variants(self, variants: Iterable[str]) -> list[str]:
+        """Those of an application's MODEL@VERSION that it covers."""
+        return [variant for variant in variants if self.covers(variant.partition("@")[0])]
+
     def check(self, name: str) -> None:
         """Raises PermissionDenied. Call it before the name is looked up."""
         if not self.covers(name):

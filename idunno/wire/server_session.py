@@ -230,7 +230,7 @@ class Serving:
         """Whether a listener took this notification. Raises IdunnoError if it is refused."""
         head = decode(frame.header, RequestHead)
         known = self._dispatch.listeners.get(head.method)
-        if known is None:
+        if known is None or self.peer.gate is not None:
             return False
         method, listener = known
         actor = self.peer.actor if head.actor is None else acting(self.peer, head.actor, head.key)
@@ -266,6 +266,8 @@ class Serving:
         if not actor.may(method.access):
             raise _denied(method, actor)
         request = decode(head.request, method.request)
+        if self.peer.gate is not None:
+            self.peer.gate(method, request)
         left_s = NOTIFY_S if silent else head.left_ms / 1000
         if self._anonymous:
             left_s = min(left_s, ANONYMOUS_S)

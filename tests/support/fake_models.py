@@ -17,6 +17,7 @@ import numpy as np
 
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.gateway.access.core.keys import Key, Keys
+from idunno.gateway.control.messages import Connect
 from idunno.gateway.http.tls import http_context
 from idunno.gateway.inference.core.request import Body, InferenceRequest, Load, ModelRoute, Outputs, PackedRows, Tensor
 from idunno.inputs.common.rows import Budget
@@ -155,11 +156,11 @@ class FakeNode:
         self.asked: list[tuple[str, Any]] = []
         self._unapplied: dict[str, str] = {}  # it is not the scheduler, so it knows of a change after a read
 
-    async def connect(self, user: str, timeout_s: float) -> Connection:
+    async def connect(self, who: Connect, timeout_s: float) -> Connection:
         server, (here, there) = Server(lambda fingerprint: None, name="n1"), socket.socketpair()
         for method in (LOAD, GET_MODEL, SPREAD_NEWS):
             server.register(method, partial(self._serve, method))
-        await server.serve_socket(there, lambda: Peer(Actor(user, Role.USER)))
+        await server.serve_socket(there, lambda: Peer(Actor(who.user, Role.USER)))
         return await connect_socket(here, "this node", timeout_s)
 
     async def _serve(self, method: Method[Any, Any], call: Call[Any]) -> Any:

@@ -16,8 +16,9 @@ from idunno.base.errors import InvalidArgument, TooLarge
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.forms import fields
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_FEEDBACK, FOR_METRICS, HttpRoute
 from idunno.wire.calls import Role
+from idunno.wire.key_rights import FEEDBACK, METRICS
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 SMALL_BYTES: Final = 16 * 1024
@@ -30,19 +31,21 @@ class AccuracyRoutes:
 
     def routes(self) -> list[HttpRoute]:
         return [
-            HttpRoute("POST", "/models/{model}/feedback", self._clients.action(self._feedback), Role.USER),
-            HttpRoute("GET", "/models/{model}/accuracy", self._clients.action(self._accuracy)),
+            HttpRoute(
+                "POST", "/models/{model}/feedback", self._clients.action(self._feedback), Role.USER, allow=FOR_FEEDBACK
+            ),
+            HttpRoute("GET", "/models/{model}/accuracy", self._clients.action(self._accuracy), allow=FOR_METRICS),
         ]
 
     async def _accuracy(self, request: Request, model: str) -> None:
-        async with self._clients.cluster(request) as cluster:
+        async with self._clients.cluster(request, METRICS) as cluster:
             request.respond(msgspec.json.encode((await cluster.accuracy(model)).document()))
 
     async def _feedback(self, request: Request, model: str) -> None:
         if len(request.body) > BODY_BYTES_MAX:
             raise TooLarge(f"a request may have {BODY_BYTES_MAX} bytes of labels: split them, or use `idunno feedback`")
         chosen, turn = _parameters(request), self._turn if len(request.body) > SMALL_BYTES else nullcontext()
-        async with self._clients.cluster(request) as cluster, turn:
+        async with self._clients.cluster(request, FEEDBACK) as cluster, turn:
             found = await cluster.feedback(model, await asyncio.to_thread(_labels, request), **chosen)
         request.respond(msgspec.json.encode(found))
 

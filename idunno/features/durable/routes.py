@@ -16,7 +16,7 @@ from idunno.gateway.access.access import Access
 from idunno.gateway.access.clients import Connect, UserClients
 from idunno.gateway.applications.core.runs import SLO_MISSED, ApplicationResponse
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_CALLERS, HttpRoute
 from idunno.gateway.inference.core.request import Body
 from idunno.gateway.protocols.common.predictions import KEY, HttpPrediction, prefers_async
 from idunno.scheduler.api.calls import JOB_ID_CHARS, JobInfo
@@ -36,6 +36,11 @@ def job_id(user: str, request: Request) -> str:
     return hashlib.blake2b(b"\0".join((user.encode(), path, key.strip())), digest_size=JOB_ID_CHARS // 2).hexdigest()
 
 
+def shown_to(request: Request, info: JobInfo) -> JobInfo:
+    """The reason why a job waits may name the other models of its workers."""
+    return info if request.rights.covers_all or info.finished else msgspec.structs.replace(info, reason="")
+
+
 def location(job: str) -> bytes:
     return b"location: /jobs/%b\r\n" % job.encode()
 
@@ -46,7 +51,7 @@ class DurableRoutes:
         self._begin = self._clients.action(self._predict)
 
     def route(self) -> HttpRoute:
-        return HttpRoute("GET", "/jobs/{job}", self._clients.action(self._show))
+        return HttpRoute("GET", "/jobs/{job}", self._clients.action(self._show), allow=FOR_CALLERS)
 
     def submit(self, inference: HttpPrediction) -> None:
         self._begin(inference.request, inference=inference)
@@ -56,7 +61,7 @@ class DurableRoutes:
 
         body, user = inference.content, await self._clients.access.authenticate(request)
         assert isinstance(body, Body)
-        async with self._clients.cluster_of(user.name) as cluster:
+        async with self._clients.cluster_of(user) as cluster:
             job = job_id(user.name, request)
             info = await submit_request(cluster, job, inference.model, body.content, body.kind, body.options)
             if prefers_async(request):
@@ -83,14 +88,18 @@ class DurableRoutes:
         from idunno.features.durable.client import stored_response
 
         async with self._clients.cluster(request) as cluster:
-            info = await cluster.job(job)
+            info = shown_to(request, await cluster.job(job))
             body = _state(info)
             if info.finished is None or not info.is_request:
                 body["reason"] = info.reason
             elif (found := await stored_response(cluster, info)).output is None:
                 body |= {"error": found.error, "code": found.code}
             else:
-                body |= {"version": found.version, "outputs": found.output, "variants": found.variants}
+                body |= {
+                    "version": found.version,
+                    "outputs": found.output,
+                    "variants": request.rights.variants(found.variants),
+                }
                 body |= {"note": found.note} if found.note else {}
                 body |= {"default": True, "why": found.default} if found.default else {}
         request.respond(msgspec.json.encode(body))

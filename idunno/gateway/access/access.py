@@ -5,6 +5,7 @@
 #         Only routes for Role.ANYONE, such as health checks, need none.
 # Rule 2: a change needs an authenticated user: by key, or by a connection from the node's own OS
 #         user that involves no browser or proxy.
+# Rule 3: a limited key is held to its rights at every address (decision 64).
 from __future__ import annotations
 
 import asyncio
@@ -14,11 +15,12 @@ from contextlib import suppress
 from typing import Final, TypeAlias
 
 from idunno.base.errors import PermissionDenied, Unauthenticated
-from idunno.gateway.access.core.keys import Key, Keys, WrongKeys, is_placeholder, presented_key
+from idunno.gateway.access.core.keys import Keys, KeyState, WrongKeys, has_key, is_placeholder, presented_key
 from idunno.gateway.http.errors import MethodNotAllowed, NoRoute, WrongKey
 from idunno.gateway.http.request import Handler, Request, Router
 from idunno.gateway.http.router import Action, HttpRoute
 from idunno.wire.calls import Actor, Role
+from idunno.wire.key_rights import actor_name
 from idunno.wire.tokens import PREFIX as TOKEN_PREFIX
 
 log = logging.getLogger("idunno.gateway")
@@ -41,7 +43,7 @@ class Access:
         own_user: OwnUser,
         check_caught_up: Callable[[], None] = lambda: None,
     ) -> None:
-        self._keys, self._clock, self._own_user, self.check_caught_up = keys, clock, own_user, check_caught_up
+        self.keys, self._clock, self._own_user, self.check_caught_up = keys, clock, own_user, check_caught_up
         self._wrong_keys = WrongKeys()
 
     async def authenticate(self, request: Request, *, may_be_placeholder: bool = False) -> Actor:
@@ -49,8 +51,10 @@ class Access:
         so one that is plainly not ours counts as none. Raises Unauthenticated."""
         given = request.headers.get(b"authorization")
         if given is not None and not (may_be_placeholder and is_placeholder(given)):
-            key = self.key(request)
-            return Actor(key.user, Role(key.role))
+            key = self.key(request, self._clock()).key
+            if key.allow:
+                return Actor(actor_name(key.user, key.id), Role.USER, key.id)
+            return Actor(key.user, Role(key.role), key.id)
         proxied = [
             name.decode("latin-1") for name in request.headers if name.decode("latin-1").startswith(PROXY_HEADERS)
         ]
@@ -61,26 +65,48 @@ class Access:
             raise Unauthenticated(f"only the user who runs this node may do this without a key: {KEY_HINT}")
         return actor
 
-    def key(self, request: Request) -> Key:
+    def key(self, request: Request, now: float) -> KeyState:
         """The valid key of the request. Raises Unauthenticated, NotReady."""
         presented = presented_key(request.headers.get(b"authorization", b""))
         if not presented:
             raise Unauthenticated(f"this request needs a key: {KEY_HINT}")
-        key = self._keys.find(presented)
-        if key is not None:
-            return key
+        state = self.keys.find(presented, now)
+        if state is not None:
+            if now >= state.expires:
+                raise Unauthenticated(f"key {state.key.id} has expired: {KEY_HINT}")
+            return state
         self.check_caught_up()
         (address, _), _ = request.connection.addresses
-        count, delay_s = self._wrong_keys.add(address, self._clock())
+        count, delay_s = self._wrong_keys.add(address, now)
         if count & (count - 1) == 0:  # the 1st, 2nd, 4th, 8th ...: clients cannot fill the log
             log.warning("wrong key over HTTP", extra={"address": address, "count": count})
         what = "a join or login token is not an HTTP key" if presented.startswith(TOKEN_PREFIX.encode()) else ""
         raise WrongKey(f"{what or 'this key is unknown or was revoked'}: {KEY_HINT}", delay_s)
 
-    # -- where each request needs a key ------------------------------------------------------------
+    # -- the checks before a route's action --------------------------------------------------------
 
     def with_keys(self, routes: Iterable[HttpRoute]) -> list[HttpRoute]:
-        return [route._replace(action=self._with_key(route.action, route.role)) for route in routes]
+        """For routes at which each request needs a key."""
+        return [route._replace(action=self._with_key(route, is_required=True)) for route in routes]
+
+    def with_optional_keys(self, routes: Iterable[HttpRoute]) -> list[HttpRoute]:
+        """For routes that also serve requests without a key. There an ordinary key is only counted,
+        and no key fails a health check."""
+
+        def checked(route: HttpRoute) -> HttpRoute:
+            plain, with_key = route.action, self._with_key(route, is_required=False)
+
+            def act(request: Request, **names: str) -> None:
+                given = request.headers.get(b"authorization", b"")
+                if route.role is not Role.ANYONE:
+                    return (with_key if has_key(given) else plain)(request, **names)
+                if (state := self.keys.find(presented_key(given), self._clock())) is not None:
+                    request.rights = state.rights
+                return plain(request, **names)
+
+            return route._replace(action=act)
+
+        return list(map(checked, routes))
 
     def before_bodies(
         self, router: Router, public: Router, needs_no_key: Callable[[Request], bool] | None = None
@@ -93,20 +119,34 @@ class Access:
                 with suppress(NoRoute, MethodNotAllowed):
                     return public(request)
             if needs_no_key is None or not needs_no_key(request):
-                self.key(request)
+                self.key(request, self._clock())
             return router(request)
 
         return route
 
-    def _with_key(self, action: Action, role: Role) -> Action:
+    def _with_key(self, route: HttpRoute, *, is_required: bool) -> Action:
+        action, allow, role, is_public = route.action, route.allow, route.role, route.role is Role.ANYONE
+        roles = {other.value for other in Role if other.rank >= role.rank}
+
         def act(request: Request, **names: str) -> None:
-            key = self.key(request)
-            self._keys.count(key, self._clock())
-            if not Actor(key.user, Role(key.role)).may(role):
-                raise PermissionDenied(f"this needs the role {role.value}, but {key.user} has the role {key.role}")
+            now = self._clock()
+            state = self.key(request, now)
+            key, rights = state.key, state.rights
+            state.requests += request.key is None  # one route may pass it on to another
+            request.key, request.rights = state, rights
+            if not (is_required or rights.is_limited):
+                return action(request, **names)
+            if key.requests_per_s:
+                request.siblings = None  # each request must come here for its limit
+                state.take(now)
+            if not rights.is_limited:
+                if key.role not in roles:
+                    raise PermissionDenied(f"this needs the role {role.value}, but {key.user} has the role {key.role}")
+            elif allow.isdisjoint(key.allow) and not is_public:
+                raise rights.refusal()
+            elif "model" in names and "/" not in names["model"]:  # a repository is checked once it is resolved
+                rights.check(names["model"])
             request.user = key.user
-            if key.requests_per_s:  # each request must come here to be counted
-                request.siblings = None
-            action(request, **names)
+            return action(request, **names)
 
         return act

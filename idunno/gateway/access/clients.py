@@ -18,8 +18,10 @@ from idunno.base.ids import check_file_name
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
 from idunno.gateway.access.access import Access
+from idunno.gateway.control import messages
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import Action
+from idunno.wire.calls import Actor, Role
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -32,12 +34,12 @@ CONNECTIONS_MAX: Final = 64
 
 
 class Connect(Protocol):
-    async def __call__(self, user: str, timeout_s: float, /) -> Connection:
-        """Connect to the node as that user; "": as an anonymous reader."""
+    async def __call__(self, who: messages.Connect, timeout_s: float, /) -> Connection:
+        """Connect to the node as that user or key."""
         ...
 
 
-async def no_node(user: str, timeout_s: float) -> Connection:
+async def no_node(who: messages.Connect, timeout_s: float) -> Connection:
     """Implements Connect for a server without a node."""
     raise Unavailable("this server has no node, so it can only predict")
 
@@ -65,28 +67,29 @@ class UserClients:
         return begin
 
     @asynccontextmanager
-    async def cluster(self, request: Request) -> AsyncIterator[Cluster]:
+    async def cluster(self, request: Request, grant: str = "") -> AsyncIterator[Cluster]:
         """As the calling user. Raises Unauthenticated, Exhausted, Unavailable."""
-        async with self.cluster_of((await self.access.authenticate(request)).name) as cluster:
+        async with self.cluster_of(await self.access.authenticate(request), grant) as cluster:
             yield cluster
 
     def as_reader(self) -> AbstractAsyncContextManager[Cluster]:
         """As an anonymous reader, for what is public: models, applications, health and metrics. A
         route must not expose files, jobs or logs through it."""
-        return self.cluster_of("")
+        return self.cluster_of(Actor("", Role.READER))
 
     @asynccontextmanager
-    async def cluster_of(self, user: str) -> AsyncIterator[Cluster]:
-        """As a user that is already authenticated."""
+    async def cluster_of(self, user: Actor, grant: str = "") -> AsyncIterator[Cluster]:
+        """As a user that is already authenticated. `grant`: the one that a limited key uses."""
         from idunno.client.api import open_cluster
         from idunno.client.connection.locate import Place, SocketEndpoint
 
         if self._connections >= self._connections_max:
             raise Exhausted(f"{self._connections} requests wait for the cluster at this address: try again later")
         place = Place("this node", (SocketEndpoint(Path(), "this node"),), "try another node")
+        who = messages.Connect(user.name, user.key, grant)
         self._connections += 1
         try:
-            async with await open_cluster(place, lambda _, timeout_s: self._connect(user, timeout_s)) as cluster:
+            async with await open_cluster(place, lambda _, timeout_s: self._connect(who, timeout_s)) as cluster:
                 yield cluster
         finally:
             self._connections -= 1

@@ -28,6 +28,7 @@ from idunno.gateway.control.messages import (
     GetInvitation,
     GetStats,
     Kept,
+    KeyUsed,
     Listen,
     LogLine,
     Predict,
@@ -96,11 +97,11 @@ class NodeLink:
         """Write to the node's log, if there is room."""
         self._send_message(LogLine(level, text, fields))
 
-    async def connect(self, user: str, timeout_s: float) -> Connection:
+    async def connect(self, who: Connect, timeout_s: float) -> Connection:
         """Implements access.clients.Connect."""
         here, there = socket.socketpair()
         with there:
-            if not self._send_message(Connect(user), (), [there.fileno()]):
+            if not self._send_message(who, (), [there.fileno()]):
                 here.close()
                 raise Exhausted("the node takes no more calls now: try again")
         return await connect_socket(here, "this node", timeout_s)
@@ -116,6 +117,9 @@ class NodeLink:
 
     def respond(self, response: ControlResponse | RpcResponse | Kept, data: Sequence[Bytes] = ()) -> None:
         self._outbox.put(response, data)
+
+    def report_key(self, key: str, has_expired: bool) -> None:
+        self._outbox.put(KeyUsed(key, has_expired))
 
     def report_demands(self, demands: list[Demand]) -> None:
         self._send_message(Demands(demands))

@@ -53,10 +53,12 @@ class Address(msgspec.Struct, frozen=True):
     """Other machines reach it, so it speaks TLS and takes a key."""
     origins: tuple[str, ...] = ()
     """Those of the web pages that may call it."""
+    requires_keys: bool = False
+    """It takes a key even if it is on loopback."""
 
 
 class ValidKeys(msgspec.Struct, frozen=True, tag="keys"):
-    """All valid API keys. They replace those sent before."""
+    """All API keys that are not revoked. They replace those sent before."""
 
     keys: list[Key]
 
@@ -213,6 +215,16 @@ class Connect(msgspec.Struct, frozen=True, tag="connect"):
 
     user: str = msgspec.field(name="person")
     """Empty for an anonymous reader."""
+    key: str = ""
+    """The id of the request's key. It decides who acts."""
+    grant: str = ""
+    """The action of a limited key for which alone the connection is: feedback or metrics."""
+
+
+class KeyUsed(msgspec.Struct, frozen=True, tag="key-used"):
+    key: str
+    has_expired: bool
+    """By the gateway's clock."""
 
 
 class RpcResponse(msgspec.Struct, frozen=True, tag="application-answered"):
@@ -298,6 +310,7 @@ FromNode: TypeAlias = (
 FromGateway: TypeAlias = (
     ChannelFree
     | Connect
+    | KeyUsed
     | RpcResponse
     | LogLine
     | Kept

@@ -65,7 +65,7 @@ class Site:
         self.origins: frozenset[bytes] = frozenset()  # whose pages may read responses
         self.heads: dict[bytes, Head] = {}  # the cache of parsed heads
         self.siblings: dict[bytes, Siblings] = {}  # of those heads, by their bytes without Content-Length
-        self.needs_key = False  # other machines reach it, over TLS
+        self.needs_key = False  # other machines reach it, over TLS or through a proxy
         self.problem, self.has_quorum = "", True  # as in the node's Readiness
         self.is_unready = False  # the node stops soon: all is served, but no connection is kept alive
         self.is_stopping = False  # no connection is accepted any more

@@ -11,8 +11,10 @@ import msgspec
 from idunno.base.errors import Exhausted, IdunnoError, InternalError
 from idunno.gateway.http.config import STRANGER_BYTES_MAX
 from idunno.gateway.http.errors import MethodNotAllowed, WrongKey
+from idunno.wire.key_rights import UNLIMITED
 
 if TYPE_CHECKING:
+    from idunno.gateway.access.core.keys import KeyState
     from idunno.gateway.http.connection import Connection
     from idunno.gateway.http.uploads import Upload
 
@@ -64,13 +66,15 @@ class Request:
 
     __slots__ = (
         *("began", "body", "connection", "handler", "headers", "id_header", "method", "note_header", "on_disconnect"),
-        *("on_drain", "response", "siblings", "size", "target", "upload", "user"),
+        *("on_drain", "response", "siblings", "size", "target", "upload", "user", "key", "rights"),
     )
 
     def __init__(self, connection: Connection, began: float = 0.0) -> None:
         self.connection = connection
         self.began = began  # when its first byte came
         self.user = ""  # the owner of the request's key
+        self.key: KeyState | None = None
+        self.rights = UNLIMITED  # of that key
         self.id_header = self.note_header = b""  # added to any response
         self.target = b""  # the path with its query, as sent
         self.headers: dict[bytes, bytes] = {}  # by lower-case name
@@ -143,8 +147,9 @@ class Request:
 
     @property
     def is_stranger(self) -> bool:
-        """Whether it came without a key to an address for other machines, as health checks may."""
-        return self.connection.site.needs_key and not self.user
+        """Whether a route for anyone must keep details from it: it has no key where others need
+        one, or a limited key."""
+        return self.rights.is_limited or (self.connection.site.needs_key and not self.user)
 
     def check_room(self) -> None:
         """Call this before a large response that needs no key. Strangers who do not read theirs

@@ -10,10 +10,18 @@ from idunno.gateway.http.encodings import decompressing
 from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
 from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.request import Handler, Request
+from idunno.wire import key_rights
 from idunno.wire.calls import Role
 
 CACHED_MAX: Final = 1000
 """Entries in the cache of handlers."""
+
+FOR_PREDICT: Final = frozenset({key_rights.PREDICT})
+FOR_JOBS: Final = frozenset({key_rights.JOBS})
+FOR_FEEDBACK: Final = frozenset({key_rights.FEEDBACK})
+FOR_METRICS: Final = frozenset({key_rights.METRICS})
+FOR_CALLERS: Final = FOR_PREDICT | FOR_JOBS
+"""For the routes that list and describe models."""
 
 Action: TypeAlias = Callable[..., None]
 """Takes the request, and the parts of its path that have a name."""
@@ -28,6 +36,9 @@ class HttpRoute(NamedTuple):
     """The minimum role of the key's user."""
     early: bool = False
     """Whether the route is also served before the node has caught up (starting.py)."""
+    allow: frozenset[str] = frozenset()
+    """A limited key needs one of these actions. `{model}` in the path is checked for the route;
+    other names and listings it must check against `request.rights`."""
 
 
 def liveness(path: str, action: Action) -> HttpRoute:

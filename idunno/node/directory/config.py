@@ -100,6 +100,9 @@ class NodeConfig:
     http_origins: str = ""
     """The origins of web pages that may call the HTTP addresses (CORS), comma-separated, such as
     "https://app.example.com". Wildcards are not allowed."""
+    http_require_keys: bool = False
+    """Whether loopback HTTP addresses require a key too, as other addresses do. Set it if a proxy
+    or a tunnel forwards to one. Health checks need no key."""
     http_certificate: str = ""
     """The path of the PEM certificate for non-loopback HTTP addresses. Empty means one from the
     cluster's CA. A relative path is relative to the node's directory."""

@@ -12,6 +12,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
 from idunno.coordinator.applier import Applier
+from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged, RosterChanged
 from idunno.gateway.control.messages import GRPC, Address, Listen, Readiness
@@ -51,7 +52,7 @@ class Serving:
         peers: Peers,
         server: Server,
         *,
-        read: Callable[[float], Awaitable[ClusterStateMachine]],
+        cluster: Coordination,
         channels: ProcessChannels,
         spawn: Spawn,
         pair: Pair,
@@ -74,7 +75,7 @@ class Serving:
             channels,
             spawn,
             relay=lambda batch, data: self._relay.submit(batch, data),
-            user_calls=UserCalls(lambda: machine.roster, server.serve_socket),
+            user_calls=UserCalls(me, cluster, server.serve_socket),
             get_invitation=lambda node: invitations.fetch(node),
             on_demand=on_demand,
             store=store,
@@ -85,7 +86,7 @@ class Serving:
         self._relay = Relay(me, machine, self.gateway, peers, server, wake=wake)
         RpcPredictions(machine, self.gateway, self.gateway.rpcs, server)
         self.take_pairs = AllStats(machine, self.gateway.rpcs, peers, server).take_pairs
-        RouteUpdates(read, self.gateway.sync, peers, server)
+        RouteUpdates(cluster.read, self.gateway.sync, peers, server)
         applier.subscribe(self.gateway.follow, ModelChanged, ApplicationChanged, RosterChanged)
 
     async def start(self) -> None:
@@ -100,7 +101,10 @@ class Serving:
         schemes = ["https" if is_open(one) else "http" for one in own]
         self.origins = [f"{scheme}://{address}" for scheme, address in zip(schemes, self._addresses, strict=True)]
         page_origins = tuple(parse_origins(config.http_origins))
-        configs = [Address(name, is_open(one), page_origins) for name, one in zip(protocols, sockets, strict=True)]
+        configs = [
+            Address(name, is_open(one), page_origins, config.http_require_keys)
+            for name, one in zip(protocols, sockets, strict=True)
+        ]
         for shown, one, address_config in zip(addresses(sockets), sockets, configs, strict=True):
             host, port = one.getsockname()[:2]
             self._bound[shown] = host, port, address_config

@@ -40,6 +40,7 @@ from idunno.gateway.control.messages import (
     Invitation,
     Invited,
     Kept,
+    KeyUsed,
     Listen,
     LogLine,
     Predict,
@@ -447,9 +448,13 @@ class GatewaySupervisor:
                 self._tasks.begin(self._introduce(self._get_invitation, node), "invitation")
             case Demands(demands=demands) if self._on_demand is not None:
                 self._on_demand(demands)
-            case Connect(user=user) if self._user_calls is not None and packet.descriptors:
+            case Connect() as who if self._user_calls is not None and packet.descriptors:
                 connection = socket.socket(fileno=os.dup(packet.descriptors[0]))
-                self._tasks.begin(self._user_calls.serve(connection, user), "connection of a user")
+                self._tasks.begin(self._user_calls.serve(connection, who), "connection of a user")
+            case KeyUsed() as used if self._user_calls is not None:
+                self._keys_due |= self._user_calls.is_misjudged(used)
+                self._sync_soon()
+                self._tasks.begin(self._user_calls.save_use(used), "use of a key")
             case RpcResponse() as rpc_response:
                 self.rpcs.receive(rpc_response, bytes(packet.data))
             case Predict() as batch:

@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError, NotFound
+from idunno.base.errors import Conflict, IdunnoError, NotFound, PermissionDenied
 from idunno.features.batches import api
 from idunno.features.batches.api import Batch, ById, FileObject, Listing, NewBatch, Problem, Summary
 from idunno.features.batches.core import names
@@ -21,13 +21,14 @@ from idunno.features.durable.routes import job_id
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.clients import Connect, UserClients
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_JOBS, HttpRoute
 from idunno.gateway.inference.core.calls import check_api
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.openai.routes import resolve
 from idunno.models.openai import ApiError, Call
 from idunno.models.options import BatchOptions
 from idunno.wire.calls import A, Actor, Method, Q, Role
+from idunno.wire.key_rights import Rights, user_of
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -81,22 +82,23 @@ class BatchRoutes:
             ("GET", "/v1/batches/{batch}", self._batch),
             ("POST", "/v1/batches/{batch}/cancel", self._cancel),
         ):
-            yield HttpRoute(method, path, self._clients.action(work), Role.READER if method == "GET" else Role.USER)
+            role = Role.READER if method == "GET" else Role.USER
+            yield HttpRoute(method, path, self._clients.action(work), role, allow=FOR_JOBS)
 
     async def _user(self, request: Request) -> Actor:
         return await self._access.authenticate(request, may_be_placeholder=True)
 
     async def _ask(self, request: Request, method: Method[Q, A], asked: Q) -> A:
-        async with self._clients.cluster_of((await self._user(request)).name) as cluster:
+        async with self._clients.cluster_of(await self._user(request)) as cluster:
             return await _call(cluster, method, asked)
 
     async def _upload(self, request: Request) -> None:
-        user, form = (await self._user(request)).name, Form(request)
-        file = names.FILE + job_id(user, request)
+        user, form = await self._user(request), Form(request)
+        file = names.FILE + job_id(user.name, request)
         async with (self._clients if request.upload is None else self._uploads).cluster_of(user) as cluster:
             with suppress(NotFound):  # a cluster that is too old refuses this, before anything is stored
                 await _call(cluster, api.GET_FILE, ById(file))
-            put = await cluster.file_client.put(form.read, names.content_name(user, file), system=True)
+            put = await cluster.file_client.put(form.read, names.content_name(user.name, file), system=True)
             upload = api.Upload(file, put.version, form.filename, form.kept_s, form.check.summary())
             _respond(request, await _call(cluster, api.ADD_FILE, upload))
 
@@ -114,12 +116,12 @@ class BatchRoutes:
     async def _content(self, request: Request, file: str) -> None:
         from idunno.features.batches.routes.download import download  # it loads the client
 
-        async with self._downloads.cluster_of((await self._user(request)).name) as cluster:
+        async with self._downloads.cluster_of(await self._user(request)) as cluster:
             await download(request, cluster, await _call(cluster, api.GET_FILE, ById(file)))
 
     async def _create(self, request: Request) -> None:
-        user = (await self._user(request)).name
-        given, job = _read_create(request.body), job_id(user, request)
+        user = await self._user(request)
+        given, job = _read_create(request.body), job_id(user.name, request)
         expiry = given.output_expires_after
         results_s = kept_s(expiry and expiry.seconds, expiry and expiry.anchor, "output_expires_after")
         async with self._clients.cluster_of(user) as cluster:
@@ -129,7 +131,7 @@ class BatchRoutes:
                 upload = (await _call(cluster, api.GET_FILE, ById(given.input_file_id))).upload
                 if upload is None:
                     raise ApiError("the input must be a file with the purpose `batch`", param="input_file_id") from None
-                model, problems = self._check(upload.summary, given.endpoint, user)
+                model, problems = self._check(upload.summary, given.endpoint, user_of(user), request.rights)
                 chosen = BatchOptions(upload.id, upload.summary.requests, results_s, given.metadata)
                 batch = await _call(cluster, api.CREATE, NewBatch(job, URLS[given.endpoint], model, chosen, problems))
         if (batch.input_file_id, batch.endpoint, batch.metadata) != (
@@ -140,16 +142,16 @@ class BatchRoutes:
             raise Conflict(f"this key was used for another request, {batch.id}: a new batch needs a new key")
         _respond(request, batch)
 
-    def _check(self, summary: Summary, endpoint: str, user: str) -> tuple[str, list[Problem]]:
+    def _check(self, summary: Summary, endpoint: str, user: str, rights: Rights) -> tuple[str, list[Problem]]:
         """The model's own name, and why the batch fails. Raises an error that may pass."""
         model, problems = "", problems_for(summary, endpoint)
         try:
             if summary.model_line:
-                route = resolve(self._service, summary.model, user).route
+                route = resolve(self._service, summary.model, user, rights).route
                 model = route.model
                 check_api(route, URLS[endpoint])
         except IdunnoError as error:
-            if error.http_status >= 500:
+            if error.http_status >= 500 or isinstance(error, PermissionDenied):
                 raise
             code = "invalid_model" if model else "model_not_found"
             problems.append(Problem(code, str(error), summary.model_line, "body.model"))

@@ -48,9 +48,9 @@ _ONLY_OLLAMA: Final = ("options", "format", "keep_alive", "think")
 
 
 class Dashboard:
-    def __init__(self, service: InferenceService, clients: UserClients, *, is_open: bool) -> None:
-        self._service, self._clients = service, clients
-        self._viewers = Viewers(clients, service.clock, is_open=is_open)
+    def __init__(self, service: InferenceService, clients: UserClients, *, needs_key: bool, is_tls: bool) -> None:
+        self._service, self._clients, self._is_tls = service, clients, is_tls
+        self._viewers = Viewers(clients, service.clock, is_open=needs_key)
         self._open_pages: Counter[str] = Counter()  # by viewer
 
     def routes(self, index: Action) -> Iterator[HttpRoute]:
@@ -70,7 +70,7 @@ class Dashboard:
         yield HttpRoute("POST", "/api/try/{model}", action(self._predict))
         yield HttpRoute("POST", "/api/chat", action(self._chat))
         yield HttpRoute("POST", "/api/deploy/{model}", action(self._deploy))
-        yield from Tables(self._clients, self._viewers).routes()
+        yield from Tables(self._service, self._clients, self._viewers).routes()
 
     def needs_no_key(self, request: Request) -> bool:
         """Called before a body is read."""
@@ -96,7 +96,7 @@ class Dashboard:
                 raise
             headers = "location: /#expired\r\n"
         else:
-            is_tls = self._viewers.is_open or request.headers.get(b"x-forwarded-proto") == b"https"
+            is_tls = self._is_tls or request.headers.get(b"x-forwarded-proto") == b"https"
             cookie = (
                 f"{session.cookie_name}={session.cookie}; Path=/; Max-Age={session.seconds}; HttpOnly; SameSite=Strict"
             )
@@ -106,7 +106,7 @@ class Dashboard:
     async def _snapshot(self, request: Request) -> None:
         viewer, parts = await self._viewers.viewer(request), []
         async with (
-            self._clients.cluster_of(viewer.name) as cluster,
+            self._clients.cluster_of(viewer) as cluster,
             cluster.session.open(WATCH, Watch(), timeout_s=SNAPSHOT_S) as stream,
         ):
             while (item := await stream.receive()) is not None:
@@ -129,7 +129,7 @@ class Dashboard:
         try:
             with suppress(IdunnoError):  # the page reconnects, and gets the reason then
                 async with (
-                    self._clients.cluster_of(viewer.name) as cluster,
+                    self._clients.cluster_of(viewer) as cluster,
                     cluster.session.open(WATCH, Watch(events=True), timeout_s=EVENTS_S) as stream,
                 ):
                     while (item := await stream.receive()) is not None:
@@ -152,7 +152,7 @@ class Dashboard:
             body |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
             body |= {"schema": signature.schema, "chat": CHAT in signature.endpoints, "source": signature.source}
             body |= {"audio": TRANSCRIPTIONS in signature.endpoints, "samples": signature.samples}
-        async with self._clients.cluster_of(viewer.name) as cluster:
+        async with self._clients.cluster_of(viewer) as cluster:
             if signature is None or not signature.stepwise:  # its rows are not sampled
                 with suppress(PermissionDenied):
                     body["quality"] = await cluster.drift(model)
@@ -171,7 +171,7 @@ class Dashboard:
         quorum."""
         user, found = await self._viewers.user(request), None
         with suppress(IdunnoError, TimeoutError):
-            async with asyncio.timeout(STORE_S), self._clients.cluster_of(user.name) as cluster:
+            async with asyncio.timeout(STORE_S), self._clients.cluster_of(user) as cluster:
                 found = (await cluster.trainings())[-TRAININGS_SHOWN:]
         respond_json(request, {"trainings": found})
 
@@ -183,13 +183,13 @@ class Dashboard:
             action=args.get("action", ""),
             since_ms=_since_ms(args.get("since", "")),
         )
-        async with self._clients.cluster_of(user.name) as cluster:
+        async with self._clients.cluster_of(user) as cluster:
             respond_json(request, await cluster._call(AUDIT, query))
 
     async def _logs(self, request: Request) -> None:
         user, args = await self._viewers.user(request), query_of(request)
         try:
-            async with self._clients.cluster_of(user.name) as cluster:
+            async with self._clients.cluster_of(user) as cluster:
                 found = await cluster.grep(
                     args.get("pattern") or ".",
                     ignore_case=True,
@@ -240,7 +240,7 @@ class Dashboard:
         else:
             name = args.get("file", "model.onnx")
             files = {name: request.body}
-        async with self._clients.cluster_of(user.name) as cluster, folder_of(files) as folder:
+        async with self._clients.cluster_of(user) as cluster, folder_of(files) as folder:
             before = await owner_of(cluster, model)
             info = await cluster.deploy(model, folder / name, keep_owner=keep_owner == "true")
         workers = [worker.node for worker in info.workers if worker.state == "ready"]

@@ -13,9 +13,11 @@ from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument
 from idunno.base.os_errors import reason
 from idunno.features.dashboard.routes.pages import PRIVATE, query_of, respond_json
 from idunno.features.dashboard.routes.viewers import Viewers
+from idunno.features.durable.routes import shown_to
 from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_JOBS, HttpRoute
+from idunno.gateway.inference.service import InferenceService
 from idunno.wire.calls import Role
 
 if TYPE_CHECKING:
@@ -42,22 +44,24 @@ CONTENT_TYPES: Final = {
 
 
 class Tables:
-    def __init__(self, clients: UserClients, viewers: Viewers) -> None:
-        self._clients, self._viewers = clients, viewers
+    def __init__(self, service: InferenceService, clients: UserClients, viewers: Viewers) -> None:
+        self._service, self._clients, self._viewers = service, clients, viewers
         self._building, self._downloads = _Turns(TABLES_MAX, "preparing"), _Turns(DOWNLOADS_MAX, "sending")
 
     def routes(self) -> Iterator[HttpRoute]:
         action = self._clients.action
-        yield HttpRoute("POST", "/api/score/{model}", action(self._score))
-        yield HttpRoute("GET", "/api/jobs/{job}", action(self._job))
-        yield HttpRoute("GET", "/api/jobs/{job}/results", action(self._download))
+        yield HttpRoute("POST", "/api/score/{model}", action(self._score), allow=FOR_JOBS)
+        yield HttpRoute("GET", "/api/jobs/{job}", action(self._job), allow=FOR_JOBS)
+        yield HttpRoute("GET", "/api/jobs/{job}/results", action(self._download), allow=FOR_JOBS)
 
     async def _score(self, request: Request, model: str) -> None:
         """Submit the body as a job that keeps the columns in `keep`, or all."""
         user, args = await self._viewers.user(request, Role.USER), query_of(request)
         name, keep = args.get("file", "table.csv"), [one.strip() for one in args.get("keep", "").split(",")]
         keep = list(filter(None, keep))
-        async with self._clients.cluster_of(user.name) as cluster, folder_of({name: request.body}) as folder:
+        if request.rights.is_limited:  # the client's own error for an unknown name lists all models
+            self._service.resolve(model)
+        async with self._clients.cluster_of(user) as cluster, folder_of({name: request.body}) as folder:
             job = await cluster.infer(model, folder / name, keep=keep, keep_all=not keep, column=args.get("column", ""))
         respond_json(request, {"job": job.id})
 
@@ -66,11 +70,11 @@ class Tables:
         from idunno.base.tasks import in_thread
 
         user, finished = await self._viewers.user(request), None
-        async with self._clients.cluster_of(user.name) as cluster:
+        async with self._clients.cluster_of(user) as cluster:
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_S):
                     finished = await cluster.wait(job)
-            body: dict[str, Any] = {"job": finished or await cluster.job(job)}
+            body: dict[str, Any] = {"job": finished or shown_to(request, await cluster.job(job))}
             if finished is not None and finished.queries and finished.dataset is None:
                 try:
                     results = await _bounded_results(cluster, finished.job)
@@ -88,7 +92,7 @@ class Tables:
         async with self._downloads.take():
             try:
                 with tempfile.TemporaryFile() as file:
-                    async with self._building.take(), self._clients.cluster_of(user.name) as cluster:
+                    async with self._building.take(), self._clients.cluster_of(user) as cluster:
                         await _write(cluster, job, format, file)
                     await _send(request, file, format)
             except IdunnoError:  # PermissionDenied is an OSError too

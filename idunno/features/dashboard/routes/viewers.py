@@ -28,7 +28,7 @@ SIGN_IN_HINT: Final = "`idunno dashboard` prints a link that signs you in"
 
 
 class Viewers:
-    """`is_open`: other machines reach this address, so anonymous access is refused."""
+    """`is_open`: other machines reach this address, or its proxy, so it is not anonymous."""
 
     def __init__(self, clients: UserClients, clock: Callable[[], float], *, is_open: bool) -> None:
         self._clients, self._clock, self.is_open = clients, clock, is_open

@@ -5,13 +5,16 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Iterable
+import math
+from collections.abc import Callable, Iterable, Iterator
+from functools import cached_property
 from typing import Final
 
 import msgspec
 
 from idunno.base.errors import Exhausted
 from idunno.wire.http_keys import PREFIX, hash_key
+from idunno.wire.key_rights import Rights
 from idunno.wire.tokens import PREFIX as TOKEN_PREFIX
 
 RESET_S: Final = 60.0
@@ -19,10 +22,12 @@ RESET_S: Final = 60.0
 DELAY_S: Final = 0.1
 DELAY_MAX_S: Final = 5.0
 ADDRESSES_MAX: Final = 1_000
+REPORT_S: Final = 30.0
+"""How often the node is told that a key is in use."""
 
 
 class Key(msgspec.Struct, frozen=True, gc=False):
-    """A valid key, and its user's role."""
+    """A key that is not revoked, and its user's role."""
 
     id: str
     secret_hash: bytes
@@ -30,34 +35,62 @@ class Key(msgspec.Struct, frozen=True, gc=False):
     role: str
     requests_per_s: int = 0
     """0: no limit."""
+    allow: tuple[str, ...] = ()
+    models: tuple[str, ...] = ()
+    left_s: float = math.inf
+    """Until it expires. A duration, since this machine's clock may differ from cluster time."""
+
+
+class KeyState:
+    """A key at this gateway: its rights, its token bucket and its counters."""
+
+    def __init__(self, key: Key, now: float) -> None:
+        self.update(key, now)
+        self.requests = self.prompt_tokens = self.completion_tokens = 0
+        self.report_at = -math.inf
+        self._bucket, self._filled = float(key.requests_per_s), -math.inf
+
+    @cached_property
+    def rights(self) -> Rights:
+        """They never change. Compiling those of all keys at once would stall requests."""
+        return Rights(self.key.allow, self.key.models)
+
+    def update(self, key: Key, now: float) -> None:
+        self.key, self.expires = key, now + key.left_s
+
+    def take(self, now: float) -> None:
+        """Apply the rate limit. An idle key may burst one second's worth. Raises Exhausted."""
+        rate = self.key.requests_per_s
+        self._bucket, self._filled = min(rate, self._bucket + (now - self._filled) * rate), now
+        if self._bucket < 1:  # a refused request costs nothing
+            raise Exhausted(f"key {self.key.id} may send {rate} requests/s to this node: wait, or use more nodes")
+        self._bucket -= 1
 
 
 class Keys:
-    """The valid keys, each with a token bucket for its rate limit."""
+    """`report` gets the id of a key in use, and whether it has expired."""
 
-    def __init__(self) -> None:
-        self._keys: dict[bytes, Key] = {}
-        self._buckets: dict[str, tuple[float, float]] = {}  # by key id: tokens left, and the time of the last update
+    def __init__(self, report: Callable[[str, bool], None] = lambda key, has_expired: None) -> None:
+        self._report = report
+        self._states: dict[bytes, KeyState] = {}
 
-    def change(self, keys: Iterable[Key]) -> None:
-        """Replace the valid keys."""
-        self._keys = {key.secret_hash: key for key in keys}
-        valid = {key.id for key in self._keys.values()}
-        self._buckets = {key: tokens for key, tokens in self._buckets.items() if key in valid}
+    def __iter__(self) -> Iterator[KeyState]:
+        return iter(self._states.values())
 
-    def find(self, text: bytes) -> Key | None:
-        return self._keys.get(hash_key(text))
+    def change(self, keys: Iterable[Key], now: float = 0.0) -> None:
+        """Replace the keys. Those that stay keep their counters."""
+        old, self._states = {state.key.id: state for state in self}, {}
+        for key in keys:
+            state = self._states[key.secret_hash] = old.get(key.id) or KeyState(key, now)
+            state.update(key, now)
 
-    def count(self, key: Key, now: float) -> None:
-        """Count a request. An idle key may burst one second's worth. Raises Exhausted."""
-        rate = key.requests_per_s
-        if not rate:
-            return
-        tokens, updated = self._buckets.get(key.id, (float(rate), now))
-        tokens = min(float(rate), tokens + (now - updated) * rate)
-        self._buckets[key.id] = tokens if tokens < 1 else tokens - 1, now  # a refused request costs nothing
-        if tokens < 1:
-            raise Exhausted(f"key {key.id} may send {rate} requests/s to this node: wait, or use more nodes")
+    def find(self, text: bytes, now: float) -> KeyState | None:
+        """It may have expired."""
+        state = self._states.get(hash_key(text))
+        if state is not None and now >= state.report_at:
+            state.report_at = now + REPORT_S
+            self._report(state.key.id, now >= state.expires)
+        return state
 
 
 class WrongKeys:
@@ -89,6 +122,11 @@ def presented_key(authorization: bytes) -> bytes:
     except binascii.Error:
         return b""
     return password or name
+
+
+def has_key(authorization: bytes) -> bool:
+    """Whether it is meant as a key of idunno, and not as a placeholder or a proxy's password."""
+    return PREFIX.encode() in (authorization + presented_key(authorization)).lower()
 
 
 def is_placeholder(authorization: bytes) -> bool:

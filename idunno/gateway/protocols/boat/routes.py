@@ -19,11 +19,12 @@ from idunno.gateway.control.node_api import STOP_NODE
 from idunno.gateway.http import request as requests
 from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
 from idunno.gateway.http.request import TEXT, Request
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_PREDICT, HttpRoute
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import HttpPrediction
 from idunno.wire.calls import Empty, Role
+from idunno.wire.key_rights import Rights
 
 log = logging.getLogger("idunno.gateway")
 
@@ -48,7 +49,7 @@ def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRout
             method, "/", lambda request: request.respond(b"Hello from Boat API", kind=TEXT), Role.ANYONE, early=True
         )
     yield HttpRoute("GET", "/status", clients.action(partial(_status, clients=clients)), early=True)
-    yield HttpRoute("POST", "/predict", partial(_predict, service=service), Role.USER)
+    yield HttpRoute("POST", "/predict", partial(_predict, service=service), Role.USER, allow=FOR_PREDICT)
     yield HttpRoute("POST", "/control", clients.action(partial(_control, clients=clients)), Role.ADMIN, early=True)
 
 
@@ -77,10 +78,12 @@ async def _control(request: Request, clients: UserClients) -> None:
 def _predict(request: Request, service: InferenceService) -> None:
     if not request.body:
         raise Refused("the request has no body")
-    _Prediction(service, request, _default_endpoint(service), _row(request.body)).submit()
+    _Prediction(service, request, _default_endpoint(service, request.rights), _row(request.body)).submit()
 
 
-def _default_endpoint(service: InferenceService) -> ModelEndpoint:
+def _default_endpoint(service: InferenceService, rights: Rights) -> ModelEndpoint:
+    if not rights.visible((DEFAULT, ECHO)):
+        raise rights.refusal()
     service.check_alias(DEFAULT, ECHO)
     for name in (DEFAULT, ECHO):
         if name in service.applications.plans or name in service.backend.routes:

@@ -17,7 +17,7 @@ from idunno.gateway.access.clients import UserClients
 from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_FEEDBACK, FOR_METRICS, FOR_PREDICT, HttpRoute
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.clipper.admin import LINK, MODEL, Admin, Refused, is_version, version_name
@@ -62,9 +62,9 @@ class _Feedback(msgspec.Struct):
 def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
     queries = Queries(service)
     yield from Admin(clients).routes()
-    yield HttpRoute("GET", "/metrics", queries.metrics, early=True)
-    yield HttpRoute("POST", "/{name}/predict", queries.predict, Role.USER)
-    yield HttpRoute("POST", "/{name}/update", queries.update, Role.USER)
+    yield HttpRoute("GET", "/metrics", queries.metrics, early=True, allow=FOR_METRICS)
+    yield HttpRoute("POST", "/{name}/predict", queries.predict, Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/{name}/update", queries.update, Role.USER, allow=FOR_FEEDBACK)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -80,12 +80,14 @@ class Queries:
         self._total, self._meters = Meter(self._began), dict[str, Meter]()
 
     def predict(self, request: Request, name: str) -> None:
-        endpoint, plan = self._application(name)
+        endpoint, plan = self._application(request, name)
         query = _read(request.body, _Query)
         inputs = [query.input] if len(query.input) else query.input_batch
         if not inputs:
             raise JsonError("JSON object does not have required keys input or input_batch")
         if query.version is not None:
+            if linked := plan.application.labels.get(LINK):  # its stages replace the application's
+                request.rights.check(version_name(linked, query.version[:200]))
             endpoint = ModelEndpoint(
                 endpoint.route, endpoint.stats, endpoint.breaker, self._of_version(plan, query.version)
             )
@@ -98,7 +100,7 @@ class Queries:
 
     def update(self, request: Request, name: str) -> None:
         """Clipper takes feedback and learns nothing from it, and so does this."""
-        _, plan = self._application(name)
+        _, plan = self._application(request, name)
         _body([_read(request.body, _Feedback).input], plan.application.input_type)
         request.respond(b"Feedback received? 1")
 
@@ -106,7 +108,7 @@ class Queries:
         """The metrics of the requests that came to this address. Every value is a string."""
         now, unit = self._service.clock(), {"unit": "events per second"}
         plans, unused = self._service.applications.plans, Meter(self._began)
-        names = sorted(name for name, plan in plans.items() if not is_version(plan.application))
+        names = request.rights.visible(name for name, plan in plans.items() if not is_version(plan.application))
         meters = {f"app:{name}": self._meters.get(name, unused) for name in names}
         groups: dict[str, Any] = {
             "counters": {"internal:aggregate_num_predictions": {"count": self._total.count}}
@@ -134,7 +136,8 @@ class Queries:
             self._meters[name] = Meter(self._began)
         return self._meters[name]
 
-    def _application(self, name: str) -> tuple[ModelEndpoint, Plan]:
+    def _application(self, request: Request, name: str) -> tuple[ModelEndpoint, Plan]:
+        request.rights.check(name)
         plan = self._service.applications.plans.get(name)
         if plan is None:
             self._service.check_caught_up()

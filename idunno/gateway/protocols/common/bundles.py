@@ -100,6 +100,8 @@ class Bundle(ClientRequest):
         if self.count == 1:
             self._submit(self._leader)
         else:
+            if (key := self._leader.request.key) is not None:
+                key.requests += self.count - 1
             self.content = msgspec.structs.replace(self._first, inputs=(b"".join(self._rows),), rows=self.count)
             self.service.submit(self)
 
@@ -162,6 +164,7 @@ class Bundle(ClientRequest):
         for request, row in zip(self._requests, self._rows, strict=True):
             if not request.is_over:
                 one, request.user = copy(self._leader), self._leader.request.user
+                request.key, request.rights = one.request.key, one.request.rights
                 one.request, one.content = request, msgspec.structs.replace(self._first, inputs=(row,))
                 one.client, one.caller = request.connection, request.user or request.connection.client
                 one.began, one.started = request.began, max(request.began, one.started)

@@ -7,19 +7,23 @@
 # Rule 3: the number of series has a bound, however many models there are.
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.dashboard.api import METRICS_MODELS_MAX, Metric
+from idunno.gateway.access.core.keys import KeyState
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.stats import BOUNDS_S, Counts
 from idunno.gateway.inference.parameters import of_query
+from idunno.wire.key_rights import UNLIMITED, Rights
 
 KIND: Final = b"text/plain; version=0.0.4; charset=utf-8"
 SHOWN_BOUNDS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 30.0)
 """Each is a series for each model."""
+NEUTRAL_LABELS: Final = frozenset(("state", "level", "key", "user"))
+"""A key for some models sees no series with other labels: a schedule may have a model's name."""
 FIRST_TOKEN_BOUNDS_S: Final = (0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 30.0)
 
 
@@ -51,10 +55,12 @@ def respond(request: Request, models: Iterable[Counts], of_node: Iterable[Metric
     triton = of_query(request.target).get("triton", "true")
     if triton not in ("true", "false"):
         raise InvalidArgument("triton must be true or false")
-    request.respond(render(models, of_node, with_triton=triton == "true"), kind=KIND)
+    request.respond(render(models, of_node, rights=request.rights, with_triton=triton == "true"), kind=KIND)
 
 
-def render(models: Iterable[Counts], of_node: Iterable[Metric] = (), *, with_triton: bool = True) -> bytes:
+def render(
+    models: Iterable[Counts], of_node: Iterable[Metric] = (), *, rights: Rights = UNLIMITED, with_triton: bool = True
+) -> bytes:
     requests = _Family("idunno_requests_total", "counter", "Requests by outcome: ok, or the error code.")
     seconds = _Family(
         "idunno_request_seconds", "histogram", "Latency of successful requests, from the last byte received."
@@ -72,6 +78,7 @@ def render(models: Iterable[Counts], of_node: Iterable[Metric] = (), *, with_tri
     pending = _Family("nv_inference_pending_request_count", "gauge", "Requests that wait.")
     duration = _Family("nv_inference_request_duration_us", "counter", "Total time of successful requests.")
     queued = _Family("nv_inference_queue_duration_us", "counter", "Total queue time of successful requests.")
+    models = (counts for counts in models if rights.covers(counts.model))
     busiest = sorted(models, key=lambda one: -one.stats.answered - one.stats.failed)
     left_out = _Family(
         "idunno_models_left_out", "gauge", "Models that have no series here, because there are too many."
@@ -106,15 +113,39 @@ def render(models: Iterable[Counts], of_node: Iterable[Metric] = (), *, with_tri
         *(requests, seconds, rows, batches, waiting, prompt, completion, first_token),
         *((success, failure, count, executions, pending, duration, queued) if with_triton else ()),
         left_out,
-        *map(_family, of_node),
+        *(_family(metric, rights) for metric in of_node),
     )
     return "".join(f"{line}\n" for family in families for line in family.lines).encode()
 
 
-def _family(metric: Metric) -> _Family:
+def of_keys(keys: Iterable[KeyState], rights: Rights) -> Iterator[Metric]:
+    """Of the keys that were used here. A limited key sees those that reach only its models."""
+    used = [
+        state
+        for state in keys
+        if state.requests and (rights.covers_all or (state.key.models and all(map(rights.covers, state.key.models))))
+    ]
+    for name, help_ in (
+        ("requests", "Requests with this key, also refused ones."),
+        ("prompt_tokens", "Input tokens of this key's successful requests."),
+        ("completion_tokens", "Tokens generated for this key's successful requests."),
+    ):
+        samples = [({"key": state.key.id, "user": state.key.user}, getattr(state, name)) for state in used]
+        if samples := [sample for sample in samples if sample[1]]:
+            yield Metric(f"idunno_key_{name}_total", "counter", help_, samples)
+
+
+def _is_visible(labels: Mapping[str, str], rights: Rights) -> bool:
+    if "model" in labels:
+        return rights.covers(labels["model"])
+    return rights.covers_all or labels.keys() <= NEUTRAL_LABELS
+
+
+def _family(metric: Metric, rights: Rights) -> _Family:
     family = _Family(metric.name, metric.kind, metric.help)
     for labels, value in metric.samples:
-        family.add(value, labels)
+        if _is_visible(labels, rights):
+            family.add(value, labels)
     return family
 
 

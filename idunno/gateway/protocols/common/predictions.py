@@ -12,6 +12,7 @@ from idunno.base.text import join_notes
 from idunno.features.tracing.core.propagation import from_headers
 from idunno.gateway.http.request import Handler, Request
 from idunno.gateway.inference.core.cache import max_age
+from idunno.gateway.inference.core.calls import Answered
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bundles import open_bundle
@@ -42,6 +43,8 @@ class HttpPrediction(ClientRequest):
         version: int = 0,
         values: bool = True,
     ) -> None:
+        if request.rights.is_limited:  # whatever name the protocol has resolved
+            request.rights.check(endpoint.route.model)
         self.request, connection = request, request.connection
         caller, traceparent = request.user or connection.client, from_headers(request.headers)
         began = request.began
@@ -68,6 +71,9 @@ class HttpPrediction(ClientRequest):
 
     def respond(self, outputs: Outputs) -> None:
         self.request.id_header = self.service.history.header % self.number
+        if self.request.key is not None and type(outputs) is Answered:
+            self.request.key.prompt_tokens += outputs.ending.prompt_tokens
+            self.request.key.completion_tokens += outputs.ending.completion_tokens
         if self.note:
             outputs = replace(outputs, note=join_notes(outputs.note, self.note))
         if outputs.note:

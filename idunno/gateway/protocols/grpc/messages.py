@@ -127,7 +127,14 @@ MESSAGES: Final[dict[str, Any]] = {
 }
 
 
-def route(service: str, call: str, serve: Serve, role: Role = Role.READER, early: bool = False) -> HttpRoute:
+def route(
+    service: str,
+    call: str,
+    serve: Serve,
+    role: Role = Role.READER,
+    early: bool = False,
+    allow: frozenset[str] = frozenset(),
+) -> HttpRoute:
     """Each call is a route, as it is a POST in HTTP/2, so keys and roles work as for every
     protocol. The request's body is a protobuf message."""
     takes = MESSAGES[SERVICES[service][call][0].rstrip("*")]
@@ -140,4 +147,4 @@ def route(service: str, call: str, serve: Serve, role: Role = Role.READER, early
             raise DecodeError(f"this is not a message of {what}: {error}") from error
         serve(request, message)
 
-    return HttpRoute("POST", f"/{service}/{call}", action, role, early)
+    return HttpRoute("POST", f"/{service}/{call}", action, role, early, allow)

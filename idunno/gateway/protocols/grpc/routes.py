@@ -13,7 +13,7 @@ from google.protobuf import json_format
 from idunno.base.errors import InvalidArgument, TooLarge
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import Action, HttpRoute
+from idunno.gateway.http.router import FOR_CALLERS, FOR_PREDICT, Action, HttpRoute
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, Outputs
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.grpc import standard
@@ -51,11 +51,15 @@ class GrpcRoutes(OipRoutes):
     def routes(self) -> Iterator[HttpRoute]:
         yield _route("ServerLive", lambda request, _: self.live(request), Role.ANYONE, early=True)
         yield _route("ServerReady", lambda request, _: self.ready(request), Role.ANYONE)
-        yield _route("ServerMetadata", lambda request, _: self.server(request), early=True)
-        yield _route("ModelReady", lambda request, one: self.model_ready(request, one.name[:200], one.version))
-        yield _route("ModelMetadata", lambda request, one: self.model(request, one.name[:200], one.version))
-        yield _route("ModelInfer", self._infer, Role.USER)
-        yield _route("RepositoryIndex", lambda request, one: self.reply(request, {"models": self.listing(one.ready)}))
+        yield _route("ServerMetadata", lambda request, _: self.server(request), early=True, allow=FOR_CALLERS)
+        yield _route("ModelReady", _of_model(self.model_ready), allow=FOR_CALLERS)
+        yield _route("ModelMetadata", _of_model(self.model), allow=FOR_CALLERS)
+        yield _route("ModelInfer", self._infer, Role.USER, allow=FOR_PREDICT)
+        yield _route(
+            "RepositoryIndex",
+            lambda request, one: self.reply(request, {"models": self.listing(request, one.ready)}),
+            allow=FOR_CALLERS,
+        )
         yield _route("RepositoryModelLoad", _change(self._repository.load), Role.USER)
         yield _route("RepositoryModelUnload", _change(self._repository.unload), Role.USER)
         yield from standard.routes(self._service)
@@ -66,6 +70,7 @@ class GrpcRoutes(OipRoutes):
         request.respond(message.SerializeToString())
 
     def _infer(self, request: Request, message: Any) -> None:
+        request.rights.check(message.model_name[:200])
         request.body, json_size = _as_binary_request(message)
         self.submit(_Prediction, request, message.model_name[:200], message.model_version, json_size)
 
@@ -89,6 +94,14 @@ class _Prediction(TensorPrediction):
         if warning := writer.warning(self._parsed, outputs.note):
             message.parameters.add(key="warning", value={"string_param": warning})
         self.request.respond(message.SerializeToString())
+
+
+def _of_model(action: Action) -> Serve:
+    def serve(request: Request, message: Any) -> None:
+        request.rights.check(model := message.name[:200])
+        action(request, model, message.version)
+
+    return serve
 
 
 def _change(action: Action) -> Serve:

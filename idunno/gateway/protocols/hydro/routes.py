@@ -24,7 +24,7 @@ from idunno.base.version import VERSION
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import HttpRoute, liveness
+from idunno.gateway.http.router import FOR_PREDICT, HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import HttpPrediction
@@ -69,14 +69,14 @@ def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRout
         lambda request: _respond(request, {"name": "idunno", "version": VERSION}),
         early=True,
     )
-    yield HttpRoute("POST", "/gateway/application/{name}", serving.by_signature, Role.USER)
-    yield HttpRoute("POST", "/gateway/servable/{name}", serving.by_signature, Role.USER)
-    yield HttpRoute("POST", "/api/v1/serve/{name}", serving.endpoint, Role.USER)
-    yield HttpRoute("POST", "/api/v1/pipelines/serve/{key}", serving.pipeline, Role.USER)
-    yield HttpRoute("POST", "/api/v1/weightedServices/serve", serving.by_id, Role.USER)
-    yield HttpRoute("POST", "/api/v1/modelService/serve", serving.by_id, Role.USER)
-    yield HttpRoute("POST", "/api/v1/modelService/serve/{model}", serving.model, Role.USER)
-    yield HttpRoute("POST", "/api/v1/modelService/serve/{model}/{version}", serving.model, Role.USER)
+    yield HttpRoute("POST", "/gateway/application/{name}", serving.by_signature, Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/gateway/servable/{name}", serving.by_signature, Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/serve/{name}", serving.endpoint, Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/pipelines/serve/{key}", serving.pipeline, Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/weightedServices/serve", serving.by_id, Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/modelService/serve", serving.by_id, Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/modelService/serve/{model}", serving.model, Role.USER, allow=FOR_PREDICT)
+    yield HttpRoute("POST", "/api/v1/modelService/serve/{model}/{version}", serving.model, Role.USER, allow=FOR_PREDICT)
     for methods, path, work, role in MANAGER:
         for method in methods.split():
             yield HttpRoute(method, f"/api/v1/{path}", clients.action(_managed(service, clients, work, role)), role)
@@ -100,20 +100,22 @@ class Serving:
 
     def endpoint(self, request: Request, name: str) -> None:
         plans = self._service.applications.plans
-        if (endpoint := plans.get(ENDPOINT + name)) is not None:
-            self._service.check_alias(ENDPOINT + name, name)
+        alias, endpoint = name, plans.get(ENDPOINT + name)
+        if endpoint is not None:
             name = endpoint.application.labels.get(PIPELINE, "")
+        request.rights.check(name)
+        self._service.check_alias(ENDPOINT + alias, alias)
         if name not in plans and name not in self._service.backend.routes:
             self._service.check_caught_up()
             raise NotFound("Wrong Endpoint name")
         self._submit(request, self._service.resolve(name), request.body)
 
     def pipeline(self, request: Request, key: str) -> None:
-        self._submit(request, self._with_id(key), request.body)
+        self._submit(request, self._with_id(request, key), request.body)
 
     def by_id(self, request: Request) -> None:
         serve = _read(request.body, _Serve)
-        self._submit(request, self._with_id(str(serve.id)), bytes(serve.data))
+        self._submit(request, self._with_id(request, str(serve.id)), bytes(serve.data))
 
     def model(self, request: Request, model: str, version: str = "") -> None:
         number = version.removeprefix("0.0.")
@@ -123,14 +125,17 @@ class Serving:
 
     def by_signature(self, request: Request, name: str) -> None:
         try:
+            request.rights.check(name)
             if request.body.lstrip()[:1] != b"{":
                 raise InvalidArgument("send a JSON object with the inputs of the model by their names")
             _Object(self._service, request, self._service.resolve(name), Body(request.body, "json")).submit()
         except IdunnoError as error:
             raise _V3Error(error) from error
 
-    def _with_id(self, key: str) -> ModelEndpoint:
+    def _with_id(self, request: Request, key: str) -> ModelEndpoint:
         names = (*self._service.applications.plans, *self._service.backend.routes)
+        for name in (_with_id(key, names) or {key}) if request.rights.is_limited else ():
+            request.rights.check(name)
         return self._service.resolve(_named(key, names, "service"))
 
     def _submit(self, request: Request, endpoint: ModelEndpoint, rows: bytes, version: int = 0) -> None:

@@ -24,7 +24,7 @@ from idunno.gateway.control.node_api import DEAL_ITEMS, DEALT_BYTES_MAX, Items
 from idunno.gateway.http.errors import NoRoute
 from idunno.gateway.http.forms import Field, fields
 from idunno.gateway.http.request import JSON, REASONS, TEXT, Request
-from idunno.gateway.http.router import HttpRoute, liveness
+from idunno.gateway.http.router import FOR_CALLERS, FOR_METRICS, FOR_PREDICT, HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common import metrics
@@ -90,7 +90,7 @@ def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRout
     yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), early=True)
     yield HttpRoute("POST", "/api/test/sendtomodelhost", action(inferrer.test_with_data))
     yield HttpRoute("GET", "/api/v1/updatemodels", respond)  # every node follows all changes by itself
-    yield HttpRoute("GET", "/api/v1/models", inferrer.names)
+    yield HttpRoute("GET", "/api/v1/models", inferrer.names, allow=FOR_CALLERS)
     yield HttpRoute("GET", "/api/v1/models/information", action(inferrer.descriptions))
     yield HttpRoute("GET", "/api/v1/models/{name}", inferrer.show)
     yield HttpRoute("PUT", "/api/v1/models/{name}", action(inferrer.upload), Role.USER)
@@ -114,8 +114,8 @@ class Inferrer:
         yield liveness("/", lambda request: respond(request, GREETING))
         yield HttpRoute("GET", "/api/test", self.test)
         for method in ("GET", "POST"):
-            yield HttpRoute(method, "/api/v1/models/{name}/prediction", self.predict, Role.USER)
-            yield HttpRoute(method, "/metrics", self.metrics, early=True)
+            yield HttpRoute(method, "/api/v1/models/{name}/prediction", self.predict, Role.USER, allow=FOR_PREDICT)
+            yield HttpRoute(method, "/metrics", self.metrics, early=True, allow=FOR_METRICS)
 
     def test(self, request: Request) -> None:
         self._counts["test_request_operations_total"] += 1
@@ -145,9 +145,11 @@ class Inferrer:
         own = [Metric(name, "counter", text, [({}, self._counts[name])]) for name, text in COUNTERS.items()]
         percent = min(100.0, 100 * os.getloadavg()[0] / (os.cpu_count() or 1))
         own.append(Metric("cpu_usage", "gauge", "The last minute's load, in percent of all cores.", [({}, percent)]))
-        request.respond(metrics.render(self._service.counts(), own), kind=metrics.KIND)
+        request.respond(metrics.render(self._service.counts(), own, rights=request.rights), kind=metrics.KIND)
 
     def predict(self, request: Request, name: str) -> None:
+        if not request.rights.visible((name, name.removesuffix(ONNX))):
+            raise request.rights.refusal()
         endpoint = self._service.resolve(self._found(name, applications=True))
         if endpoint.route.signature_pending:
             return wait_for_signature(request, lambda request: self.predict(request, name))
@@ -156,7 +158,7 @@ class Inferrer:
 
     def names(self, request: Request, text: str = "") -> None:
         self._service.check_caught_up()
-        respond(request, text, model_list=sorted(self._service.backend.routes))
+        respond(request, text, model_list=request.rights.visible(self._service.backend.routes))
 
     async def descriptions(self, request: Request) -> None:
         self._service.check_caught_up()

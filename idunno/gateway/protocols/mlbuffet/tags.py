@@ -18,7 +18,7 @@ from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.forms import fields
 from idunno.gateway.http.request import TEXT, Request
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_CALLERS, HttpRoute
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common.owners import noting_new_owner
 from idunno.gateway.protocols.mlbuffet import downloads
@@ -73,7 +73,9 @@ def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRout
     tags, action = Tags(service, clients), clients.action
     yield from tags.common_routes()
     yield HttpRoute("GET", "/help", lambda request: request.respond(HELP, kind=TEXT), early=True)
-    yield HttpRoute("GET", "/api/v1/models", lambda request: tags.names(request, "Tag list provided"))
+    yield HttpRoute(
+        "GET", "/api/v1/models", lambda request: tags.names(request, "Tag list provided"), allow=FOR_CALLERS
+    )
     yield HttpRoute("GET", "/api/v1/models/{name}", action(tags.download))
     yield HttpRoute("POST", "/api/v1/models/{name}", action(tags.add_version), Role.USER)
     yield HttpRoute("DELETE", "/api/v1/models/{name}", action(tags.remove), Role.USER)

@@ -14,7 +14,7 @@ import msgspec
 from idunno.base.errors import IdunnoError, ModelFailed, NotReady
 from idunno.gateway import compat
 from idunno.gateway.http.request import JSON, TEXT, Request, error_headers
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_PREDICT, HttpRoute
 from idunno.gateway.inference.core import parameters
 from idunno.gateway.inference.core.request import Body, Outputs, PackedRows
 from idunno.gateway.inference.parameters import of_query, signature_and_names
@@ -53,7 +53,8 @@ def routes(service: InferenceService, model: str = "") -> Iterator[HttpRoute]:
         ("GET", "health", _ping, prober),
         ("GET", "version", _version, Role.READER),
     ):
-        yield HttpRoute(method, f"{prefix}/{path}", partial(_serve, action=action, service=service, model=model), role)
+        serve = partial(_serve, action=action, service=service, model=model, is_public=role is Role.ANYONE)
+        yield HttpRoute(method, f"{prefix}/{path}", serve, role, allow=FOR_PREDICT)
 
 
 def _serve(
@@ -61,15 +62,20 @@ def _serve(
     action: Callable[[Request, InferenceService, ModelEndpoint], None],
     service: InferenceService,
     model: str,
+    is_public: bool,
 ) -> None:
     try:
+        if not is_public:
+            request.rights.check(model)
         endpoint = service.resolve(model)
         if endpoint.route.signature_pending:
-            wait_for_signature(request, partial(_serve, action=action, service=service, model=model))
+            wait_for_signature(
+                request, partial(_serve, action=action, service=service, model=model, is_public=is_public)
+            )
         else:
             action(request, service, endpoint)
     except IdunnoError as error:
-        _refuse(request, NotReady("the model is not ready") if request.is_stranger else error)
+        _refuse(request, NotReady("the model is not ready") if is_public and request.is_stranger else error)
 
 
 def _refuse(request: Request, error: IdunnoError) -> None:

@@ -14,7 +14,7 @@ import msgspec
 
 from idunno.base.version import VERSION
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_CALLERS, HttpRoute
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common.predictions import wait_for_signature
 from idunno.gateway.protocols.native import examples
@@ -22,6 +22,7 @@ from idunno.models.openai import CHAT, COMPLETIONS, EMBEDDINGS, GENERATING, RERA
 from idunno.models.parameters import CONTRIBUTIONS
 from idunno.models.signature import IMAGE, Parameter, Signature
 from idunno.wire.calls import Role
+from idunno.wire.key_rights import Rights
 
 MODELS_MAX: Final = 500
 """Further models have no path of their own. All other requests wait while the document is made."""
@@ -232,14 +233,17 @@ def with_document(routes: Iterable[HttpRoute], service: InferenceService) -> lis
     def serve(request: Request) -> None:
         if any(route.signature_pending for route in service.backend.routes.values()):
             return wait_for_signature(request, serve)
-        served = dict(sorted(dict(_served(service)).items())[:MODELS_MAX])
-        return request.respond(msgspec.json.encode(describe(found, served, needs_key=bool(request.user))))
+        rights = request.rights
+        every = dict(_served(service, rights))
+        served = {name: every[name] for name in rights.visible(every)[:MODELS_MAX]}
+        usable = [route for route in found if not (rights.is_limited and route.allow.isdisjoint(rights.allow))]
+        return request.respond(msgspec.json.encode(describe(usable, served, needs_key=bool(request.user))))
 
-    found = (*routes, HttpRoute("GET", "/openapi.json", serve))
+    found = (*routes, HttpRoute("GET", "/openapi.json", serve, allow=FOR_CALLERS))
     return list(found)
 
 
-def _served(service: InferenceService) -> Iterator[tuple[str, Served]]:
+def _served(service: InferenceService, rights: Rights) -> Iterator[tuple[str, Served]]:
     """Applications come last, because they hide a model of the same name."""
     for name, route in service.backend.routes.items():
         if route.state == "deployed" and (one := route.signature) is not None:
@@ -251,7 +255,8 @@ def _served(service: InferenceService) -> Iterator[tuple[str, Served]]:
         routes = [route for one in application.variants() for route in versions(one.model, one.version)]
         signatures = [route.signature for route in routes if route.signature is not None]
         parameters = {one.name: one for signature in signatures for one in signature.parameters}
-        summary = f"application of {', '.join(dict.fromkeys(map(str, application.variants())))}"
+        stages = ", ".join(dict.fromkeys(map(str, application.variants())))
+        summary = "application" if rights.is_limited else f"application of {stages}"
         first = routes[0].signature if routes else None
         yield name, Served(summary, first, [*parameters.values()], (), application.input_type, application.durable)
 

@@ -11,7 +11,7 @@ from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
 from idunno.base.version import VERSION
 from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import Request
-from idunno.gateway.http.router import HttpRoute, liveness
+from idunno.gateway.http.router import FOR_CALLERS, FOR_METRICS, FOR_PREDICT, HttpRoute, liveness
 from idunno.gateway.inference.core.request import Body, Chunk, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.labels import labels_of
 from idunno.gateway.inference.parameters import takes_none
@@ -29,6 +29,7 @@ from idunno.gateway.protocols.common.predictions import (
 from idunno.gateway.protocols.common.tables import CSV, prefers_csv, respond_csv
 from idunno.models.signature import call_timeout_s
 from idunno.wire.calls import Role
+from idunno.wire.key_rights import UNLIMITED, Rights
 
 _refuses: Final = re.compile(rb"text/event-stream\s*;\s*q=0(\.0*)?\s*(,|$)").search
 _QUORUM: Final = re.compile(rb"[?&]quorum(=1|=true)?(&|$)")
@@ -41,10 +42,10 @@ class NativeRoutes:
 
     def routes(self) -> Iterator[HttpRoute]:
         yield HttpRoute("GET", "/", self.index)
-        yield HttpRoute("GET", "/models", self.list)
-        yield HttpRoute("GET", "/models/{model}", self.model)
-        yield HttpRoute("POST", "/models/{model}", self.predict, Role.USER)
-        yield HttpRoute("GET", "/metrics", self.metrics, early=True)
+        yield HttpRoute("GET", "/models", self.list, allow=FOR_CALLERS)
+        yield HttpRoute("GET", "/models/{model}", self.model, allow=FOR_CALLERS)
+        yield HttpRoute("POST", "/models/{model}", self.predict, Role.USER, allow=FOR_PREDICT)
+        yield HttpRoute("GET", "/metrics", self.metrics, early=True, allow=FOR_METRICS)
         yield from self.health_routes()
 
     def health_routes(self) -> Iterator[HttpRoute]:
@@ -67,11 +68,13 @@ class NativeRoutes:
         )
 
     def list(self, request: Request) -> None:
-        _respond(request, [_summary(route) for _, route in sorted(self._service.backend.routes.items())])
+        routes = self._service.backend.routes
+        _respond(request, [_summary(routes[name]) for name in request.rights.visible(routes)])
 
     def model(self, request: Request, model: str) -> None:
         if (plan := self._service.applications.plans.get(model)) is not None:
-            return _respond(request, {"model": model, "kind": "application", "application": plan.application})
+            definition = {} if request.rights.is_limited else {"application": plan.application}
+            return _respond(request, {"model": model, "kind": "application"} | definition)
         route = self._service.route(model)
         if route.signature_pending:
             return wait_for_signature(request, lambda request: self.model(request, model))
@@ -142,7 +145,7 @@ class _Values(HttpPrediction):
         if CSV in (accept := self.request.headers.get(b"accept", b"")) and prefers_csv(accept):
             respond_csv(self.request, outputs, labels_of(self.service, self.model, outputs))
             return
-        self.request.respond(json_response(self.endpoint, outputs))
+        self.request.respond(json_response(self.endpoint, outputs, self.request.rights))
 
     def row_text(self) -> bytes:
         return self.request.body
@@ -217,10 +220,10 @@ def _summary(route: ModelRoute) -> dict[str, Any]:
     }
 
 
-def json_response(endpoint: ModelEndpoint, outputs: Outputs) -> bytes:
+def json_response(endpoint: ModelEndpoint, outputs: Outputs, rights: Rights = UNLIMITED) -> bytes:
     note = b',"note":%b' % msgspec.json.encode(outputs.note) if outputs.note else b""
     if type(outputs) is ApplicationResponse:
-        note += b',"variants":%b' % msgspec.json.encode(outputs.variants)
+        note += b',"variants":%b' % msgspec.json.encode(rights.variants(outputs.variants))
         note += b',"default":true,"why":%b' % msgspec.json.encode(outputs.default) if outputs.default else b""
         note += b',"job":"%b"' % outputs.job.encode() if outputs.job else b""
     values = b",".join(outputs.values)

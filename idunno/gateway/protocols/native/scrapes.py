@@ -2,7 +2,7 @@
 #
 # Rule 1: if the node does not respond, only its metrics are missing, and `idunno_node_answers` is
 #         0.
-# Rule 2: accuracy is only for a model's owner and admins, so it depends on the scraper's key.
+# Rule 2: accuracy is only for a model's owners, admins, and keys that allow its metrics.
 from __future__ import annotations
 
 from contextlib import suppress
@@ -15,6 +15,7 @@ from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common import metrics
+from idunno.wire import key_rights
 from idunno.wire.calls import Empty
 
 NODE_TIMEOUT_S: Final = 2.0
@@ -32,6 +33,8 @@ async def scrape(request: Request, service: InferenceService, clients: UserClien
     has_applications = any(plan.application.tracked for plan in service.applications.plans.values())
     if of_node and (has_applications or any(route.is_tracked for route in service.backend.routes.values())):
         with suppress(IdunnoError):  # the scraper has no key, or the cluster no quorum
-            async with clients.cluster(request) as cluster:
+            async with clients.cluster(request, key_rights.METRICS) as cluster:
                 of_node += (await cluster.session.call(ACCURACY_METRICS, Empty(), timeout_s=NODE_TIMEOUT_S)).metrics
-    metrics.respond(request, service.all_counts(), [responded, *of_node])
+    metrics.respond(
+        request, service.all_counts(), [responded, *of_node, *metrics.of_keys(clients.access.keys, request.rights)]
+    )

@@ -18,7 +18,7 @@ from idunno.base.version import VERSION
 from idunno.gateway.http import encodings
 from idunno.gateway.http.errors import Unsupported
 from idunno.gateway.http.request import JSON, Request
-from idunno.gateway.http.router import HttpRoute, liveness
+from idunno.gateway.http.router import FOR_CALLERS, FOR_METRICS, FOR_PREDICT, HttpRoute, liveness
 from idunno.gateway.inference.core.parameters import attach
 from idunno.gateway.inference.core.request import (
     DEADLINE_MAX_S,
@@ -64,18 +64,18 @@ class OipRoutes:
         request.respond(msgspec.json.encode(document))
 
     def routes(self) -> Iterator[HttpRoute]:
-        yield HttpRoute("GET", "/v2", self.server, early=True)
+        yield HttpRoute("GET", "/v2", self.server, early=True, allow=FOR_CALLERS)
         yield liveness("/v2/health/live", self.live)
         yield HttpRoute("GET", "/v2/health/ready", self.ready, Role.ANYONE)
-        yield HttpRoute("GET", "/v2/models", self.models)
-        yield HttpRoute("GET", "/v2/models/stats", self.all_statistics)
+        yield HttpRoute("GET", "/v2/models", self.models, allow=FOR_CALLERS)
+        yield HttpRoute("GET", "/v2/models/stats", self.all_statistics, allow=FOR_METRICS)
         for model in ("/v2/models/{model}", "/v2/models/{model}/versions/{version}"):
-            yield HttpRoute("GET", model, self.model)
-            yield HttpRoute("GET", f"{model}/ready", self.model_ready)
-            yield HttpRoute("POST", f"{model}/infer", self.infer, Role.USER)
-            yield HttpRoute("GET", f"{model}/stats", self.statistics)
-            yield HttpRoute("GET", f"{model}/config", self.config)
-        yield HttpRoute("POST", "/v2/repository/index", self.index)
+            yield HttpRoute("GET", model, self.model, allow=FOR_CALLERS)
+            yield HttpRoute("GET", f"{model}/ready", self.model_ready, allow=FOR_CALLERS)
+            yield HttpRoute("POST", f"{model}/infer", self.infer, Role.USER, allow=FOR_PREDICT)
+            yield HttpRoute("GET", f"{model}/stats", self.statistics, allow=FOR_METRICS)
+            yield HttpRoute("GET", f"{model}/config", self.config, allow=FOR_CALLERS)
+        yield HttpRoute("POST", "/v2/repository/index", self.index, allow=FOR_CALLERS)
 
     # -- the server --------------------------------------------------------------------------------
 
@@ -90,7 +90,7 @@ class OipRoutes:
         self.reply(request, {"ready": True, "live": True})
 
     def models(self, request: Request) -> None:
-        self.reply(request, {"models": sorted(self._service.backend.routes)})
+        self.reply(request, {"models": request.rights.visible(self._service.backend.routes)})
 
     # -- a model -----------------------------------------------------------------------------------
 
@@ -148,7 +148,7 @@ class OipRoutes:
         self.reply(request, {"model_stats": [self._statistics(self._serving_route(model, version))]})
 
     def all_statistics(self, request: Request) -> None:
-        routes = self._service.backend.routes.values()
+        routes = [route for route in self._service.backend.routes.values() if request.rights.covers(route.model)]
         self.reply(request, {"model_stats": [self._statistics(route) for route in routes]})
 
     def _statistics(self, route: ModelRoute) -> dict[str, Any]:
@@ -180,11 +180,11 @@ class OipRoutes:
                 only_ready = msgspec.json.decode(request.body, type=_IndexRequest).ready is True
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
                 raise InvalidArgument(f"the body is not a JSON object: {error}") from error
-        self.reply(request, self.listing(only_ready))
+        self.reply(request, self.listing(request, only_ready))
 
-    def listing(self, only_ready: bool) -> list[dict[str, str]]:
-        routes = sorted(self._service.backend.routes.items())
-        return [_index_entry(route) for _, route in routes if route.state == "deployed" or not only_ready]
+    def listing(self, request: Request, only_ready: bool) -> list[dict[str, str]]:
+        routes = map(self._service.route, request.rights.visible(self._service.backend.routes))
+        return [_index_entry(route) for route in routes if route.state == "deployed" or not only_ready]
 
 
 class _IndexRequest(msgspec.Struct):

@@ -16,7 +16,7 @@ import msgspec
 from idunno.base.errors import Conflict, IdunnoError, NotFound, NotReady
 from idunno.gateway.http import forms
 from idunno.gateway.http.request import JSON, TEXT, Request
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_CALLERS, FOR_PREDICT, HttpRoute
 from idunno.gateway.inference.core.calls import Answered
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
@@ -25,6 +25,7 @@ from idunno.ipc.calls import Opening, encode
 from idunno.models import options
 from idunno.models.openai import ENDPOINTS, RERANK, TRANSCRIPTIONS, ApiError, error_body, model_not_found
 from idunno.wire.calls import Role
+from idunno.wire.key_rights import Rights
 
 _OPTIONS: Final = {api: options.encode(options.Options(api=api)) for api in ENDPOINTS}
 _HALF_PAIR: Final = re.compile(rb"\\u[dD][89abAB]\w\w(?!\\u[dD][c-fC-F])")
@@ -42,22 +43,28 @@ _read_name: Final = msgspec.json.Decoder(_Named).decode
 
 
 def routes(service: InferenceService) -> Iterator[HttpRoute]:
-    yield HttpRoute("GET", "/v1/models", partial(_list, service=service))
-    yield HttpRoute("GET", "/v1/models/{model}", partial(_show, service=service))
+    yield HttpRoute("GET", "/v1/models", partial(_list, service=service), allow=FOR_CALLERS)
+    yield HttpRoute("GET", "/v1/models/{model}", partial(_show, service=service), allow=FOR_CALLERS)
     for api in ENDPOINTS:
-        yield HttpRoute("POST", f"/v1/{api}", partial(serve, service=service, api=api), Role.USER)
-    yield HttpRoute("POST", "/v2/rerank", partial(serve, service=service, api=RERANK), Role.USER)  # Cohere's
+        yield HttpRoute("POST", f"/v1/{api}", partial(serve, service=service, api=api), Role.USER, allow=FOR_PREDICT)
+    # Cohere's path
+    yield HttpRoute("POST", "/v2/rerank", partial(serve, service=service, api=RERANK), Role.USER, allow=FOR_PREDICT)
 
 
-def resolve(service: InferenceService, name: str, user: str) -> ModelEndpoint:
+def resolve(service: InferenceService, name: str, user: str, rights: Rights) -> ModelEndpoint:
     """The model with this name, or the one from this repository. Raises IdunnoError."""
     if "/" in name:
-        name = _from_repository(list(service.backend.routes.values()), name, user)
+        name = _from_repository(_visible(service, rights), name, user)
+    rights.check(name[:200])
     try:
         endpoint = service.resolve(name)
     except NotFound as error:
         raise model_not_found(error) from error
     return endpoint
+
+
+def _visible(service: InferenceService, rights: Rights) -> list[ModelRoute]:
+    return [service.backend.routes[name] for name in rights.visible(service.backend.routes)]
 
 
 def _from_repository(routes: list[ModelRoute], name: str, user: str) -> str:
@@ -79,7 +86,7 @@ def _repository(route: ModelRoute) -> str:
 
 def _list(request: Request, service: InferenceService) -> None:
     """Only the models that /v1 serves, because chat programs offer all that are listed."""
-    routes = [route for _, route in sorted(service.backend.routes.items()) if route.state == "deployed"]
+    routes = [route for route in _visible(service, request.rights) if route.state == "deployed"]
     if any(route.signature_pending for route in routes):
         return wait_for_signature(request, partial(_list, service=service))
     found = [_described(route) for route in routes if route.signature is not None and route.signature.endpoints]
@@ -87,7 +94,7 @@ def _list(request: Request, service: InferenceService) -> None:
 
 
 def _show(request: Request, service: InferenceService, model: str) -> None:
-    route = resolve(service, model, request.user).route
+    route = resolve(service, model, request.user, request.rights).route
     if route.signature_pending:
         return wait_for_signature(request, partial(_show, service=service, model=model))
     if route.signature is None or not route.signature.endpoints:
@@ -120,7 +127,7 @@ def serve(request: Request, service: InferenceService, api: str) -> None:
         is_cut = _HALF_PAIR.search(opening.body)  # the parser's message does not say so
         why = "a string has half of a surrogate pair, as after cutting a text inside an emoji" if is_cut else error
         raise ApiError(f"the body is not valid JSON: {why}") from error
-    endpoint = resolve(service, name, request.user)
+    endpoint = resolve(service, name, request.user, request.rights)
     if endpoint.route.signature_pending:
         return wait_for_signature(request, partial(serve, service=service, api=api))
     call = _Call(service, request, endpoint, Body(encode(opening), "", _OPTIONS[api]))

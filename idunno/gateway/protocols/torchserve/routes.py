@@ -17,7 +17,7 @@ from idunno.base.errors import IdunnoError, ModelFailed, NotFound
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.errors import NoRoute
 from idunno.gateway.http.request import JSON, TEXT, Request
-from idunno.gateway.http.router import HttpRoute
+from idunno.gateway.http.router import FOR_CALLERS, FOR_PREDICT, HttpRoute
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, PackedRows
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bodies import content_of
@@ -44,10 +44,10 @@ class _Bytes(msgspec.Struct, forbid_unknown_fields=True):
 
 def routes(service: InferenceService, clients: UserClients) -> Iterator[HttpRoute]:
     yield HttpRoute("GET", "/ping", partial(_ping, service=service), Role.ANYONE)
-    yield HttpRoute("GET", "/models", partial(_list, service=service))
+    yield HttpRoute("GET", "/models", partial(_list, service=service), allow=FOR_CALLERS)
     for method in ("POST", "PUT"):  # the `curl -T` of its manual is a PUT
         for path in ("/predictions/{model}", "/predictions/{model}/{version}"):
-            yield HttpRoute(method, path, partial(_predict, service=service), Role.USER)
+            yield HttpRoute(method, path, partial(_predict, service=service), Role.USER, allow=FOR_PREDICT)
 
 
 def refusal(error: IdunnoError) -> tuple[int, bytes, bytes]:
@@ -69,7 +69,7 @@ def _ping(request: Request, service: InferenceService) -> None:
 
 def _list(request: Request, service: InferenceService) -> None:
     service.check_caught_up()
-    names = sorted(name for name, route in service.backend.routes.items() if route.state == "deployed")
+    names = request.rights.visible(name for name, route in service.backend.routes.items() if route.state == "deployed")
     request.respond(msgspec.json.encode({"models": [{"modelName": name, "modelUrl": f"{name}.mar"} for name in names]}))
 
 

@@ -5,6 +5,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
 from idunno.coordinator.state_machine.schema import team_commands as team
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
+from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
 from idunno.coordinator.state_machine.schema.records import ModelFile, Receipt
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.support.state_machine import (
@@ -82,6 +83,7 @@ COMMANDS: list[c.Command] = [
     team.Transfer((("model", "digits"),), "alice", "root@local"),
     team.Share((("model", "digits"),), "alice", "root@local"),
     team.RecordChange("stream.add", "clicks", "digits", "alice"),
+    NoteKeyUse((("k1", 1),)),
 ]
 
 

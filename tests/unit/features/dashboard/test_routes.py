@@ -5,6 +5,7 @@ import asyncio
 import json
 import socket
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -18,14 +19,16 @@ from idunno.wire.calls import Actor, Empty, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.rpc import Server, connect_socket
 from tests.support.fake_models import FakePredictions
-from tests.support.state_machine import SYSTEM, World, c, user
+from tests.support.state_machine import N1, SYSTEM, World, c, user
 
 
 class Site:
     def __init__(self):
         self.world, self.node = World.newest(), Server(lambda fingerprint: None, name="n1")
         self.world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
-        self.calls = UserCalls(lambda: self.world.machine.roster, self.node.serve_socket)
+        self.calls = UserCalls(
+            N1, SimpleNamespace(machine=self.world.machine, now_ms=lambda: 0), self.node.serve_socket
+        )
         origins = ["http://127.0.0.1:8000", "https://gpu-box:8443"]
         SignInService(
             self.world.machine,

@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import socket
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,15 +10,15 @@ from idunno.base.errors import InvalidArgument, PermissionDenied, Unauthenticate
 from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.scheduler.api.applications import REMOVE_APPLICATION
-from idunno.wire.calls import Empty
+from idunno.wire.calls import Actor, Empty, Role
 from idunno.wire.rpc import Server, connect_socket
-from tests.support.state_machine import SYSTEM, World, c, user
+from tests.support.state_machine import N1, SYSTEM, World, c, user
 
 
 async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_the_user() -> None:
     world, server, heard = World.newest(), Server(lambda fingerprint: None, name="n1"), []
     world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
-    calls = UserCalls(lambda: world.machine.roster, server.serve_socket)
+    calls = UserCalls(N1, SimpleNamespace(machine=world.machine, now_ms=lambda: 0), server.serve_socket)
 
     async def remove(call):
         heard.append((call.actor.name, call.actor.role.value, call.peer.local))
@@ -30,13 +31,13 @@ async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_
 
     server.register(REMOVE_APPLICATION, remove)
     user_calls = UserClients(None, connect)
-    async with user_calls.cluster_of("ada") as cluster:
+    async with user_calls.cluster_of(Actor("ada", Role.ADMIN)) as cluster:
         await cluster.remove_application("digits")
     with pytest.raises(PermissionDenied):
         async with user_calls.as_reader() as cluster:
             await cluster.remove_application("digits")
     with pytest.raises(Unauthenticated, match="eve has no access"):
-        async with user_calls.cluster_of("eve"):
+        async with user_calls.cluster_of(Actor("eve", Role.ADMIN)):
             pass
     assert heard == [("ada", "user", False)]
     await server.close(0)

@@ -2,17 +2,18 @@
 from __future__ import annotations
 
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from idunno.base.errors import Unauthenticated
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.gateway.access.core.keys import Key
-from idunno.gateway.control.messages import ValidKeys
+from idunno.gateway.control.messages import Connect, ValidKeys
 from idunno.node.gateway.user_calls import UserCalls
 from idunno.wire.calls import Actor, Role
 from idunno.wire.local_user import local_actor
-from tests.support.state_machine import ADMIN, World, key, user
+from tests.support.state_machine import ADMIN, N1, World, key, user
 
 
 class Node:
@@ -22,7 +23,7 @@ class Node:
             added = c.AddKey(key(f"k-{name}", name, bytes([at]) * 32, requests_per_s=9), user(name, role, at))
             self.world.do(added, ADMIN)
         self.peers = []
-        self.user_calls = UserCalls(lambda: self.world.machine.roster, self._serve)
+        self.user_calls = UserCalls(N1, SimpleNamespace(machine=self.world.machine, now_ms=lambda: 0), self._serve)
 
     async def _serve(self, connection, identify) -> None:
         self.peers.append(identify())
@@ -41,11 +42,11 @@ def test_the_gateway_is_told_the_valid_keys_with_the_roles_of_their_users() -> N
 async def test_a_connection_is_served_with_the_role_that_the_roster_gives_its_user() -> None:
     node, own = Node(), local_actor(os.getuid())
     for name in ("shop", own.name):
-        await node.user_calls.serve(None, name)
+        await node.user_calls.serve(None, Connect(name))
     assert [peer.actor for peer in node.peers] == [Actor("shop", Role.USER), own]
 
 
 @pytest.mark.parametrize("name", ["nobody", "somebody-else@local"])
 async def test_an_unknown_user_is_refused(name: str) -> None:
     with pytest.raises(Unauthenticated):
-        await Node().user_calls.serve(None, name)
+        await Node().user_calls.serve(None, Connect(name))
