@@ -100,20 +100,22 @@ class Cluster(
         dry_run: bool = False,
         keep_owner: bool = False,
         agreed: Callable[[list[Change]], bool] | None = None,
+        told: Callable[[str], None] | None = None,
     ) -> list[Change]:
         """Change the cluster to match a TOML file, and return the changes.
 
         The file has models, applications, streams, locations and schedules. This is idempotent,
         and resumes nothing that is paused. `prune` also removes those of yours that the file does
         not name. Nothing changes with `dry_run`, or if `agreed(changes)` returns False.
-        `keep_owner` is as in `deploy`. Raises InvalidArgument, OSError, and what `deploy` and
-        `set_application` raise.
+        `keep_owner` is as in `deploy`. `told` is called with why a model from MLflow, or with
+        `canary` or `strict`, is not deployed; by default that is logged. Raises InvalidArgument,
+        OSError, and what `deploy` and `set_application` raise.
 
         >>> await cluster.export("cluster.toml")
         >>> await cluster.apply("cluster.toml", dry_run=True)
         """
         return await declarations.apply(
-            self, Path(path), prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed
+            self, Path(path), prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed, told=told
         )
 
     async def export(

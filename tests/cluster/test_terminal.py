@@ -264,6 +264,8 @@ BUSY = [
     Step("doctor", "(?s)nodes: 2 of 2.*broken"),
     Step("top", "echo", dialog=(("(?s)n2.*echo", "q"),)),
     Step("cancel {waiting}", "cancelled"),
+    Step("retention", "30d"),
+    Step("forget --older-than 7d", "0 jobs"),
     Step("forget {waiting}", "forgotten"),
     Step("resume n1", "n1 gets work"),
     Step("resume n2", "n2 gets work"),

@@ -200,10 +200,19 @@ def promote(name: str, canary: int | None, rule: str | None) -> None:
 @owners.KEEP_OWNER
 def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) -> None:
     """Change the models, applications, streams, locations and schedules to match the TOML file
-    FILE, and print the changes. `idunno export` writes such a file."""
+    FILE, and print the changes. `idunno export` writes such a file.
+
+    A model from MLflow, or with canary or strict, is not deployed again while it is in a rollout or
+    after it was rolled back. So this can run from cron: see `idunno docs model-registry`.
+    """
+    say = note if settings().json else click.echo
+    unchanged: list[str] = []
+
+    def told(line: str) -> None:
+        unchanged.append(line)
+        say(render.printable(f"= {line}"))
 
     def agreed(changes: list[Change]) -> bool:
-        say = note if settings().json else click.echo
         for one in changes:
             say(render.printable(f"{SIGNS[one.action]} {one.kind} {one.name}{one.what and f': {one.what}'}"))
         removed = sum(one.action == "remove" for one in changes)
@@ -218,10 +227,12 @@ def apply(file: str, prune: bool, yes: bool, dry_run: bool, keep_owner: bool) ->
         return True
 
     changes = work(
-        lambda cluster: cluster.apply(file, prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed)
+        lambda cluster: cluster.apply(
+            file, prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed, told=told
+        )
     )
     done = f"{render.counted(len(changes), 'change')} {'to make' if dry_run else 'made'}"
-    document = {"changes": changes, "applied": not dry_run}
+    document = {"changes": changes, "applied": not dry_run} | ({"unchanged": unchanged} if unchanged else {})
     result(document, lambda: click.echo(done if changes else "nothing to change"))
 
 

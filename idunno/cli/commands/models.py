@@ -126,6 +126,9 @@ def deploy(
     a folder that save_pretrained has written. With openai:URL[,URL...], an admin deploys
     OpenAI-compatible servers that already run, such as vLLM or Ollama.
 
+    models:/NAME@ALIAS, models:/NAME/VERSION and runs:/ID/PATH are read from the MLflow server in
+    MLFLOW_TRACKING_URI, with your credentials. sdfs:NAME is a stored file or folder.
+
     Before a new version serves, it answers a sample of the serving version's recent rows.
     """
     if max_workers and max(workers or 0, min_workers) > max_workers:
@@ -225,7 +228,9 @@ def deploy(
             f"version {info.version} is a {'canary' if canary else 'shadow'}: `idunno app show {name}` compares it, "
             f"`idunno promote {name}` completes the rollout, `idunno rollback {name}` aborts it"
         )
-    show_deployed(info, began, replay=info.replay)
+    if info.source:
+        note(f"version {info.version} is from {render.printable(info.source)}")
+    show_deployed(info, began, replay=info.replay, source=info.source)
 
 
 def _untried(info: ModelInfo, signature: Signature) -> str:
@@ -378,6 +383,7 @@ def _model_json(info: ModelInfo) -> dict[str, Any]:
         "reason": info.reason,
         "failures": info.failures,
         "loading": info.loading,
+        "source": info.source,
         "owner": info.owner,
     }
 

@@ -7,14 +7,13 @@
 from __future__ import annotations
 
 import asyncio
-import io
 import os
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -22,35 +21,29 @@ from msgspec.structs import replace
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX, check_file_name, check_label
 from idunno.base.tasks import in_thread
+from idunno.base.text import one_line
 from idunno.client import compat
 from idunno.client.connection.base import log
 from idunno.client.declarations.datasets import dataset_steps
+from idunno.client.declarations.models import entry_with, is_stored, model_steps, origin_of_version, stored_bytes
 from idunno.client.declarations.steps import Change, Step, differences
-from idunno.client.files.files import read_file
 from idunno.client.files.local_files import replacing_aside
-from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
-from idunno.client.hub.downloads import STALL_S, pin
-from idunno.client.hub.sources import PREFIX, source_of
+from idunno.client.hub.sources import PREFIX
 from idunno.client.serving import cluster_file, omissions, removals
-from idunno.client.serving.cluster_file import ClusterFile, ModelEntry
-from idunno.client.serving.servers import servers, with_servers
+from idunno.client.serving.cluster_file import ClusterFile
+from idunno.client.serving.servers import with_servers
 from idunno.features.accuracy.api import ACCURACY, TRACK, GetAccuracy, Track, Tracking
 from idunno.features.streams.api import STREAMS, StreamSpec
 from idunno.features.streams.core.specs import check_beside
-from idunno.models.examples import example_or_path
-from idunno.models.kinds import FoundModel, Origin, entry_of, find_model, kind, origin_of, upstream
-from idunno.models.kinds.folders import ENTRY
-from idunno.models.kinds.repositories import Choices
+from idunno.models.kinds import entry_of, find_model, kind, upstream
 from idunno.scheduler.api.applications import (
     APPLICATIONS,
     STORED_MODEL,
     Application,
     ByVersion,
     ListApplications,
-    ModelSettings,
     StoredModel,
 )
-from idunno.sdfs.core.block_id import block_id
 from idunno.wire.calls import Empty
 
 if TYPE_CHECKING:
@@ -65,12 +58,13 @@ async def apply(
     dry_run: bool,
     keep_owner: bool,
     agreed: Callable[[list[Change]], bool] | None,
+    told: Callable[[str], None] | None,
 ) -> list[Change]:
     try:
         file = cluster_file.read(await asyncio.to_thread(path.read_bytes))
     except InvalidArgument as error:
         raise InvalidArgument(f"{path}: {error}") from None
-    steps = await _steps(cluster, file, path.parent, prune=prune, keep_owner=keep_owner)
+    steps = await _steps(cluster, file, path.parent, prune=prune, keep_owner=keep_owner, told=told or log.warning)
     changes = [step.change for step in steps]
     if (agreed is None or agreed(changes)) and not dry_run:
         for step in steps:
@@ -88,11 +82,16 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
             folder = Path(models) / f"{check_label('model', info.model)}-{stored.settings.version}"
             await _fetch_model(cluster, stored, folder)
             place, api = await asyncio.to_thread(_as_deployed, folder, stored, info.runtime, Path(path or "").parent)
-        entries[info.model] = _entry(stored.settings, place, api)
+        entries[info.model] = entry_with(stored.settings, place, api)
         if info.runtime == upstream.KIND:
-            entries[info.model] = with_servers(entries[info.model], await _stored_bytes(cluster, stored, upstream.FILE))
-        elif models is None and (origin := await _origin(cluster, stored)).source.startswith(PREFIX):
-            entries[info.model] = replace(entries[info.model], path=origin.source, **asdict(origin.choices))
+            entries[info.model] = with_servers(entries[info.model], await stored_bytes(cluster, stored, upstream.FILE))
+        elif models is None:
+            origin = await origin_of_version(cluster, stored)
+            source = info.source or origin.source
+            if source.startswith((PREFIX, "models:")) or (source.startswith("runs:") and info.runtime == "mlflow"):
+                entries[info.model] = replace(entries[info.model], path=source, **asdict(origin.choices))
+        if info.source not in ("", entries[info.model].path):
+            omitted.append(f"model {info.model}: its source, {one_line(info.source)}")
         if stored.settings.version == 1:
             at_first_version.add(info.model)
         may_see = False
@@ -159,7 +158,9 @@ async def _fetch_model(cluster: Cluster, stored: StoredModel, folder: Path) -> N
         await cluster.get(file.name, target, version=file.version)
 
 
-async def _steps(cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bool, keep_owner: bool) -> list[Step]:
+async def _steps(
+    cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bool, keep_owner: bool, told: Callable[[str], None]
+) -> list[Step]:
     deployed = {info.model: info.state for info in await cluster.models()}
     listed = await cluster.applications()
     there = {one.name: one for one in listed if not one.trial}
@@ -171,7 +172,7 @@ async def _steps(cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bo
     for name, entry in file.models.items():
         stored = await cluster._call(STORED_MODEL, ByVersion(name)) if name in deployed else None
         has_failed = deployed.get(name) == "failed"
-        step = await _model_step(
+        changes = await model_steps(
             cluster,
             name,
             entry,
@@ -180,8 +181,11 @@ async def _steps(cluster: Cluster, file: ClusterFile, folder: Path, *, prune: bo
             has_failed=has_failed,
             in_rollout=name in rollouts,
             keep_owner=keep_owner,
+            told=told,
         )
-        steps += filter(None, (step, await _tracking_step(cluster, name, entry.track, stored)))
+        tracking = await _tracking_step(cluster, name, entry.track, stored)
+        # A rule on accuracy needs the tracking, which needs the model.
+        steps += filter(None, (tracking, *changes) if stored is not None and entry.rule else (*changes, tracking))
     renewed = {step.change.name for step in steps if step.change.kind == "model"}
     for name, application in file.applications.items():
         before = cluster_file.application_fields(there[name]) if name in there else {}
@@ -253,87 +257,6 @@ async def _stream_steps(
     return after, steps
 
 
-async def _model_step(
-    cluster: Cluster,
-    name: str,
-    entry: ModelEntry,
-    folder: Path,
-    stored: StoredModel | None,
-    *,
-    has_failed: bool,
-    in_rollout: bool,
-    keep_owner: bool,
-) -> Step | None:
-    """`stored`: None if the model is not deployed."""
-    if stored is None and not entry.path:
-        raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
-    choices = Choices.of(entry.task, entry.quantize, entry.options)
-    if (source := source_of(entry.path)) is not None:
-        choices = source.added_to(choices)
-    if choices and not entry.path:
-        raise InvalidArgument(f"models.{name} has a task, quantize or options, so it also needs its path")
-    path, is_stored = await _compared(cluster, entry, choices, folder, stored) if entry.path else ("", True)
-    settings: dict[str, Any] = {
-        "workers": entry.workers,
-        "batch_size": entry.batch_size,
-        "weight": round(entry.weight, 3),
-        "workers_min": entry.min_workers,
-        "workers_max": entry.max_workers,
-    }
-    deploy = partial(cluster.deploy, name, path, api=entry.api, keep_owner=keep_owner, **asdict(choices), **settings)
-    if stored is None:
-        return Step(Change("add", "model", name, entry.path), deploy)
-    if entry.path and (has_failed or not is_stored):
-        what = f"a new version from {entry.path}" + (", which ends the rollout" if in_rollout else "")
-        taken_from = stored.owner if stored.changes_owner and not keep_owner else ""
-        what += taken_from and f"; it passes from {taken_from} to you"
-        return Step(Change("change", "model", name, what, taken_from), deploy)
-    wanted = ModelSettings(name, stored.settings.version, **settings)
-    what = differences(*(cluster_file.given_fields(_entry(one)) for one in (stored.settings, wanted)))
-    return Step(Change("change", "model", name, what), partial(cluster.configure, wanted)) if what else None
-
-
-async def _compared(
-    cluster: Cluster, entry: ModelEntry, choices: Choices, folder: Path, stored: StoredModel | None
-) -> tuple[str | Path, bool]:
-    """What to deploy for an entry, and whether the stored version is that model."""
-    if upstream.is_source(entry.path):
-        return entry.path, stored is not None and _is_stored(servers(entry.path, entry.api, choices), stored)
-    if (source := source_of(entry.path)) is not None:
-        before = await _origin(cluster, stored)
-        if (before.source, before.choices) != (str(source), choices):  # else the hub is not needed
-            source = await pin(source, choices, cluster._deadline(STALL_S).total_s, log.warning)
-        return str(source), (before.source, before.choices) == (str(source), choices)
-    if is_in_bucket(entry.path):
-        async with fetched_model(entry.path, entry.api, choices, None) as found:
-            return entry.path, await _is_version(cluster, found, stored)
-    check_local(entry.path)
-    path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
-    return path, await _is_version(cluster, await asyncio.to_thread(find_model, path, entry.api, choices), stored)
-
-
-async def _is_version(cluster: Cluster, found: FoundModel, stored: StoredModel | None) -> bool:
-    if found.conversion is not None:
-        return await _origin(cluster, stored) == found.origin()
-    return stored is not None and await asyncio.to_thread(_is_stored, found, stored)
-
-
-async def _origin(cluster: Cluster, stored: StoredModel | None) -> Origin:
-    content = await _stored_bytes(cluster, stored, ENTRY) if stored is not None else b""
-    return origin_of(content) if content else Origin()
-
-
-async def _stored_bytes(cluster: Cluster, stored: StoredModel, path: str) -> bytes:
-    """Of one of the version's files; b"" if it has none with this path."""
-    file = next((file for file in stored.files if file.path == path), None)
-    return b"" if file is None else await read_file(cluster, file.name, cluster._deadline(), file.version)
-
-
-def _entry(settings: ModelSettings, path: str = "", api: str = "") -> ModelEntry:
-    limits = settings.workers_min, settings.workers_max
-    return ModelEntry(path, api, settings.workers, settings.batch_size, settings.weight, *limits)
-
-
 def _take_out(file: ClusterFile, is_wanted: Callable[[Application], bool]) -> ClusterFile:
     """Move these applications, and their streams, into a file of their own."""
     applications = {
@@ -366,18 +289,6 @@ def _as_deployed(folder: Path, stored: StoredModel, runtime: str, start: Path) -
     for path in (folder, entry, *(folder / file.path for file in stored.files[:1])):
         for named in dict.fromkeys(("", api)):
             with suppress(InvalidArgument):  # try the next candidate
-                if _is_stored(find_model(path, named), stored):
+                if is_stored(find_model(path, named), stored):
                     return os.path.relpath(path, start), named
     return os.path.relpath(folder, start), api
-
-
-def _is_stored(found: FoundModel, stored: StoredModel) -> bool:
-    """Whether the version has exactly these files."""
-    blocks = {file.path: pieces for file, pieces in zip(stored.files, stored.blocks, strict=True)}
-    if blocks.keys() != {file.name for file in found.files}:
-        return False
-    for file in found.files:
-        with file.path.open("rb") if file.path is not None else io.BytesIO(file.content) as content:
-            if any(block_id(content.read(size)) != block for block, size in blocks[file.name]) or content.read(1):
-                return False
-    return True

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.files.transfer import Progress
-from idunno.connectors.registry import connector_of, scheme_of
+from idunno.connectors.registry import connector_of
 from idunno.models.kinds import FoundModel, find_model
 from idunno.models.kinds.repositories import Choices
 
@@ -30,12 +30,6 @@ def is_in_bucket(path: object) -> bool:
     node connect."""
     connector = connector_of(path)
     return connector is not None and not connector.is_broker and not connector.is_database
-
-
-def check_local(path: object) -> None:
-    """Raises InvalidArgument for the URL of a place from which no model can be deployed."""
-    if (scheme := scheme_of(path)) not in ("", "http", "https"):  # for these, the deploy has a hint
-        raise InvalidArgument(f"a model cannot be deployed from {scheme}://: give a local path, s3:// or hf:ORG/NAME")
 
 
 @asynccontextmanager

@@ -20,6 +20,7 @@ from idunno.base.toml_writer import toml_key, toml_value
 from idunno.client.serving.stage_notation import read_stage, stage_text
 from idunno.features.accuracy.api import Tracking
 from idunno.features.accuracy.core import sheets
+from idunno.features.canary.core import rules
 from idunno.features.datasets import client as datasets
 from idunno.features.datasets.api import DatasetSpec
 from idunno.features.locations.api import Location
@@ -42,7 +43,7 @@ class ModelEntry(msgspec.Struct, frozen=True):
     """The keys are the options of `idunno deploy`."""
 
     path: str = ""
-    """Relative to the file, "hf:ORG/NAME" or an S3 URL. "": it is deployed, and keeps its files."""
+    """As for `deploy`, but relative to the file. "": it is deployed, and keeps its files."""
     api: str = ""
     workers: _Count = 0
     batch_size: _Count = 0
@@ -54,6 +55,18 @@ class ModelEntry(msgspec.Struct, frozen=True):
     options: dict[str, str | int | float | bool] = {}
     track: Tracking | None = None
     """The options of `idunno track`. None changes nothing, since `off` deletes the labels."""
+    canary: Annotated[int, msgspec.Meta(ge=0, le=99)] = 0
+    rule: str = ""
+    strict: bool = False
+
+    def __post_init__(self) -> None:
+        """msgspec reports a ValueError as it does a wrong type."""
+        if not self.path and (self.task or self.quantize or self.options or self.canary or self.strict):
+            raise ValueError("with a task, quantize, options, canary or strict, it also needs its path")
+        if self.rule:
+            rules.parse(self.rule)
+            if not self.canary:
+                raise ValueError("a rule judges a canary: add canary = 10")
 
 
 class _StreamEntry(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -21,7 +21,6 @@ from idunno.base.ids import check_label
 from idunno.base.text import some_of
 from idunno.client import compat
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Base, Deadline, new_request
-from idunno.client.files.remote import check_local, fetched_model, is_in_bucket
 from idunno.client.hub.downloads import STALL_S, download
 from idunno.client.hub.sources import source_of, suggestion
 from idunno.client.serving import removals
@@ -39,6 +38,8 @@ from idunno.client.serving.signatures import (
     stored_signature,
     vectors_notice,
 )
+from idunno.client.sources import models as sources
+from idunno.client.sources.provenance import Resolved
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.features.canary.core import rules
@@ -140,6 +141,8 @@ class Models(Base):
         are settings of its kind.
 
         The string "s3://BUCKET/KEY" names a file or a prefix, which this machine downloads too.
+        So it does "sdfs:NAME", and from MLflow "models:/NAME@ALIAS", "models:/NAME/VERSION" and
+        "runs:/ID/PATH" (`idunno docs model-registry`). The version records its `source`.
 
         With "openai:URL[,URL...]", an admin deploys OpenAI-compatible servers that already run: see
         `idunno docs own-servers`.
@@ -179,20 +182,24 @@ class Models(Base):
             await self._check_upgraded(7, "keeping a model's owner")
         report = told or log.warning
         check = None
+        resolved, source, fingerprint = Resolved(""), "", ""
         async with AsyncExitStack() as copies:
-            if not isinstance(path, str | os.PathLike):
+            if not isinstance(path, str | os.PathLike | Resolved):
                 found, check = await save_object(self, path, example, api, choices, copies, encoded, told or log.info)
             elif example is not None:
                 raise InvalidArgument("`example` is for a fitted object: a saved model names one in its model.toml")
-            elif is_in_bucket(path):
-                found = await copies.enter_async_context(fetched_model(str(path), api, choices, downloaded))
             else:
-                found = await self._find(path, api, choices, report, downloaded)
+                resolved = await sources.resolve(self, path)
+                if sources.is_remote(resolved.path):
+                    found = await copies.enter_async_context(sources.fetched(self, resolved, api, choices, downloaded))
+                else:
+                    found = await self._find(resolved.path, api, choices, report, downloaded)
+                source, fingerprint = await sources.provenance(resolved, found, api, choices)
             deadline = self._deadline(DEPLOY_S)
             for text in found.notes:
                 report(text)
             if len(found.local) > 1 and check is None:
-                (told or log.info)(f"{path} is sent as {found.listed()}")
+                (told or log.info)(f"{resolved.source or resolved.path} is sent as {found.listed()}")
             request = new_request()
             files = await put_model(self, model, request, found, deadline, sent)
         if found.conversion is not None:
@@ -216,6 +223,9 @@ class Models(Base):
                     strict=strict,
                     rule=rule,
                     keep_owner=keep_owner,
+                    source=source,
+                    fingerprint=fingerprint,
+                    followed=resolved.followed,
                     has_example=check is not None,
                 ),
                 deadline,
@@ -296,7 +306,6 @@ class Models(Base):
         if upstream.is_source(path):
             return servers(str(path), api, choices)
         if (source := source_of(path)) is None:
-            check_local(path)
             try:
                 return await asyncio.to_thread(find_model, example_or_path(path), api, choices)
             except FileNotFoundError as error:

@@ -7,6 +7,7 @@ from idunno.coordinator.state_machine.schema import team_commands as team
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
 from idunno.coordinator.state_machine.schema.records import ModelFile, Receipt
+from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.support.state_machine import (
     N1,
@@ -74,6 +75,8 @@ COMMANDS: list[c.Command] = [
     d.CommitDataset("job1", N1, 0, b"{}"),
     c.CancelJob("job1"),
     c.ForgetJob("job1"),
+    RetainJobs(1_000),
+    RetainJob("job1", 1_000),
     c.ExpireJob("job1", 9, 10**12),
     c.SetRetention("f", 3),
     c.Expire("file", (1,)),

@@ -1,0 +1,46 @@
+"""Whether `apply` deploys a model that it follows (decision 67)."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from idunno.scheduler.api.applications import DeployHistory
+
+FILE: Final = "file:"
+"""Begins the `followed` of all that `apply` deploys. Any alias comes after it."""
+REJECTIONS: Final = {
+    "rollback": "was rolled back",
+    "rule": "was rolled back by its rule",
+    "replay": "was refused by its strict replay",
+}
+
+
+class Verdict(NamedTuple):
+    why_not: str = ""  # "": deploy it
+    ends_rollout: bool = False
+    may_configure: bool = False  # the file's settings are meant for the serving version
+
+
+def decide(history: DeployHistory, fingerprint: str, alias: str, *, is_serving: bool = False) -> Verdict:
+    """`is_serving`: the serving version is known to be this model, also without a fingerprint."""
+    same = {past.version: past for past in history.deploys if past.fingerprint == fingerprint}
+    if history.coming in same:
+        return Verdict(f"is in a rollout as version {history.coming}")
+    # A rule must not promote what is no longer asked for. Rollouts begun by hand stay.
+    is_obsolete = any(past.version == history.coming and past.followed.startswith(FILE) for past in history.deploys)
+    if history.serving and (is_serving or history.serving in same):
+        return Verdict(f"already serves as version {history.serving}", is_obsolete, may_configure=True)
+    if same and (last := same[max(same)]).rejected:
+        why = (
+            f"{REJECTIONS.get(last.rejected, 'was rejected')} as version {last.version}; `idunno deploy` tries it again"
+        )
+        return Verdict(why, is_obsolete, may_configure=True)
+    chosen = [
+        past.version
+        for past in history.deploys
+        if not past.rejected and (past.followed == alias or past.followed.startswith(FILE))
+    ]
+    newest = max(history.serving, history.coming)
+    if alias and chosen and chosen[-1] in same and chosen[-1] < newest:
+        return Verdict(f"has not moved since version {newest} was deployed by hand in its place")
+    return Verdict()

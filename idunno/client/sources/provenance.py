@@ -1,0 +1,49 @@
+"""Where a version comes from, and how `apply` recognises it later."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from blake3 import blake3
+
+from idunno.models.kinds import FoundModel
+from idunno.models.kinds.files import ModelFile
+from idunno.models.kinds.repositories import Choices
+
+
+@dataclass(frozen=True, slots=True)
+class Resolved:
+    """A model after any alias was looked up. `deploy` takes it in place of a path."""
+
+    path: str | Path
+    source: str = ""
+    """What the version records."""
+    identity: str = ""
+    """Stands for the content. "": only the files tell."""
+    followed: str = ""
+    """As in PastDeploy."""
+
+
+def fingerprint_of_identity(identity: str, api: str, choices: Choices) -> str:
+    return _hash({"identity": identity, "api": api, **asdict(choices)})
+
+
+def fingerprint_of_files(found: FoundModel) -> str:
+    """Raises OSError."""
+    return _hash({file.name: _content_hash(file) for file in found.files})
+
+
+def _hash(fields: Mapping[str, object]) -> str:
+    return blake3(json.dumps(fields, sort_keys=True).encode()).hexdigest(16)
+
+
+def _content_hash(file: ModelFile) -> str:
+    hasher = blake3(file.content)
+    if file.path is not None:
+        with file.path.open("rb") as content:
+            while piece := content.read(1024 * 1024):
+                hasher.update(piece)
+    return hasher.hexdigest()
