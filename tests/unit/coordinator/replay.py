@@ -20,6 +20,7 @@ from idunno.coordinator.state_machine.schema.records import (
     ModelFile,
     Receipt,
 )
+from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.wire.calls import Actor
 from tests.support.state_machine import (
@@ -66,7 +67,7 @@ def _story(rng: random.Random, world: World, job: str) -> None:
         (c.Deploy("story", "onnx", files, 0, 0, 1_000, 0, 0, (N1,)), ALICE),
         (c.ReportWorker("story", version, N1), SYSTEM),
         (c.PutSmall(f"in-{job}", given, small_block(b"in").block, b"in"), ALICE),
-        (c.SubmitJob(job, "story", given, 1, "lines"), ALICE),
+        (c.SubmitJob(job, "story", given, 1, "lines", drops_input=world.machine.roster.machine_version >= 7), ALICE),
         (c.PlanJob(job, 11, 3), SYSTEM),
     ]
     for task in rng.sample(range(4), 4):
@@ -78,7 +79,7 @@ def _story(rng: random.Random, world: World, job: str) -> None:
     if rng.random() < 0.3:
         steps.insert(rng.randrange(6, len(steps)), (c.CancelJob(job), ALICE))
     if rng.random() < 0.5:
-        steps.append((c.ForgetJob(job), ALICE))
+        steps += [(RetainJob(job, 9_000), ALICE), (RetainJobs(7_000), ADMIN), (c.ForgetJob(job), ALICE)]
     elif rng.random() < 0.5:
         steps += [(c.ExpireJob(job, 2, 10**12), SYSTEM)] * 3
     if rng.random() < 0.3:
@@ -175,7 +176,23 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
         (c.Unassign(model, current if at % 5 == 0 else 99, who, "less"), SYSTEM),
         *[(c.ReportWorker(model, current, n, rng.choice(["", "", "no"])), SYSTEM) for n in nodes[:3]],
         (c.SetBatchSize(model, i), person) if at % 3 else (c.CountQueries(((model, timing(i + 1)),)), SYSTEM),
-        (c.Deploy(model, "onnx", files, 0, i, 1_000, 0, 0, (who,), trial=10 * (at % 3), keep_owner=is_new), person),
+        (
+            c.Deploy(
+                model,
+                "onnx",
+                files,
+                0,
+                i,
+                1_000,
+                0,
+                0,
+                (who,),
+                trial=10 * (at % 3),
+                keep_owner=is_new,
+                fingerprint=str(at % 5) * is_new,
+            ),
+            person,
+        ),
         (c.Promote(model, 50 * (at % 3)), person),
         (c.SetRule(model, b"rule" * (at % 2)), person),
         (c.JudgeRollout(model, *judged, b"evidence", b"report" * (at % 3), promote=at % 2 == 0), SYSTEM),
