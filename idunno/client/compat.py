@@ -16,9 +16,10 @@ from idunno.coordinator.api import OWNED, STATUS, UPGRADE_CHECK, ByUser, Member,
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.versions import of_versions
 from idunno.features.locations.api import LOCATIONS, LocationList
+from idunno.features.pipelines.api import GET_PIPELINE, GetPipeline, Pipeline
 from idunno.features.schedules.api import SCHEDULES, ScheduleList
 from idunno.models.kinds import BUILT_IN
-from idunno.scheduler.api.applications import CHECK_UNDEPLOY, StoredModel
+from idunno.scheduler.api.applications import APPLICATIONS, CHECK_UNDEPLOY, ListApplications, StoredModel
 from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Empty
 
@@ -106,3 +107,16 @@ async def locations_and_schedules(client: Base) -> tuple[LocationList, ScheduleL
     with suppress(Incompatible):  # a cluster with such a node has none
         return await client._call(LOCATIONS, Empty()), await client._call(SCHEDULES, Empty())
     return LocationList([]), ScheduleList([])
+
+
+async def pipeline(client: Base, name: str, deadline: Deadline) -> Pipeline | None:
+    """The application that a job of this name runs; None if it runs a model."""
+    with suppress(Incompatible):  # a cluster with such a node runs only models
+        return (await client._call(GET_PIPELINE, GetPipeline(name), deadline)).pipeline
+    return None
+
+
+async def is_application(client: Base, name: str) -> bool:
+    with suppress(Incompatible):  # release 0.1.0 has none
+        return bool((await client._call(APPLICATIONS, ListApplications(name=name))).applications)
+    return False

@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import struct
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
@@ -19,6 +19,7 @@ from idunno.base.latency import Timing
 from idunno.base.structs import message_decoder
 from idunno.features.datasets.api import DatasetSpec
 from idunno.features.datasets.core.pieces import Layout, Piece, Scoring, Types
+from idunno.features.pipelines.api import Pipeline
 from idunno.models.signature import Signature
 
 FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -70,6 +71,14 @@ class Count(msgspec.Struct, frozen=True, tag="count"):
     options: bytes = b""  # the job's
     may_plan: bool = False  # the job's tasks will get the plan of the response
     split: Scoring | None = None  # the input is a split of a dataset
+    is_part: bool = False  # it is what one task passes to a later stage
+
+
+class Skipped(msgspec.Struct, frozen=True):
+    """The rows that do not go to this model of an application."""
+
+    first: int = 0
+    bits: bytes = b""  # one for each row from `first` on, as numpy packs them; empty: none is set
 
 
 class Run(msgspec.Struct, frozen=True, tag="run"):
@@ -86,6 +95,7 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     options: bytes = b""
     plan: bytes = b""  # as Counted returned it
     split: Scoring | None = None  # as in Count; the output is a part
+    skipped: Skipped | None = None  # set in a stage, whose output is blocks even for a split
 
 
 class Inspect(msgspec.Struct, frozen=True, tag="inspect"):
@@ -104,6 +114,34 @@ class Sample(msgspec.Struct, frozen=True, tag="sample"):
     copies: list[tuple[str, Piece]]  # each with its path; with an empty span, only a footer is there
     spec: DatasetSpec
     crashes: int = 0  # how many processes this sample has killed
+    is_stage: bool = False  # the model's outputs are not those of the parts
+
+
+class Direct(msgspec.Struct, frozen=True, tag="direct"):
+    """Begin to take rows through the stages of an application. It needs no model. The response is
+    Directed."""
+
+    pipeline: Pipeline
+    signatures: list[Signature]  # of each step
+    first: int
+    last: int
+    options: bytes  # the job's
+    split: Scoring | None = None  # the output is a part
+    is_sample: bool = False  # there is no output; its form is added to `split.types`
+    out_path: str = ""
+
+
+class Continue(msgspec.Struct, frozen=True, tag="continue"):
+    """The call that Directed has asked for has written these blocks."""
+
+    path: str
+
+
+class FixOutputs(msgspec.Struct, frozen=True, tag="fix-outputs"):
+    """Make the sampled form of an application's outputs that of its parts. It needs no model."""
+
+    sampled: Sampled
+    spec: DatasetSpec
 
 
 class Answer(msgspec.Struct, frozen=True, tag="answer"):
@@ -125,7 +163,22 @@ class Stop(msgspec.Struct, frozen=True, tag="stop"):
     with Refused. If the response is already sent, this has no effect."""
 
 
-Request: TypeAlias = Prepare | Load | Settle | Survey | Count | Run | Inspect | Sample | Answer | Replay | Stop
+Request: TypeAlias = (
+    Prepare
+    | Load
+    | Settle
+    | Survey
+    | Count
+    | Run
+    | Inspect
+    | Sample
+    | Direct
+    | Continue
+    | FixOutputs
+    | Answer
+    | Replay
+    | Stop
+)
 
 
 class Ready(msgspec.Struct, frozen=True, tag="ready"):
@@ -182,6 +235,24 @@ class Answered(msgspec.Struct, frozen=True, tag="answered"):
     is_too_large: bool = False
 
 
+class StepCall(msgspec.Struct, frozen=True):
+    """Rows for one model of an application."""
+
+    step: Annotated[int, msgspec.Meta(ge=0)]
+    options: bytes
+    skipped: Skipped = Skipped()  # of the job's input
+    kind: str = ""  # of the output file, which is the input of a later stage
+    rows: int = 0  # in that file
+
+
+class Directed(msgspec.Struct, frozen=True, tag="directed"):
+    size: int  # bytes written
+    call: StepCall | None = None  # None: the output is the task's
+    errors: int = 0
+    first_error: str = ""
+    form: Any = None  # of a sample
+
+
 class Replayed(msgspec.Struct, frozen=True, tag="replayed"):
     errors: dict[str, int]  # the failed rows, by the type of their error
     labels_differ: int = 0
@@ -195,7 +266,9 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
     text: str
 
 
-Response: TypeAlias = Ready | Loaded | Surveyed | Counted | Ran | Inspected | Sampled | Answered | Replayed | Refused
+Response: TypeAlias = (
+    Ready | Loaded | Surveyed | Counted | Ran | Inspected | Sampled | Directed | Answered | Replayed | Refused
+)
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)

@@ -188,11 +188,16 @@ def _values(column: OutputColumn, rows: int) -> Iterator[Any]:
         yield from found
 
 
-def lines(block: Block) -> Iterator[bytes]:
-    """The block as JSON Lines, a few at a time. NaN and infinities become null. Raises Corrupt."""
+def row_outputs(block: Block) -> Iterator[Any]:
+    """For each row without an error, what encodes as its JSON. Raises Corrupt."""
     columns = {one.name: _values(one, block.count - len(block.errors)) for one in block.outputs}
     by_row = (dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True))
-    outputs = columns[""] if list(columns) == [""] else by_row
+    return columns[""] if list(columns) == [""] else by_row
+
+
+def lines(block: Block) -> Iterator[bytes]:
+    """The block as JSON Lines, a few at a time. NaN and infinities become null. Raises Corrupt."""
+    outputs = row_outputs(block)
     ids = block.ids or range(block.first, block.first + block.count)
     step = max(1, VALUES_AT_ONCE // (8 + sum(len(one.data) for one in block.outputs) // (4 * block.count)))
     for start in range(0, block.count, step):

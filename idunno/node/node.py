@@ -134,6 +134,7 @@ class Node(Parts):
             self._to_stop.add("dashboard", self.dashboard.stop)
         self._to_stop.add("locations", self.locations.stop)
         self._to_stop.add("datasets", self.datasets.stop)
+        self._to_stop.add("directors", self.directors.stop)
         await self.agent.start()
         self.schedules.start()
         self._to_stop.add("schedules", self.schedules.stop)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from dataclasses import asdict
+from functools import partial
 from typing import Final
 
 from idunno.base.disk import Buffer
@@ -39,6 +40,8 @@ from idunno.features.durable.service import DurableRequests
 from idunno.features.locations.service.service import LocationService
 from idunno.features.notebook.service import ExampleService
 from idunno.features.owners.service import OwnerService
+from idunno.features.pipelines.service.stages import Directors
+from idunno.features.pipelines.service.tasks import new_task
 from idunno.features.replay.service import ReplayService
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.streams.service.handlers import StreamService
@@ -285,7 +288,7 @@ class Parts:
             available_memory=lambda: platform.available_memory() - reserve_of(platform.memory_bytes),
             code=self.user_code.of_models,
             prepare_replay=replays.prepare,
-            new_task=self.datasets.new_task,
+            new_task=self._new_task,
         )
 
         def follow_on_call(index: Index, effect: Effect) -> None:
@@ -377,6 +380,8 @@ class Parts:
             coordinator=coordinator, stores=self.locations, files=files, inspectors=inspectors, offload=offload, rng=rng
         )
         self.datasets = DatasetService(runs, self.server)
+        self.directors = Directors(platform.spawn_runner)
+        self._new_task = partial(new_task, runs, self.directors)
         self.schedules = ScheduleService(
             self.me,
             coordinator,

@@ -19,7 +19,7 @@ import select
 import sys
 import time
 import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from functools import cached_property, partial
@@ -37,7 +37,11 @@ from idunno.ipc import control
 from idunno.ipc.activity import Activity
 from idunno.ipc.control import (
     Answer,
+    Continue,
     Count,
+    Direct,
+    Directed,
+    FixOutputs,
     Inspect,
     Load,
     Loaded,
@@ -100,6 +104,7 @@ class ModelRunner:
         self._new_tasks = partial(Tasks, pause, slicer or TimeSlicer(), in_thread)
         self._tasks = self._new_tasks()
         self._model: BatchedModel | None = None
+        self._directing: Generator[Directed, str, None]  # the last task of an application
         self.observer: Observer | None = None
         self.on_mismatch: Callable[[], None] = lambda: None
 
@@ -124,6 +129,17 @@ class ModelRunner:
                     from idunno.runner.datasets.sampling import Sampler as DatasetSampler
 
                     return DatasetSampler(self._tasks, self.model(), request).run()
+                case FixOutputs():
+                    from idunno.runner.datasets.sampling import fix_outputs
+
+                    return fix_outputs(request)
+                case Direct():
+                    from idunno.runner.pipelines.director import direct
+
+                    self._directing = direct(request)
+                    return next(self._directing)
+                case Continue():
+                    return self._directing.send(request.path)
                 case Count(split=Scoring() as split):
                     return self._splits.count(self.model(), request, split)
                 case Run(split=Scoring() as split):

@@ -329,7 +329,7 @@ class Agent:
         if not self._accepts_tasks:
             return 0
         if not self._config.threads:  # else each model can use all slots
-            hosts = (self._hosts.get(key) for key in {work.model for work in self._running.values()})
+            hosts = (self._hosts.get(key) for key in {key for work in self._running.values() for key in work.models})
             self._prefetch.slots = max(1, min(self._config.slots, sum(host.processes_max for host in hosts if host)))
         return self._prefetch.free(self._unfinished_us(), len(self._running))
 
@@ -339,7 +339,7 @@ class Agent:
 
     def _cost_us(self, lease: Lease) -> int:
         host = self._hosts.get((lease.model, lease.model_version))
-        return host.cost.task_us(lease.last - lease.first) if host is not None and not lease.is_dataset else 0
+        return host.cost.task_us(lease.last - lease.first) if host and not (lease.is_dataset or lease.pipeline) else 0
 
     async def _poll(self) -> PollResponse | None:
         """The scheduler's response, or None if the poll was cut short to report a change."""
@@ -506,7 +506,7 @@ class Agent:
         """Close the host after the tasks that run on it have ended."""
 
         async def close() -> None:
-            works = [w.task for w in self._running.values() if w.task and w.model == host.key and not w.computed]
+            works = [w.task for w in self._running.values() if w.task and host.key in w.models and not w.computed]
             if works:
                 await asyncio.wait(works)
             await host.close()

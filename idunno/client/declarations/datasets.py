@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 async def dataset_steps(
     cluster: Cluster, file: ClusterFile, deployed: Collection[str], *, prune: bool
 ) -> tuple[set[str], list[Step]]:
-    """The models that schedules will use, and the steps."""
+    """The models and applications that schedules will use, and the steps."""
     if file.locations or file.schedules:
         await cluster._check_upgraded(7, "a file with locations or schedules")
     elif not prune:

@@ -125,7 +125,11 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
         renumbered = _take_out(whole, lambda one: _is_renumbered(one, at_first_version))
         broken = _take_out(whole, lambda one: bool(one.awaited or {v.model for v in one.variants()} - {*entries}))
         for schedule in schedules.schedules:
-            if schedule.dataset.model not in entries:
+            # Without its application, it would run a model of the same name.
+            if schedule.dataset.model in {
+                *broken.applications,
+                *renumbered.applications,
+            } or schedule.dataset.model not in {*entries, *whole.applications}:
                 broken.schedules[schedule.name] = whole.schedules.pop(schedule.name)
         left_out = omissions.commented_tables(omissions.BROKEN, broken)
         left_out += omissions.commented_tables(omissions.RENUMBERED, renumbered)
@@ -200,14 +204,14 @@ async def _steps(
         if step := await _tracking_step(cluster, APPLICATION_PREFIX + name, file.tracking.get(name), there.get(name)):
             steps.append(step)
     streams, stream_steps = await _stream_steps(cluster, file, {*deployed, *there}, prune=prune)
-    scheduled, schedule_steps = await dataset_steps(cluster, file, deployed, prune=prune)
+    scheduled, schedule_steps = await dataset_steps(cluster, file, {*deployed, *there, *file.applications}, prune=prune)
     steps += stream_steps + schedule_steps
     if prune:
         streamed = {one.model for one in streams}
         named |= streamed | scheduled
         me = await _own_name(cluster)
         for name in sorted(there.keys() - file.applications.keys()):
-            if there[name].owner == me and name not in streamed:
+            if there[name].owner == me and name not in streamed | scheduled:
                 steps.append(Step(Change("remove", "application", name), partial(cluster.remove_application, name)))
             else:
                 named |= {variant.model for variant in there[name].variants()}

@@ -15,11 +15,11 @@ from typing import IO, Any, Final
 
 import msgspec
 
-from idunno.base.errors import IdunnoError, InvalidArgument, NotFound
+from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.base.tasks import in_thread
 from idunno.base.times import age_ms
 from idunno.client import compat
-from idunno.client.connection.base import JOB_S, TRANSFER_S, Base, Deadline, new_request
+from idunno.client.connection.base import JOB_S, TRANSFER_S, Base, new_request
 from idunno.client.files.files import discard, put_file
 from idunno.client.files.local_files import find_same_file
 from idunno.client.files.open_files import is_file, path_of
@@ -29,34 +29,30 @@ from idunno.client.jobs.connectors import Source, source_of, target_of
 from idunno.client.jobs.control import FINISHED, HasId, id_of, input_name, next_state, whole_id
 from idunno.client.jobs.results import JobResults, with_failures
 from idunno.client.jobs.saving import is_input_of, save
+from idunno.client.jobs.targets import JobTarget, job_target
 from idunno.client.serving.documents import FILE_COLUMN, TEXT_COLUMN, documents_of, pack_documents
-from idunno.client.serving.failures import FinishedJob, check_deployed
+from idunno.client.serving.failures import FinishedJob
 from idunno.client.serving.job_input import kind_of_stored, stored_name
 from idunno.client.serving.python_input import index_of, open_path, open_value
-from idunno.client.serving.signatures import stored_signature, takes_any_file
+from idunno.client.serving.signatures import takes_any_file
 from idunno.features.datasets import client as datasets
 from idunno.features.datasets.api import DATASET_REPORT, DatasetReport, GetReport
 from idunno.features.tracing.client import join_trace
-from idunno.models import options, parameters
+from idunno.models import options
 from idunno.models.options import Options
 from idunno.models.signature import takes_files
 from idunno.scheduler.api.calls import (
     CANCEL,
     FORGET,
     GET_JOB,
-    GET_MODEL,
     JOBS,
-    MODELS,
     OUTPUTS,
     SUBMIT,
     SUBMIT_WITH_OPTIONS,
     GetJob,
-    GetModel,
     JobInfo,
     JobRequest,
     ListJobs,
-    ListModels,
-    ModelInfo,
     OutputInfo,
     Submit,
 )
@@ -73,6 +69,7 @@ class Job:
     def __init__(self, cluster: Jobs, info: JobInfo, index: Any = None, source: Path | Source | None = None) -> None:
         """`index`: of an input from pandas. `source`: where the input came from."""
         self._cluster, self._index, self._source = cluster, index, source
+        self._note = ""  # as far as it was logged
         self.id = info.job
         self.model = info.model
         self._info = info
@@ -85,8 +82,9 @@ class Job:
         return f"<Job {self.id[:8]} {on_info.state}{counts}{errors}>"
 
     def _update(self, info: JobInfo) -> JobInfo:
-        if info.note and not self._info.note:  # once
-            log.warning("job %s: %s", self.id[:8], info.note)
+        if info.note != self._note:  # planning may add to it
+            log.warning("job %s: %s", self.id[:8], info.note.removeprefix(f"{self._note}; "))
+            self._note = info.note
         self._info = info
         return info
 
@@ -211,7 +209,7 @@ class Jobs(Base):
         delete: bool = True,
         share_results: bool = False,
     ) -> Job:
-        """Upload `data` and submit a batch job that runs `model` on each row.
+        """Upload `data` and submit a batch job that runs a model or application on each row.
 
         `data` is a path (a file, or a folder of images), "sdfs:NAME" or "idunno://NAME" for a
         stored file, or an in-memory value: an array or tensor whose first axis is the rows, a
@@ -268,7 +266,7 @@ class Jobs(Base):
                 raise InvalidArgument("a dataset job reads files, and no database: leave out `query` or `output`")
             dataset |= {"batch_size": batch_size, "keep": keep, "keep_all": keep_all, "column": column}
             spec = datasets.spec_of(model, data, output, params=params, retain=retain, **dataset)
-            await _serving(self, model, self._deadline())
+            await job_target(self, model, self._deadline())
             return Job(self, await datasets.start(self, spec))
         datasets.refuse_options(dataset)
         kept_ms = 0 if retain is None else age_ms(retain)
@@ -292,13 +290,9 @@ class Jobs(Base):
                 source = path.absolute()
         elif is_file(data):
             source = path_of(data)
-        serving = await _serving(self, model, deadline)
-        if (
-            params
-            and (declared := await stored_signature(self, serving.model, serving.version, deadline)) is not None
-            and declared.typed
-        ):
-            parameters.for_model(declared, params)  # before the upload
+        target = await job_target(self, model, deadline)
+        if params:
+            await target.check_params(params)  # before the upload
         job = new_request()
         if stored is not None:
             kind = kind_of_stored(stored)
@@ -306,7 +300,7 @@ class Jobs(Base):
             name, version = stored, found.versions[0].version
             datasets.suggest_if_large(found.versions[0].size, kind)
         else:
-            file, kind, chosen = await _open_input(self, serving, data, chosen, deadline)
+            file, kind, chosen = await _open_input(target, data, chosen)
             name = input_name(job)
             with file:
                 if source is not None and not query and not is_file(data):
@@ -316,7 +310,17 @@ class Jobs(Base):
         try:
             # A node of an earlier release may ignore `columnar`, but nothing else.
             method = SUBMIT if chosen == Options(columnar=chosen.columnar) else SUBMIT_WITH_OPTIONS
-            request = Submit(job, model, name, version, kind, batch_size, options.encode(chosen), kept_ms=kept_ms)
+            request = Submit(
+                job,
+                model,
+                name,
+                version,
+                kind,
+                batch_size,
+                options.encode(chosen),
+                kept_ms=kept_ms,
+                application=bool(target.pipeline),
+            )
             info = await self._call(method, request, deadline)
         except IdunnoError as error:
             if stored is None:
@@ -471,39 +475,27 @@ class Jobs(Base):
         await save(results, target or path, format, escape_formulas)
 
 
-async def _open_input(
-    client: Base, serving: ModelInfo, data: Any, chosen: Options, deadline: Deadline
-) -> tuple[IO[bytes], str, Options]:
+async def _open_input(target: JobTarget, data: Any, chosen: Options) -> tuple[IO[bytes], str, Options]:
     """The input as a file, its kind, and the options for reading that."""
+    client, deadline, serving, _ = target
     if isinstance(data, Source):
-        source = replace(
-            data, signature=await stored_signature(client, serving.model, serving.version, deadline), options=chosen
-        )
+        source = replace(data, signature=await target.all_columns(), options=chosen)
         opened = await source.open(any_files=await takes_any_file(client, serving, deadline), deadline=deadline)
         if isinstance(opened, tuple):
             return opened[0], opened[1], chosen
         with local_copy(data.name, opened) as folder:
-            return await _open_input(client, serving, folder, chosen, deadline)
+            return await _open_input(target, folder, chosen)
     is_path = isinstance(data, (str, os.PathLike))
     if is_path and not await asyncio.to_thread(os.path.isdir, data):
         any_files = await takes_any_file(client, serving, deadline)
         return *await asyncio.to_thread(open_path, Path(data), any_files=any_files), chosen
-    signature = await stored_signature(client, serving.model, serving.version, deadline)
+    signature = await target.signature()
     if (documents := await asyncio.to_thread(documents_of, data, signature)) is not None:
         if chosen.columnar:
             chosen = msgspec.structs.replace(chosen, column=TEXT_COLUMN, keep=chosen.keep or (FILE_COLUMN,))
         return await asyncio.to_thread(pack_documents, documents, named=chosen.columnar), "jsonl", chosen
     if is_path:
         return *await asyncio.to_thread(open_path, Path(data), any_files=takes_files(signature)), chosen
-    return *await asyncio.to_thread(open_value, data, signature, chosen), chosen
-
-
-async def _serving(client: Base, model: str, deadline: Deadline) -> ModelInfo:
-    try:
-        info = await client._call(GET_MODEL, GetModel(model), deadline)
-    except NotFound:
-        known = sorted(found.model for found in (await client._call(MODELS, ListModels(), deadline)).models)
-        names = ", ".join(known[:20]) if known else "none"
-        raise NotFound(f"there is no model {model!r}; the models are: {names}; see `idunno deploy --help`") from None
-    check_deployed(info)
-    return info
+    # A table that keeps its columns is sent with all names and types, which other models may need.
+    packing = Options(keep_all=True) if target.has_several_readers else chosen
+    return *await asyncio.to_thread(open_value, data, signature, packing), chosen

@@ -29,7 +29,8 @@ from idunno.client.jobs.result_parts import blocks_of, in_batches, lines_of, run
 from idunno.client.serving.failures import FinishedJob, by_reason, errors_in
 from idunno.client.serving.signatures import stored_signature
 from idunno.client.tables.formats import JSON_LINES, new_table
-from idunno.models import options, results
+from idunno.features.pipelines.core import common_labels
+from idunno.models import options
 from idunno.models.results import Block
 from idunno.scheduler.api.calls import (
     GET_JOB,
@@ -122,8 +123,10 @@ class JobResults:
         """Tell the table what the job and its model say about its columns."""
         response = await self.client._call(OUTPUTS, JobRequest(self.job, first=table.rows, columnar=True), deadline)
         check_was_read(response.job)
-        signature = await stored_signature(self.client, response.job.model, response.model_version, deadline)
-        table.labels = () if signature is None else results.column_labels(signature)
+        versions = [(response.job.model, response.model_version)]
+        if response.application is not None:
+            versions = [step.key for step in response.application.labelling]
+        table.labels = common_labels([await stored_signature(self.client, *key, deadline) for key in versions])
         chosen = options.decode(response.options)
         table.wants_kept, table.keeps_all = chosen.keeps_columns, chosen.keep_all and not self.keep
         return response.job

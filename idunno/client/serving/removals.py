@@ -24,7 +24,7 @@ def removal_of(
         "description": stored.has_description,
     }
     callers = [one.name for one in streams if one.model == model or one.model in applications]
-    scheduled = [schedule.name for schedule in schedules if schedule.dataset.model == model]
+    scheduled = [schedule.name for schedule in schedules if schedule.dataset.model in (model, *applications)]
     also_deleted = [part for part, has in parts.items() if has]
     return Removal(model, stored.versions, also_deleted, list(applications), callers, scheduled)
 

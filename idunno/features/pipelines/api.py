@@ -56,7 +56,7 @@ class Pipeline(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     def labelling(self) -> tuple[Step, ...]:
         """The steps whose labels name the columns of the results, if they all have the same."""
         last = tuple(step for step in self.steps if step.stage == len(self.stages))
-        return {"join": (), "vote": (), "mean": last[:1]}.get(self.stages[-1][0], last)
+        return last[:1] if self.stages[-1][0] == "mean" else last
 
     def where(self, stage: int, step: Step | None = None) -> str:
         """The beginning of an error."""

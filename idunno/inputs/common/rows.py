@@ -98,6 +98,7 @@ class Chunk:
     rows: Array | Table | ArrowRows | Converted | Iterable[object]
     kept: Any = None  # an Arrow table with the input columns that the results repeat
     origin: Origin | None = None  # only for a model to which it matters
+    skipped: frozenset[int] = frozenset()  # the positions of rows that the model must not get
 
     @staticmethod
     def joined(chunks: Sequence[Chunk]) -> Chunk:

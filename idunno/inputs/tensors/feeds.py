@@ -33,6 +33,7 @@ ORIGIN: Final = "(origin)"
 """The key in `Group.shared` of the input's Origin, for a model with `training`. JSON has none."""
 _INTEGER: Final = re.compile(r"(-?\d+)(\.0+)?")
 _JSON: Final = Origin()
+SKIPPED: Final = Bad("goes to another model of the application, or has failed in an earlier one")
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -51,6 +52,11 @@ class Group(msgspec.Struct, frozen=True):
         rows = {name: array[list(positions)] for name, array in self.rows.items()}
         return Group(range(len(positions)), rows, self.shared)
 
+    def without(self, indices: Collection[int]) -> Group:
+        """A copy of the other rows, which keep their indices."""
+        positions = [at for at, index in enumerate(self.indices) if index not in indices]
+        return Group([self.indices[at] for at in positions], self.take(positions).rows, self.shared)
+
     def slice(self, first: int, last: int) -> Group:
         """A view of these rows, numbered from 0."""
         rows = {name: array[first:last] for name, array in self.rows.items()}
@@ -67,6 +73,9 @@ def feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, Ba
     """The rows of `chunk` as arrays, and the invalid rows by position."""
     read_as = values.as_read(signature)
     groups, bad = _feeds(chunk, read_as)
+    if chunk.skipped:
+        groups = [rest for group in groups if (rest := group.without(chunk.skipped)).count]
+        bad = bad | dict.fromkeys(chunk.skipped, SKIPPED)
     for spec, as_read in zip(signature.inputs, read_as.inputs, strict=True) if read_as is not signature else ():
         for group in groups if as_read is not spec else ():
             with suppress(RowError):  # then it does hold categories

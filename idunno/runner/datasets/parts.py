@@ -11,13 +11,12 @@ import numpy as np
 import pyarrow as pa
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.datasets.core.pieces import Scoring
+from idunno.features.datasets.core.pieces import GROUPED, Scoring
 from idunno.formats import arrow_arrays, cells, forms, outputs, writers
 from idunno.formats.outputs import Form, Values, Vector
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
-from idunno.models.results import Block, column_labels
-from idunno.models.signature import Signature
+from idunno.models.results import Block
 from idunno.runner.datasets.input_types import as_fixed, schema_of
 from idunno.runner.datasets.reading import check_columns
 from idunno.runner.encoders.blocks import output_columns
@@ -33,25 +32,25 @@ def outputs_of(count: int, found: Results) -> tuple[Form, Values]:
     return forms.by_key(outputs.values_of(Block(0, good, output_columns(found.columns))) if good else [])
 
 
-def _form_of(stored: Any) -> Form:
+def stored_form(stored: Any) -> Form:
     """JSON has made a list of each Vector."""
     if isinstance(stored, dict):
-        return {key: _form_of(part) for key, part in stored.items()}
-    return stored if isinstance(stored, str) else Vector(_form_of(stored[0]), stored[1])
+        return {key: stored_form(part) for key, part in stored.items()}
+    return stored if isinstance(stored, str) else Vector(stored_form(stored[0]), stored[1])
 
 
 class PartEncoder:
     """An Encoder. Equal rows give equal bytes, however they were divided into chunks, so that two
     attempts of a task write the same part."""
 
-    def __init__(self, scoring: Scoring, signature: Signature) -> None:
-        self._scoring, self._form = scoring, _form_of(scoring.types.outputs)
+    def __init__(self, scoring: Scoring, labels: Sequence[str]) -> None:
+        self._scoring, self._form = scoring, stored_form(scoring.types.outputs)
         self._keys = {key.casefold() for key in scoring.piece.partition}
         self._kept = [field for field in schema_of(scoring.types.kept) if field.name.casefold() not in self._keys]
         taken = self._keys | {field.name.casefold() for field in self._kept}
         ids = [] if self._kept else [(_unique("file", taken), pa.string()), (_unique("row", taken), pa.int64())]
         last = [(_unique("model_version", taken), pa.int64()), (_unique("error", taken), pa.string())]
-        names = [_unique(name, taken) for name in outputs.names(self._form, column_labels(signature))]
+        names = [_unique(name, taken) for name in outputs.names(self._form, labels)]
         self._schema = pa.schema([*self._kept, *ids, *zip(names, outputs.types(self._form), strict=True), *last])
         self._group_rows = max(1, min(writers.GROUP_ROWS, writers.GROUP_BYTES // (8 * len(self._schema))))
         self._tables: list[Any] = []
@@ -64,8 +63,9 @@ class PartEncoder:
         elif scoring.spec.format == "csv":
             self._writer = writers.batch_writer(self._sink, "csv", self._schema, scoring.spec.escape_formulas)
 
-    def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any) -> Iterator[bytes]:
-        """Raises InvalidArgument if a column does not fit its type."""
+    def add(self, first: int, ids: Sequence[RowId], found: Results, kept: Any, versions: Any = None) -> Iterator[bytes]:
+        """`versions`: each row's, in an application. Raises InvalidArgument if a column does not
+        fit its type."""
         count = len(ids)
         values, errors = self._outputs(count, found), pa.nulls(count, pa.string())
         if found.errors:
@@ -73,7 +73,7 @@ class PartEncoder:
             self.unread += len(unread)
             self.first_error = self.first_error or next(iter(unread), "")
             values, errors = outputs.with_errors(values, {at: bad.error for at, bad in found.errors.items()}, count)
-        version = arrow_arrays.of_numbers(np.full(count, self._scoring.model_version))
+        version = arrow_arrays.of_numbers(np.full(count, self._scoring.model_version) if versions is None else versions)
         columns = [*(self._kept_columns(kept) if self._kept else self._ids(ids)), *values, version, errors]
         self._tables.append(pa.Table.from_arrays(columns, schema=self._schema))
         while sum(map(len, self._tables)) >= self._group_rows:
@@ -86,6 +86,12 @@ class PartEncoder:
         if self._writer is not None:
             self._writer.close()
         yield self._written()
+
+    def check_some_fit(self, rows: int) -> None:
+        """After all `rows` of the split. Raises InvalidArgument if its file is of no use."""
+        piece = self._scoring.piece
+        if self.unread == rows > 1 and not (piece.span and piece.span.first) and piece.kind not in GROUPED:
+            raise InvalidArgument(f"no row fits the model; the first {self.first_error}")
 
     def _outputs(self, count: int, found: Results) -> list[Any]:
         form, values = outputs_of(count, found)

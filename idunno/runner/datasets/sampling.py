@@ -18,7 +18,7 @@ from idunno.formats.arrow_types import converted
 from idunno.formats.outputs import Form
 from idunno.inputs.common.column_matching import fold_name
 from idunno.inputs.common.rows import RowId
-from idunno.ipc.control import Count, Run, Sample, Sampled
+from idunno.ipc.control import Count, FixOutputs, Run, Sample, Sampled
 from idunno.models import options, parameters, plans
 from idunno.models.batching import BatchPolicy
 from idunno.models.columns import listed
@@ -27,7 +27,7 @@ from idunno.models.signature import Signature, rules_of
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.datasets.input_types import arrow_type, hold_to, schema_of
 from idunno.runner.datasets.interaction import checked_across, plan_of
-from idunno.runner.datasets.parts import outputs_of
+from idunno.runner.datasets.parts import outputs_of, stored_form
 from idunno.runner.datasets.reading import SplitReader
 from idunno.runner.datasets.type_detection import fix_types
 from idunno.runner.interface.model import Results
@@ -110,7 +110,11 @@ class Sampler:
                 "known: batch = true in model.toml is faster"
             )
         kept = [one if one.name in findings.with_nanoseconds else _for_spark(one) for one in schema_of(types.kept)]
-        form = self._form(types, spec, self._model.signature)
+        form = (
+            None
+            if self._request.is_stage
+            else _fixed_form(findings.form, types, spec, self._model.signature, self._notes)
+        )
         types = replace(types, kept=pa.schema(kept).serialize().to_pybytes(), outputs=form, verdict=self._plan.verdict)
         row_bytes = 16 + findings.bytes // max(1, findings.rows)
         return Sampled(types, max(1, round(self._row_s * 1e9)), row_bytes, "; ".join(filter(None, self._notes)))
@@ -198,27 +202,33 @@ class Sampler:
         Task(self._tasks, self._model, run, reader, None).run(self._findings)
         return time.perf_counter() - began_s
 
-    def _form(self, types: Types, spec: DatasetSpec, signature: Signature) -> Form:
-        """`--schema` goes before the sample, and the signature fills what that leaves open."""
-        form = self._findings.form if isinstance(self._findings.form, dict) else {}
-        inputs = {*schema_of(types.kept).names, *schema_of(types.stored).names, *(one.name for one in types.frame)}
-        inputs.update(types.positional, *((one.name, *one.columns) for one in signature.inputs))
-        given = {name: arrow_type(kind) for name, kind in spec.schema.items() if name in form or name not in inputs}
-        if unseen := [name for name in given if name not in form]:
-            known = {fold_name(str(name)): name for name in (*inputs, *form)}
-            for name in (name for name in unseen if fold_name(name) in known):
-                raise InvalidArgument(f"--schema names {name!r}, but the column is spelt {known[fold_name(name)]!r}")
-            self._notes.append(
-                f"--schema adds {listed(unseen)} to the sample's outputs, which are {listed(list(form))}"
-            )
-        if given:
-            form = form | cast(dict[str, Form], forms.of_schema(given))
-        try:
-            return forms.settled(
-                form, "the sample", "give it a type with --schema, as in score=float64 or tags=string[]"
-            )
-        except InvalidArgument:
-            with suppress(InvalidArgument):  # the advice above is the one for a dataset
-                if not given and not forms.misfit(declared := forms.declared(signature), form, ""):
-                    return declared
-            raise
+
+def fix_outputs(request: FixOutputs) -> Sampled:
+    """Raises InvalidArgument."""
+    sampled, notes = request.sampled, [request.sampled.note]
+    form = _fixed_form(stored_form(sampled.types.outputs), sampled.types, request.spec, None, notes)
+    return replace(sampled, types=replace(sampled.types, outputs=form), note="; ".join(filter(None, notes)))
+
+
+def _fixed_form(found: Form, types: Types, spec: DatasetSpec, signature: Signature | None, notes: list[str]) -> Form:
+    """`--schema` goes before the sample, and the signature fills what that leaves open."""
+    form = found if isinstance(found, dict) else {}
+    inputs = {*schema_of(types.kept).names}
+    for own in types.readers or (types,):
+        inputs.update(schema_of(own.stored).names, (one.name for one in own.frame), own.positional)
+    inputs.update(*((one.name, *one.columns) for one in (signature.inputs if signature else ())))
+    given = {name: arrow_type(kind) for name, kind in spec.schema.items() if name in form or name not in inputs}
+    if unseen := [name for name in given if name not in form]:
+        known = {fold_name(str(name)): name for name in (*inputs, *form)}
+        for name in (name for name in unseen if fold_name(name) in known):
+            raise InvalidArgument(f"--schema names {name!r}, but the column is spelt {known[fold_name(name)]!r}")
+        notes.append(f"--schema adds {listed(unseen)} to the sample's outputs, which are {listed(list(form))}")
+    if given:
+        form = form | cast(dict[str, Form], forms.of_schema(given))
+    try:
+        return forms.settled(form, "the sample", "give it a type with --schema, as in score=float64 or tags=string[]")
+    except InvalidArgument:
+        with suppress(InvalidArgument):  # the advice above is the one for a dataset
+            if signature and not given and not forms.misfit(declared := forms.declared(signature), form, ""):
+                return declared
+        raise

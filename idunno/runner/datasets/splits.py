@@ -5,16 +5,18 @@ from __future__ import annotations
 import os
 
 from idunno.base.errors import InvalidArgument
-from idunno.features.datasets.core.pieces import GROUPED, Scoring, options_of
+from idunno.features.datasets.core.pieces import Scoring, options_of
 from idunno.ipc.control import Count, Counted, Ran, Run
 from idunno.models import plans
 from idunno.models.plans import Plan
+from idunno.models.results import column_labels
 from idunno.models.signature import rules_of
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.datasets.input_types import hold_to
 from idunno.runner.datasets.interaction import SpotChecks, checked, plan_of
 from idunno.runner.datasets.parts import PartEncoder
 from idunno.runner.datasets.reading import SplitReader
+from idunno.runner.encoders.blocks import BlockEncoder
 from idunno.runner.interface.model import Observer
 from idunno.runner.jobs import verdicts
 from idunno.runner.jobs.sources import row_width
@@ -38,13 +40,15 @@ class Splits:
         return Counted(rows, rules_of(model.signature), plan=plans.encode(plan))
 
     def run(self, model: BatchedModel, request: Run, scoring: Scoring, observer: Observer | None) -> Ran:
-        reader, encoder = self._reader(model, request.path, scoring), PartEncoder(scoring, model.signature)
+        reader = self._reader(model, request.path, scoring)
+        part = None if request.skipped else PartEncoder(scoring, column_labels(model.signature))
+        encoder = part or BlockEncoder(columnar=True)
         task = Task(self._tasks, model, request, reader, observer)
         ran = task.run(encoder if scoring.spec.per_file else SpotChecks(encoder, task, model, reader))
         if (request.first, request.last) == (0, reader.count()):  # else poison rows are being searched
             self._close()
-            if encoder.unread == reader.count() > 1 and not reader.first_row and scoring.piece.kind not in GROUPED:
-                raise InvalidArgument(f"no row fits the model; the first {encoder.first_error}")
+            if part is not None:
+                part.check_some_fit(reader.count())
         return ran
 
     def _plan(self, model: BatchedModel, reader: SplitReader, scoring: Scoring) -> Plan:

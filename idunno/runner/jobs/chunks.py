@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from idunno.base.text import one_line
 from idunno.inputs.common.rows import Bad, Chunk
 from idunno.inputs.legacy import feeds as legacy
-from idunno.inputs.tensors.feeds import feeds
+from idunno.inputs.tensors.feeds import SKIPPED, feeds
 from idunno.models.batching import Mode
 from idunno.runner.batching.joining import Part, join
 from idunno.runner.interface.model import CallContext, Model, Results
@@ -18,10 +18,10 @@ def run_chunk(model: Model, chunk: Chunk, rules: str, context: CallContext) -> R
     does."""
     signature = context.signature
     groups, bad = (legacy.feeds if not rules and legacy.fits(signature) else feeds)(chunk, signature)
-    if not groups and (fixed := legacy.as_fixed_batch(signature, len(bad))) is not None:
+    if not groups and not chunk.skipped and (fixed := legacy.as_fixed_batch(signature, len(bad))) is not None:
         results = run_chunk(model, chunk, rules, replace(context, signature=fixed, policy=fixed.batching))
         return replace(results, policy=context.policy)
-    errors = {position: Bad(one_line(error.error)) for position, error in bad.items()}
+    errors = {position: error if error is SKIPPED else Bad(one_line(error.error)) for position, error in bad.items()}
     # Arrays keep their type in a saved table. So they stay arrays only if a chunk of any size is
     # one call.
     is_one_call = context.policy.mode is Mode.TOGETHER and not context.policy.size and len(groups) == 1

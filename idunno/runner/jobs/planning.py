@@ -88,7 +88,7 @@ def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: 
 
     truncation = model.truncation
     warning = model.note(head(), context) if truncation is None else _truncation_note(truncation, context, count, read)
-    found = verdicts.check_job(model, context, count, read, is_part=request.split is not None)
+    found = verdicts.check_job(model, context, count, read, is_part=request.is_part or request.split is not None)
     # Without a plan, the tasks have only the version's policy.
     is_shared = found.is_decided and (
         verdicts.applies_to_version(stored, found) or not (request.may_plan or stored.is_decided)

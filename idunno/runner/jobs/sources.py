@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Any, TypeAlias
+
+import numpy as np
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.rows import Budget, Chunk, Reader
 from idunno.inputs.formats import open_source
-from idunno.ipc.control import SOURCES_MAX, Count, Run, Survey
+from idunno.ipc.control import SOURCES_MAX, Count, Run, Skipped, Survey
 from idunno.models import options
 from idunno.models.plans import Plan
 from idunno.models.signature import Signature, row_size
@@ -58,3 +61,17 @@ def read_chunks(source: Reader, rows: range, budget: Budget) -> Iterator[Chunk]:
 def row_width(plan: Plan, signature: Signature) -> int:
     """The values that the model gets for each row."""
     return len(plan.schema) if plan.schema else sum(row_size(spec) or 1 for spec in signature.inputs)
+
+
+class Skipping:
+    """A Reader whose chunks name the rows that are not for this model."""
+
+    def __init__(self, source: Reader, skipped: Skipped) -> None:
+        self._source, self._first = source, skipped.first
+        self._bits = np.unpackbits(np.frombuffer(skipped.bits, np.uint8))
+        self.note, self.count, self.close = source.note, source.count, source.close
+
+    def read(self, first: int, last: int, budget: Budget) -> Chunk:
+        chunk = self._source.read(first, last, budget)
+        bits = self._bits[first - self._first :][: len(chunk.ids)]
+        return replace(chunk, skipped=frozenset(np.flatnonzero(bits).tolist()))

@@ -36,7 +36,7 @@ from idunno.runner.interface.model import (
 )
 from idunno.runner.jobs import api_lines, verdicts
 from idunno.runner.jobs.chunks import run_chunk
-from idunno.runner.jobs.sources import InThread, Sources, read_chunk, read_chunks, row_width
+from idunno.runner.jobs.sources import InThread, Skipping, Sources, read_chunk, read_chunks, row_width
 from idunno.runner.jobs.tally import Tally, with_advice
 from idunno.runner.jobs.task_output import TaskOutput
 from idunno.runner.jobs.time_slicer import LAST_CHUNK_RATIO, TimeSlicer
@@ -84,7 +84,7 @@ class Task:
     def __init__(self, tasks: Tasks, model: BatchedModel, task: Run, source: Reader, observer: Observer | None) -> None:
         self._tasks, self._model, self._task = tasks, model, task
         self._plan, self._chosen = plans.decode(task.plan), options.decode(task.options)
-        self._source = source
+        self._source: Reader = Skipping(source, task.skipped) if task.skipped and task.skipped.bits else source
         self._budget = Budget()
         self._model_s = 0.0  # of the last chunk
         self._for_version: Signature | None = None
@@ -120,8 +120,9 @@ class Task:
             for block in encoder.finish():
                 out.write(block)
         # A small file may have only bad rows. The sample has shown that the model takes others.
+        # So may the few rows of a task that an application sends to this model.
         is_split = task.split is not None and task.last - task.first == self._source.count()
-        if tally.is_hopeless or tally.out_of_memory or not is_split:
+        if tally.is_hopeless or tally.out_of_memory or not (is_split or task.skipped):
             tally.check(() if signature.inputs[0].columns else self._chosen.keep)
         return Ran(
             tally.done, tally.errors, out.size, timing.record(), self._for_version, tally.out_of_memory, out.content

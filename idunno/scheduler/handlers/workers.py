@@ -18,6 +18,7 @@ from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.permissions import owns, present_actor
 from idunno.coordinator.state_machine.schema.commands import CompleteTask, FailAttempt, PlanJob, ReportWorker
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
+from idunno.coordinator.state_machine.schema.records import versions_of
 from idunno.coordinator.state_machine.state.attempts import ATTEMPTS_ALLOWED
 from idunno.coordinator.state_machine.state.job_tasks import TASKS_MAX
 from idunno.models import plans
@@ -187,7 +188,8 @@ class WorkerCalls:
         job = machine.ledger.find(failed.job)
         if job is None or machine.registry.find(job.model) is None:
             return without_lines(failed.error)
-        is_owner = owns(machine, present_actor(machine.roster, job.client), job.model)
+        actor = present_actor(machine.roster, job.client)
+        is_owner = all(machine.registry.find(model) and owns(machine, actor, model) for model, _ in versions_of(job))
         return failed.error if is_owner else without_lines(failed.error)
 
     async def worker_report(self, call: Call[WorkerReport]) -> Empty:

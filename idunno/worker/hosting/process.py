@@ -31,8 +31,12 @@ from idunno.ipc.control import (
     SOURCES_MAX,
     Answer,
     Answered,
+    Continue,
     Count,
     Counted,
+    Direct,
+    Directed,
+    FixOutputs,
     Inspect,
     Inspected,
     Load,
@@ -49,6 +53,7 @@ from idunno.ipc.control import (
     Sample,
     Sampled,
     Settle,
+    Skipped,
     Stop,
     Survey,
     Surveyed,
@@ -98,7 +103,7 @@ TRANSITIONS: Final[dict[str, dict[str, str]]] = {
     "dead": {"died": "dead"},
 }
 
-A = TypeVar("A", Ready, Loaded, Surveyed, Counted, Ran, Inspected, Sampled, Answered, Replayed)
+A = TypeVar("A", Ready, Loaded, Surveyed, Counted, Ran, Inspected, Sampled, Directed, Answered, Replayed)
 
 
 class ChildFactory:
@@ -249,11 +254,12 @@ class ChildRunner:
         rules: str = "",
         options: bytes = b"",
         may_plan: bool = False,
+        is_part: bool = False,
         split: Scoring | None = None,
     ) -> Counted:
         path = await self._files.share_input(path) if self.alive else path
         counted = await self._call(
-            Count(path, kind, rules, options, may_plan, split), Counted, "count the rows", timeout_s
+            Count(path, kind, rules, options, may_plan, split, is_part), Counted, "count the rows", timeout_s
         )
         if counted.signature is not None:
             self._publish(counted.signature)
@@ -273,6 +279,7 @@ class ChildRunner:
         inline: int = 0,
         more: Sequence[tuple[int, int]] = (),
         only_timed: bool = False,
+        skipped: Skipped | None = None,
         options: bytes = b"",
         plan: bytes = b"",
         split: Scoring | None = None,
@@ -292,6 +299,7 @@ class ChildRunner:
             options,
             plan,
             split,
+            skipped,
         )
         ran = await self._call(request, Ran, "finish a task", timeout_s)
         if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):
@@ -304,13 +312,25 @@ class ChildRunner:
         path = await self._files.share_input(request.path) if self.alive else request.path
         return await self._call(replace(request, path=path), Inspected, "read a file's layout", timeout_s)
 
-    async def sample(self, request: Sample, *, timeout_s: float) -> Sampled:
+    async def sample(self, request: Sample | FixOutputs, *, timeout_s: float) -> Sampled:
+        if isinstance(request, FixOutputs):
+            return await self._call(request, Sampled, "run a sample", timeout_s)
         kept = SOURCES_MAX + len(request.copies)
         copies = [(await self._files.share_input(path, kept), piece) for path, piece in request.copies if self.alive]
         return await self._call(replace(request, copies=copies), Sampled, "run a sample", timeout_s)
 
     async def answer(self, rows: bytes, kind: str, *, timeout_s: float) -> Answered:
         return await self._call(Answer(rows, kind, timeout_s), Answered, "answer the example", timeout_s)
+
+    async def direct(self, request: Direct | Continue, out_path: str, *, timeout_s: float) -> Directed:
+        if isinstance(request, Direct):
+            request = replace(request, out_path=self._files.output)
+        elif self.alive:
+            request = Continue(await self._files.share_input(request.path))
+        directed = await self._call(request, Directed, "combine the outputs of a stage", timeout_s)
+        if directed.size and not await self._files.take_output(out_path, directed.size):
+            await self._fail_protocol(f"it reported an output of {directed.size} bytes, but did not write it")
+        return directed
 
     async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
         return await self._call(Replay(record), Replayed, "replay rows", timeout_s)
@@ -342,9 +362,12 @@ class ChildRunner:
         except (BrokenPipeError, ConnectionResetError):
             await self._reap()
             raise self._death_error() from None
-        is_split = isinstance(request, Count) and request.split is not None  # it is short, and often cancelled
+        # These are short, and often cancelled.
+        is_split = isinstance(request, Count) and (request.split is not None or request.is_part)
         began_s = asyncio.get_running_loop().time()
-        response = await self._await_response(what, timeout_s, stoppable=isinstance(request, Run | Sample) or is_split)
+        response = await self._await_response(
+            what, timeout_s, stoppable=isinstance(request, Run | Sample | Direct | Continue) or is_split
+        )
         if self._cpu_use is not None:
             self._cpu_use.tasks_s += asyncio.get_running_loop().time() - began_s
         self._step("responded")

@@ -10,7 +10,11 @@ from idunno.base.errors import ModelFailed
 from idunno.features.datasets.core.pieces import Scoring
 from idunno.ipc.control import (
     Answered,
+    Continue,
     Counted,
+    Direct,
+    Directed,
+    FixOutputs,
     Inspect,
     Inspected,
     Loaded,
@@ -18,6 +22,7 @@ from idunno.ipc.control import (
     Replayed,
     Sample,
     Sampled,
+    Skipped,
     Surveyed,
 )
 from idunno.models.signature import Signature
@@ -95,6 +100,7 @@ class Runner(Protocol):
         rules: str = "",
         options: bytes = b"",
         may_plan: bool = False,
+        is_part: bool = False,
         split: Scoring | None = None,
     ) -> Counted:
         """Count the rows of the input."""
@@ -114,6 +120,7 @@ class Runner(Protocol):
         inline: int = 0,
         more: Sequence[tuple[int, int]] = (),
         only_timed: bool = False,
+        skipped: Skipped | None = None,
         options: bytes = b"",
         plan: bytes = b"",
         split: Scoring | None = None,
@@ -125,11 +132,13 @@ class Runner(Protocol):
 
     async def inspect(self, request: Inspect, *, timeout_s: float) -> Inspected: ...
 
-    async def sample(self, request: Sample, *, timeout_s: float) -> Sampled: ...
+    async def sample(self, request: Sample | FixOutputs, *, timeout_s: float) -> Sampled: ...
 
     async def answer(self, rows: bytes, kind: str, *, timeout_s: float) -> Answered:
         """Answer an input file as a request. Its errors may quote a row."""
         ...
+
+    async def direct(self, request: Direct | Continue, out_path: str, *, timeout_s: float) -> Directed: ...
 
     async def replay(self, record: bytes, *, timeout_s: float) -> Replayed:
         """Run rows that another version has answered."""

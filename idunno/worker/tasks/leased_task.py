@@ -117,6 +117,7 @@ class LeasedTask:
         self._computing_from_s: float | None = None
         self._has_file = True  # an output file may exist, and must be removed
         self.model = (lease.model, lease.model_version)
+        self.models = (self.model,) if lease.pipeline is None else lease.pipeline.versions
         self.state = "fetching"
         now_s = asyncio.get_running_loop().time()
         self.times = TaskTimes(lease.job, lease.task, lease.attempt, lease.model, lease.last - lease.first, now_s)
@@ -198,8 +199,8 @@ class LeasedTask:
     async def _slot(self, host: ModelHost) -> AsyncIterator[None]:
         """First the model, then the slot: others may compute while the model is loaded."""
         is_plan = self.lease.task == PLAN
-        slot = self._context.slots.acquire(self.model, is_plan=is_plan, has_one_process=host.has_one_process)
-        async with self._held_host().awake(), slot:
+        slot = self._context.slots.acquire(host.key, is_plan=is_plan, has_one_process=host.has_one_process)
+        async with host.awake(), slot:
             yield
 
     @asynccontextmanager
@@ -217,18 +218,21 @@ class LeasedTask:
             if processes.runner is not None:
                 await host.release(processes.runner, done=done)
 
-    async def _run_rows(self, host: ModelHost, processes: Processes, rows: range, plan: plans.Plan) -> Ran:
-        lease = self.lease
+    async def _run_rows(
+        self, host: ModelHost, processes: Processes, rows: range, plan: plans.Plan, offset: int = 0
+    ) -> Ran:
+        """`offset`: what the lease's numbers of poison rows exceed these by."""
+        suspects = [row - offset for row in self.lease.poison if row - offset in rows]
         if plan.one_call:  # no row can be blamed, and its time predicts no other task's
             return await processes.run(rows.start, rows.stop, {})
-        ran = await run_task(processes, rows.start, rows.stop, lease.poison)
+        ran = await run_task(processes, rows.start, rows.stop, suspects)
         new, runner = ran.signature, processes.runner
         if new is not None and runner is not None and not await host.store_batching(new, runner):
-            ran = await run_task(processes, rows.start, rows.stop, lease.poison)
+            ran = await run_task(processes, rows.start, rows.stop, suspects)
         host.cost.record(ran.timing)
         if ran.done + ran.errors != len(rows):
             raise ModelFailed(
-                f"the process of model {lease.model} returned {ran.done + ran.errors} rows for a task of {len(rows)}"
+                f"the process of model {host.key[0]} returned {ran.done + ran.errors} rows for a task of {len(rows)}"
             )
         return ran
 

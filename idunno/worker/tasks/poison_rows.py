@@ -29,7 +29,7 @@ class PoisonRows(ModelFailed):
         numbers = ", ".join(map(str, sorted(queries)))
         them = "one row also fails" if len(queries) == 1 else f"{len(queries)} rows also fail"
         super().__init__(f"{them} alone (numbered from 0: {numbers}): {last}")
-        self.queries = sorted(queries)
+        self.queries, self.last = sorted(queries), last
 
 
 class Host(Protocol):
@@ -43,6 +43,11 @@ class Host(Protocol):
 
 class Run(Protocol):
     async def __call__(self, runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran: ...
+
+
+async def no_rows(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
+    """The Run of a process that only counts or samples."""
+    raise AssertionError("that is not searched for poison rows")
 
 
 class Processes:

@@ -20,7 +20,19 @@ from idunno.base.disk import Disk
 from idunno.base.errors import ModelFailed
 from idunno.base.latency import TimingTotal
 from idunno.features.datasets.core.pieces import GROUPED, Layout, Scoring, TextRange, Types
-from idunno.ipc.control import Counted, Inspect, Inspected, Loaded, Ran, Sample, Sampled
+from idunno.ipc.control import (
+    Continue,
+    Counted,
+    Direct,
+    Directed,
+    FixOutputs,
+    Inspect,
+    Inspected,
+    Loaded,
+    Ran,
+    Sample,
+    Sampled,
+)
 from idunno.models.signature import Signature
 from idunno.worker.hosting.channels import ProcessChannels
 from idunno.worker.hosting.runner import ModelDied
@@ -94,9 +106,12 @@ class SimRunner:
         sizes = [len(line) + 1 for line in await self._lines(request.path)]
         return Inspected(Layout([1] * len(sizes), sizes, TextRange(0, 0, sum(sizes), 0)))
 
-    async def sample(self, request: Sample, *, timeout_s: float) -> Sampled:
+    async def sample(self, request: Sample | FixOutputs, *, timeout_s: float) -> Sampled:
         await self._take(0.05, timeout_s)
         return Sampled(Types(), int(self._cost.query_s * self._slowdown * 1e9), 80)
+
+    async def direct(self, request: Direct | Continue, out_path: str, *, timeout_s: float) -> Directed:
+        raise AssertionError("these models are in no application")
 
     async def count(
         self, path: str, kind: str, *, timeout_s: float, rules: str = "", split: Scoring | None = None, **job: object

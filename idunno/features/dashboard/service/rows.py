@@ -19,7 +19,7 @@ from idunno.coordinator.api import Member
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.names import tracking_name
-from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, deployer_of, target_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.dashboard.core.snapshot import (
     ApplicationRow,
@@ -197,7 +197,7 @@ class Rows:
         return JobRow(
             job=record.job,
             client=record.client,
-            model=record.model,
+            model=target_of(record),
             state=record.state,
             reason=(record.reason if record.finished_ms else job_waits_for(self._machine, record, None))[:500],
             queries=rows,

@@ -63,6 +63,7 @@ class Types(msgspec.Struct, frozen=True, omit_defaults=True):
     kept: bytes = b""  # an Arrow schema
     outputs: Any = None  # a form (formats/outputs.py)
     verdict: Verdict | None = None
+    readers: tuple[Types, ...] = ()  # of each model of an application that reads the input
 
 
 class Scoring(msgspec.Struct, frozen=True):

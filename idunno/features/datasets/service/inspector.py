@@ -1,8 +1,10 @@
-"""A sandboxed process without a model, which reads the layout of files for its node."""
+"""A sandboxed process without a model, which parses for its node what that must not trust."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Final
 
 from idunno.base.tasks import Tasks
@@ -26,13 +28,19 @@ class Inspector:
 
     async def inspect(self, request: Inspect) -> Inspected:
         """Raises InvalidArgument for a bad file, ModelFailed if the process fails."""
+        async with self.process() as runner:
+            return await runner.inspect(request, timeout_s=INSPECT_S)
+
+    @asynccontextmanager
+    async def process(self) -> AsyncIterator[Runner]:
+        """For one user at a time. Raises ModelFailed."""
         async with self._turn:
             self._idle_at_s = asyncio.get_running_loop().time() + IDLE_S
             if self._runner is None or not self._runner.alive:
                 await self.stop()
                 self._runner = await self._spawn()
                 self._tasks.begin(self._end_when_idle(), "idle inspector")
-            return await self._runner.inspect(request, timeout_s=INSPECT_S)
+            yield self._runner
 
     async def stop(self) -> None:
         await self._tasks.end()

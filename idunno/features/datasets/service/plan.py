@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import zlib
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -12,7 +13,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.coordinator.state_machine.schema.dataset_commands import PlanDataset
-from idunno.coordinator.state_machine.schema.records import Attempt
+from idunno.coordinator.state_machine.schema.records import Attempt, ModelRecord
 from idunno.coordinator.state_machine.state.attempts import are_used_up
 from idunno.features.datasets.core import manifest as manifests
 from idunno.features.datasets.core.inputs import Inputs, folder_of, select_inputs
@@ -78,12 +79,21 @@ async def plan_run(run: Run, signature: Signature | None, run_sample: RunSample)
 
 
 def _model_and_slots(run: Run) -> tuple[str, int]:
-    machine = run.runs.coordinator.machine
-    model = machine.registry.version(run.lease.model, run.lease.model_version)
-    if model is None:
-        raise InvalidArgument(f"model {run.lease.model} is no longer deployed")
-    nodes = (machine.roster.find(worker.node) for worker in model.workers)
-    return f"{digest(model.files)}@{model.version}", sum(node.slots for node in nodes if node is not None) or 1
+    """What names all that decides the outputs, and how many splits can run at once."""
+    machine, pipeline = run.runs.coordinator.machine, run.lease.pipeline
+
+    def record_of(model: str, version: int) -> ModelRecord:
+        if (record := machine.registry.version(model, version)) is None:
+            raise InvalidArgument(f"model {model} is no longer deployed")
+        return record
+
+    lead = record_of(run.lease.model, run.lease.model_version)
+    nodes = (machine.roster.find(worker.node) for worker in lead.workers)
+    slots = sum(node.slots for node in nodes if node is not None) or 1
+    if pipeline is None:
+        return f"{digest(lead.files)}@{lead.version}", slots
+    files = [digest(record_of(*key).files) for key in pipeline.versions]
+    return hashlib.sha256(msgspec.json.encode((pipeline.stages, pipeline.steps, files))).hexdigest()[:32], slots
 
 
 async def _last_manifest(run: Run, output: Mapping[str, Entry]) -> Manifest | None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -90,8 +91,11 @@ def wanting(machine: ClusterStateMachine, lease: Lease) -> JobRecord | None:
 class Run:
     """A run, as one of its tasks sees it. It has the rights of the job's owner."""
 
-    def __init__(self, runs: Runs, record: JobRecord, lease: Lease, context: TaskContext) -> None:
-        """Raises JobFailed."""
+    def __init__(
+        self, runs: Runs, record: JobRecord, lease: Lease, context: TaskContext, others: Sequence[Signature] = ()
+    ) -> None:
+        """`others`: as in Source. Raises JobFailed."""
+        self._others = others
         assert record.dataset is not None
         if record.dataset.cluster != runs.coordinator.machine.roster.cluster:
             raise JobFailed(
@@ -108,4 +112,6 @@ class Run:
         self.output = Output(self.store, self.spec.output, self.scratch, lambda: runs.confirm(lease))
 
     def source(self, folder: str, kind: Kind, signature: Signature | None) -> Source:
-        return Source(self.store, folder, kind, signature, self.options, self.scratch, self.runs.inspectors)
+        return Source(
+            self.store, folder, kind, signature, self.options, self.scratch, self.runs.inspectors, self._others
+        )

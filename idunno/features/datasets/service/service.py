@@ -1,4 +1,4 @@
-"""Starts dataset jobs, reports on them, and gives this node's worker their tasks."""
+"""Starts dataset jobs, and reports on them."""
 
 from __future__ import annotations
 
@@ -21,14 +21,10 @@ from idunno.features.datasets.api import (
 )
 from idunno.features.datasets.core.pieces import check_schema, options_of
 from idunno.features.datasets.service.run import Runs
-from idunno.features.datasets.service.task import DatasetTask
 from idunno.features.locations.core import urls
 from idunno.models import options
-from idunno.scheduler.core.common.messages import Lease
 from idunno.scheduler.handlers.jobs import visible
 from idunno.wire.calls import Actor, Call, Empty, Registrar
-from idunno.worker.tasks.leased_task import LeasedTask, TaskContext
-from idunno.worker.tasks.task import RunningTask
 
 READ_S: Final = 10.0
 
@@ -42,9 +38,6 @@ class DatasetService:
     async def stop(self) -> None:
         for inspector in self._runs.inspectors:
             await inspector.stop()
-
-    def new_task(self, lease: Lease, context: TaskContext, cost_us: int) -> LeasedTask:
-        return DatasetTask(lease, context, self._runs) if lease.is_dataset else RunningTask(lease, context, cost_us)
 
     async def check(self, actor: Actor, spec: DatasetSpec) -> DatasetSpec:
         """With canonical URLs. Raises InvalidArgument, PermissionDenied, Conflict."""

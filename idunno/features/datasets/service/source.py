@@ -55,6 +55,14 @@ async def list_input(store: Store, url: str) -> Listing:
     return Listing(folder, await store.list(folder))
 
 
+def _union(ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
+    joined: list[tuple[int, int]] = []
+    for start, end in sorted(ranges):
+        before = joined.pop() if joined and start < joined[-1][1] else (start, end)
+        joined.append((before[0], max(before[1], end)))
+    return joined
+
+
 class Source(NamedTuple):
     """Its methods raise what Store does, and InvalidArgument for a bad or changed file."""
 
@@ -65,6 +73,7 @@ class Source(NamedTuple):
     options: bytes
     scratch: Scratch
     inspectors: Inspectors
+    others: Sequence[Signature] = ()  # of further models that read the same copy
 
     def piece(self, files: Sequence[Entry], partition: dict[str, Value], span: Span | None = None) -> Piece:
         most = media_of(self.signature).bytes_max if self.kind in GROUPED else None
@@ -82,7 +91,10 @@ class Source(NamedTuple):
             await self._fetch([Copy(file, 0, text.head, 0), Copy(file, text.start, text.end, text.head)], path)
         elif file.size > SMALL_BYTES and (footer := await self._footer(file, piece, path)) is not None:
             tail = file.size - TAIL_BYTES  # which is there already
-            await self._fetch_ranges(file, [(min(start, tail), min(end, tail)) for start, end in footer.ranges], path)
+            ranges = list(footer.ranges)
+            for other in self.others:
+                ranges += (await self._replace(signature=other)._inspect(piece, path, file.size)).ranges
+            await self._fetch_ranges(file, [(min(start, tail), min(end, tail)) for start, end in _union(ranges)], path)
         else:
             await self._fetch_ranges(file, [(0, file.size)], path)
 

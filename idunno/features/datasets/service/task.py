@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -16,10 +17,12 @@ from idunno.features.datasets.service.plan import plan_run
 from idunno.features.datasets.service.run import Run, Runs, wanting
 from idunno.ipc.control import Counted, Ran, Sample, Sampled
 from idunno.models import plans
+from idunno.models.signature import Signature
 from idunno.scheduler.core.common.messages import DATASET_TASK_DONE, DatasetTaskDone, Held, Lease
 from idunno.worker.hosting.host import ModelHost
 from idunno.worker.hosting.runner import ModelDied, Runner
 from idunno.worker.tasks.leased_task import CALLS_S, PLAN, JobFailed, LeasedTask, Report, TaskContext
+from idunno.worker.tasks.poison_rows import no_rows
 
 CRASHES_MAX: Final = 2
 """After which a sample is tried on other rows."""
@@ -45,9 +48,11 @@ class DatasetTask(LeasedTask):
         return super().held_with_times if self._is_split else self.held
 
     async def _attempt(self) -> Report:
-        lease, runs, signature = self.lease, self._runs, self._held_host().signature
+        lease, runs = self.lease, self._runs
+        signature, others = self._readers()
         # The lease may be newer than this node's state machine.
-        run = Run(runs, wanting(runs.coordinator.machine, lease) or await runs.confirm(lease), lease, self._context)
+        record = wanting(runs.coordinator.machine, lease) or await runs.confirm(lease)
+        run = Run(runs, record, lease, self._context, others)
         command: PlanDataset | CompleteSplit | CommitDataset
         if lease.task in (PLAN, run.record.queries - 1):
             self._is_split = False
@@ -59,14 +64,20 @@ class DatasetTask(LeasedTask):
             )
             self._step("computed")
         else:
-            command = await self._split(run)
+            command = await self._split(run, signature)
         self._step("stored")
         return DATASET_TASK_DONE, DatasetTaskDone(command), b""
 
+    def _readers(self) -> tuple[Signature | None, Sequence[Signature]]:
+        """The signature of the first model that reads the input, and those of the others."""
+        return self._held_host().signature, ()
+
     async def _sample(self, request: Sample) -> Sampled:
-        host = self._held_host()
+        return await self._sample_with(self._held_host(), request)
+
+    async def _sample_with(self, host: ModelHost, request: Sample) -> Sampled:
         limit_s = self._timeout_s(host, is_one_call=request.spec.per_file, has_steps=host.is_stepwise)
-        async with self._slot(host), self._process(host, _no_rows, limit_s) as (_, processes):
+        async with self._slot(host), self._process(host, no_rows, limit_s) as (_, processes):
             while True:
                 try:
                     return await (await processes.living()).sample(request, timeout_s=limit_s)
@@ -75,12 +86,12 @@ class DatasetTask(LeasedTask):
                         raise
                     request = replace(request, crashes=request.crashes + 1)
 
-    async def _split(self, run: Run) -> CompleteSplit:
+    async def _split(self, run: Run, signature: Signature | None) -> CompleteSplit:
         lease, plan = self.lease, await self._runs.plan(self.lease.job, run.dataset.plan)
-        split, host = plan.split(lease.task), self._held_host()
+        split = plan.split(lease.task)
         if split.error:
             raise InvalidArgument(split.error)
-        source = run.source(plan.folder, plan.kind, host.signature)
+        source = run.source(plan.folder, plan.kind, signature)
         scoring = Scoring(
             source.piece(split.inputs, split.partition, split.span), run.spec, plan.types, lease.model_version
         )
@@ -88,9 +99,7 @@ class DatasetTask(LeasedTask):
             await source.copy(split.inputs, scoring.piece, path)
             self._step("fetched")
             try:
-                async with self._slot(host):
-                    self._step("slot")
-                    ran = await self._score(run, host, self._context.disk.local_path(path), scoring, plan.row_s)
+                ran = await self._score(run, self._context.disk.local_path(path), scoring, plan.row_s)
             except InvalidArgument as error:
                 if str(error) == plans.FOUND_LATE:
                     raise JobFailed(INTERACTING) from error
@@ -103,7 +112,8 @@ class DatasetTask(LeasedTask):
         receipt = Receipt(version, ran.done + ran.errors, ran.errors)
         return CompleteSplit(lease.job, run.node, lease.task, receipt, split.files, split.rows, ran.timing)
 
-    async def _score(self, run: Run, host: ModelHost, path: str, scoring: Scoring, row_s: float) -> Ran:
+    async def _score(self, run: Run, path: str, scoring: Scoring, row_s: float) -> Ran:
+        host = self._held_host()
         out, kind, counted = self._context.disk.local_path(self._out_path), scoring.piece.kind, Counted(0)
 
         async def run_rows(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
@@ -122,13 +132,10 @@ class DatasetTask(LeasedTask):
             )
 
         limit_s = self._timeout_s(host, is_one_call=run.spec.per_file, has_steps=host.is_stepwise)
-        async with self._process(host, run_rows, limit_s) as (runner, processes):
+        async with self._slot(host), self._process(host, run_rows, limit_s) as (runner, processes):
+            self._step("slot")
             self._computing_from_s = asyncio.get_running_loop().time()
             counted = await runner.count(path, kind, timeout_s=limit_s, split=scoring)
             self.times.queries = counted.queries
             processes.extend(min(CALLS_S, SLOWDOWN_MAX * row_s * counted.queries))
             return await self._run_rows(host, processes, range(counted.queries), plans.decode(counted.plan))
-
-
-async def _no_rows(runner: Runner, first: int, last: int, bad: dict[int, str], timeout_s: float) -> Ran:
-    raise AssertionError("a sample is not searched for poison rows")

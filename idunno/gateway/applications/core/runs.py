@@ -37,6 +37,7 @@ from idunno.base.text import join_notes
 from idunno.features.accuracy.core.segments import OTHER_ROW
 from idunno.features.canary.core.pairs import Pairs
 from idunno.formats import ensembles
+from idunno.formats.stages import calls_all, choice, combine
 from idunno.gateway.applications.core import stage_rows
 from idunno.gateway.applications.core.contributions import predictions_in
 from idunno.gateway.applications.core.plans import Plan, StageState, VariantState
@@ -358,7 +359,7 @@ class Run:
         by_output = {one.variant.when: one for one in stage.serving}
         indices: dict[VariantState, list[int]] = {}
         for index, value in enumerate(values):
-            indices.setdefault(by_output[stage_rows.choice(value, by_output)], []).append(index)
+            indices.setdefault(by_output[choice(value, by_output)], []).append(index)
         if len(indices) == 1:
             return [_StageRequest(self, one, self._input, self._parent, at) for one, at in indices.items()]
         rows = stage_rows.rows_of(self._input) if isinstance(self._input, Body) else None
@@ -377,29 +378,24 @@ class Run:
             sent = len(request.indices) or self._rows
             if len(request.row_outputs) != sent:
                 raise ModelFailed(f"{request.model} read {sent} rows as {len(request.row_outputs)}")
-        if stage.mode in ensembles.MODES:
+        if calls_all(stage.mode):
             return self._combined(stage)
         values: Sequence[bytes] = last.values
         if stage.mode == "choose":
             indexed = sorted(pair for one in self._requests for pair in zip(one.indices, one.row_outputs, strict=True))
             values = [value for _, value in indexed]
-        if stage.mode != "join":
-            return stage_rows.select_part(values, stage.output) if stage.output else values
-        by_variant = {str(one.state.variant): one.row_outputs for one in self._requests}
-        if stage.output:
-            by_variant = {name: stage_rows.select_part(rows, stage.output) for name, rows in by_variant.items()}
-        return stage_rows.join_outputs(by_variant)
+        return combine(stage.mode, (), [values], stage.output)
 
     def _combined(self, stage: StageState) -> Sequence[bytes]:
         """Raises ModelFailed, TooLarge."""
         outputs = [request.row_outputs for request in self._requests]
-        if sum(sum(map(len, rows)) for rows in outputs) > ENSEMBLE_BYTES_MAX:
+        if stage.mode != "join" and sum(sum(map(len, rows)) for rows in outputs) > ENSEMBLE_BYTES_MAX:
             raise TooLarge(f"its models return more than {ENSEMBLE_BYTES_MAX >> 20} MiB: send fewer rows, or run a job")
         members = [
             ensembles.Member(str(request.state.variant), weight, request.classes())
             for request, weight in zip(self._requests, stage.weights, strict=True)
         ]
-        return ensembles.combine(stage.mode, members, outputs, stage.output)
+        return combine(stage.mode, members, outputs, stage.output)
 
     def _plan_shadows(self, stage: StageState, request: _StageRequest, response: Outputs | None) -> None:
         """`response`: None if the request has failed."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 import math
 import re
 import struct
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, Literal
 
 import msgspec
 
 from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.formats import stages
 from idunno.gateway.inference.core.packing import STRUCT_CODES
 from idunno.gateway.inference.core.request import ROWS_MAX, Body, Outputs, Tensor
 
@@ -33,7 +34,6 @@ _npy_header: Final = re.compile(
 _NPY_KINDS: Final = {"integers": b"iu", "floats": b"iuf", "doubles": b"iuf", "strings": b"U"}
 _decode_list: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _decode_lines: Final = msgspec.json.Decoder(msgspec.Raw).decode_lines
-_decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _DECODE_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
 
@@ -52,9 +52,7 @@ def check_type(body: Body, input_type: str) -> Body:
 
 
 def as_input(outputs: Sequence[bytes], options: bytes = b"") -> Body:
-    if len(outputs) > 1 and outputs[0][:1] in b"-0123456789":  # a list of numbers would be one row
-        return Body(b"\n".join(outputs), "jsonl", options)
-    return Body(b"[%b]" % b",".join(outputs), "json", options)
+    return Body(*stages.as_input(outputs), options)
 
 
 def rows_of(body: Body) -> list[bytes] | None:
@@ -75,50 +73,6 @@ def estimate_rows(body: Body) -> int:
     return len(rows) if rows and (body.kind == "jsonl" or rows[0][:1] in b'[{"') else 1
 
 
-def select_part(outputs: Sequence[bytes], name: str) -> list[bytes]:
-    """Raises ModelFailed."""
-    found = []
-    for output in outputs:
-        parts = _decode_object(output) if output[:1] == b"{" else {}
-        if name not in parts:
-            has = f"it has {', '.join(parts)[:200]}" if parts else "it is a single value"
-            raise ModelFailed(f"its output has no part {name!r}: {has}")
-        found.append(bytes(parts[name]))
-    return found
-
-
-def join_outputs(outputs: Mapping[str, Sequence[bytes]]) -> list[bytes]:
-    """For each row, an object with every model's output. Raises ModelFailed."""
-    if len(set(map(len, outputs.values()))) > 1:
-        counts = ", ".join(f"{name} {len(rows)}" for name, rows in outputs.items())
-        raise ModelFailed(f"its models read different numbers of rows: {counts}")
-    keys = [msgspec.json.encode(name) + b":" for name in outputs]
-    return [b"{%b}" % b",".join(map(bytes.__add__, keys, row)) for row in zip(*outputs.values(), strict=True)]
-
-
-def choice(output: bytes, choices: Collection[str]) -> str:
-    """The `when` that the output selects. Raises ModelFailed.
-
-    A string is compared without its quotes, 1 is 1.0, and true is True.
-    """
-    if output[:1] == b'"':
-        spellings = [msgspec.json.decode(output, type=str)]
-    else:
-        text = output.decode(errors="replace")
-        spellings = [text, text.removesuffix(".0"), f"{text}.0", text.capitalize()]
-    for when in spellings:
-        if when in choices:
-            return when
-    shown = spellings[0][:80]
-    if output[:1] in (b"{", b"["):  # all rows would go to `else`, and nobody would notice
-        raise ModelFailed(
-            f"the output {shown} is not a single value: name a part in the previous stage, as MODEL/label"
-        )
-    if "" not in choices:
-        raise ModelFailed(f"the output {shown} selects no model: the choices are {', '.join(choices)}")
-    return ""
-
-
 def differences(one: Outputs, other: Outputs, part: str = "") -> list[str]:
     """The `difference` of each row, or of this part of it."""
     if sum(len(tensor.data) for tensor in one.tensors) > READ_BYTES_MAX:
@@ -126,7 +80,7 @@ def differences(one: Outputs, other: Outputs, part: str = "") -> list[str]:
     left, right = one.values or _as_rows(one.tensors), other.values or _as_rows(other.tensors)
     if part:
         try:
-            left, right = select_part(left, part), select_part(right, part)
+            left, right = stages.select_part(left, part), stages.select_part(right, part)
         except ModelFailed:
             return ["different"] * len(left)
     return list(map(difference, left, right)) if len(left) == len(right) else ["different"] * len(left)

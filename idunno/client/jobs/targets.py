@@ -1,0 +1,86 @@
+"""What a client must know of the model or application for which it prepares a job."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from idunno.base.errors import NotFound
+from idunno.client import compat
+from idunno.client.connection.base import Base, Deadline
+from idunno.client.serving.failures import check_deployed
+from idunno.client.serving.signatures import stored_signature
+from idunno.features.pipelines.api import Pipeline, Step
+from idunno.features.pipelines.core import params_by_step
+from idunno.models import parameters
+from idunno.models.signature import Signature
+from idunno.scheduler.api.calls import (
+    GET_MODEL,
+    MODELS,
+    GetModel,
+    ListModels,
+    ModelInfo,
+)
+
+
+class JobTarget(NamedTuple):
+    client: Base
+    deadline: Deadline
+    first: ModelInfo  # the first model that reads the input
+    pipeline: Pipeline | None
+
+    @property
+    def has_several_readers(self) -> bool:
+        return self.pipeline is not None and len(self.pipeline.readers) > 1
+
+    async def signature(self) -> Signature | None:
+        return await stored_signature(self.client, self.first.model, self.first.version, self.deadline)
+
+    async def all_columns(self) -> Signature | None:
+        """A signature with the columns of all models that read the input."""
+        signature = await self.signature()
+        for other in await self._signatures(self.pipeline.readers[1:] if self.pipeline else ()):
+            signature = signature and replace(
+                signature, inputs=signature.inputs + other.inputs, schema=signature.schema + other.schema
+            )
+        return signature
+
+    async def check_params(self, params: Mapping[str, Any]) -> None:
+        """As far as the stored signatures tell. Raises InvalidArgument."""
+        if self.pipeline is None or self.pipeline.is_plain:
+            if (signature := await self.signature()) is not None and signature.typed:
+                parameters.for_model(signature, params)
+            return
+        signatures = await self._signatures(self.pipeline.steps)
+        if sum(signature.typed for signature in signatures) == len(self.pipeline.steps):
+            params_by_step(self.pipeline, signatures, params)
+
+    async def _signatures(self, steps: Sequence[Step]) -> list[Signature]:
+        return list(filter(None, [await stored_signature(self.client, *step.key, self.deadline) for step in steps]))
+
+
+async def job_target(client: Base, name: str, deadline: Deadline) -> JobTarget:
+    """Raises NotFound, NotReady, Conflict."""
+    pipeline = await compat.pipeline(client, name, deadline)
+    if pipeline is None:
+        return JobTarget(client, deadline, await _serving(client, name, deadline), None)
+    model, version = pipeline.steps[0].key
+    first = await _serving(client, model, deadline)
+    if first.version != version and (pinned := await stored_signature(client, model, version, deadline)) is not None:
+        first = replace(first, version=version, runtime=pinned.kind)
+    return JobTarget(client, deadline, first, pipeline)
+
+
+async def _serving(client: Base, model: str, deadline: Deadline) -> ModelInfo:
+    try:
+        info = await client._call(GET_MODEL, GetModel(model), deadline)
+    except NotFound:
+        if await compat.is_application(client, model):  # on a node that does not know such jobs
+            await client._check_upgraded(7, "a job of an application")
+        known = sorted(found.model for found in (await client._call(MODELS, ListModels(), deadline)).models)
+        names = ", ".join(known[:20]) if known else "none"
+        raise NotFound(f"there is no model {model!r}; the models are: {names}; see `idunno deploy --help`") from None
+    check_deployed(info)
+    return info
