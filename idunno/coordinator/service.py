@@ -35,8 +35,7 @@ from idunno.coordinator.state_machine.state.roster import TOKEN_ROLES, why_taken
 from idunno.coordinator.views import token_row, user_row
 from idunno.wire import certificates
 from idunno.wire.calls import Call, Empty, Registrar, Role, left_s
-from idunno.wire.http_keys import make_key
-from idunno.wire.key_rights import check_rights
+from idunno.wire.http_keys import check_rights, make_key
 from idunno.wire.tokens import make_token
 
 log = logging.getLogger("idunno.coordinator")

@@ -93,7 +93,7 @@ def _new_key(
     user: str, role: str, rate: int | None, allow: tuple[str, ...], models: tuple[str, ...], expires: float | None
 ) -> None:
     from idunno.coordinator.api import REQUESTS_PER_S
-    from idunno.wire.key_rights import Rights
+    from idunno.wire.http_keys import Rights
 
     async def create(cluster: Cluster) -> tuple[NewHttpKeyResponse, Path | None, list[str]]:
         names = []

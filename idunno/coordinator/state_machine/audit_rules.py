@@ -21,7 +21,7 @@ from idunno.coordinator.state_machine.schema.retention_commands import RetainJob
 from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
 from idunno.coordinator.state_machine.state.audit_log import AUTOMATIC
 from idunno.wire.calls import Actor, Role
-from idunno.wire.key_rights import user_of
+from idunno.wire.http_keys import user_of
 
 YEAR_10000_MS: Final = 253_402_300_800_000
 """From here on a time cannot be written as a date."""

@@ -18,7 +18,7 @@ from idunno.gateway.http.forms import fields
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import FOR_FEEDBACK, FOR_METRICS, HttpRoute
 from idunno.wire.calls import Role
-from idunno.wire.key_rights import FEEDBACK, METRICS
+from idunno.wire.http_keys import FEEDBACK, METRICS
 
 BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 SMALL_BYTES: Final = 16 * 1024

@@ -20,7 +20,7 @@ from idunno.gateway.http.errors import MethodNotAllowed, NoRoute, WrongKey
 from idunno.gateway.http.request import Handler, Request, Router
 from idunno.gateway.http.router import Action, HttpRoute
 from idunno.wire.calls import Actor, Role
-from idunno.wire.key_rights import actor_name
+from idunno.wire.http_keys import actor_name
 from idunno.wire.tokens import PREFIX as TOKEN_PREFIX
 
 log = logging.getLogger("idunno.gateway")

@@ -11,7 +11,7 @@ import msgspec
 from idunno.base.errors import Exhausted, IdunnoError, InternalError
 from idunno.gateway.http.config import STRANGER_BYTES_MAX
 from idunno.gateway.http.errors import MethodNotAllowed, WrongKey
-from idunno.wire.key_rights import UNLIMITED
+from idunno.wire.http_keys import UNLIMITED
 
 if TYPE_CHECKING:
     from idunno.gateway.access.core.keys import KeyState

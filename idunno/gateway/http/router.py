@@ -10,16 +10,16 @@ from idunno.gateway.http.encodings import decompressing
 from idunno.gateway.http.errors import MethodNotAllowed, NoRoute
 from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.request import Handler, Request
-from idunno.wire import key_rights
+from idunno.wire import http_keys
 from idunno.wire.calls import Role
 
 CACHED_MAX: Final = 1000
 """Entries in the cache of handlers."""
 
-FOR_PREDICT: Final = frozenset({key_rights.PREDICT})
-FOR_JOBS: Final = frozenset({key_rights.JOBS})
-FOR_FEEDBACK: Final = frozenset({key_rights.FEEDBACK})
-FOR_METRICS: Final = frozenset({key_rights.METRICS})
+FOR_PREDICT: Final = frozenset({http_keys.PREDICT})
+FOR_JOBS: Final = frozenset({http_keys.JOBS})
+FOR_FEEDBACK: Final = frozenset({http_keys.FEEDBACK})
+FOR_METRICS: Final = frozenset({http_keys.METRICS})
 FOR_CALLERS: Final = FOR_PREDICT | FOR_JOBS
 """For the routes that list and describe models."""
 

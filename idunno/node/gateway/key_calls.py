@@ -19,7 +19,7 @@ from idunno.scheduler.api import calls as scheduler
 from idunno.scheduler.api.applications import APPLICATIONS
 from idunno.sdfs.core import api as files
 from idunno.wire.calls import Method
-from idunno.wire.key_rights import FEEDBACK, GRANTS, JOBS, METRICS, PREDICT, Rights
+from idunno.wire.http_keys import FEEDBACK, GRANTS, JOBS, METRICS, PREDICT, Rights
 
 Rule: TypeAlias = Callable[[Any, Rights, ClusterStateMachine], bool]
 Rules: TypeAlias = dict[Method[Any, Any], Rule]

@@ -23,7 +23,7 @@ from idunno.gateway.access.core.keys import REPORT_S, Key
 from idunno.gateway.control.messages import Connect, KeyUsed, ValidKeys
 from idunno.node.gateway.key_calls import check_call
 from idunno.wire.calls import Actor, Method, Peer, Role
-from idunno.wire.key_rights import Rights, actor_name
+from idunno.wire.http_keys import Rights, actor_name
 from idunno.wire.local_user import local_actor
 
 log = logging.getLogger("idunno.gateway")

@@ -129,7 +129,7 @@ class TokenRecord(Record, frozen=True):
     requests_per_s: int = 0  # a key's rate limit on each node; 0: no limit
     name: str = ""  # the only user name that may log in with it; written from state machine version 7 on
     # These three, and a key's expiry, are written from state machine version 7 on.
-    allow: tuple[str, ...] = ()  # wire/key_rights.py; empty: the key has all rights of its user
+    allow: tuple[str, ...] = ()  # wire/http_keys.py; empty: the key has all rights of its user
     models: tuple[str, ...] = ()
     used_ms: int = 0  # when the key was last used; 0: never
 

@@ -32,7 +32,7 @@ from idunno.coordinator.state_machine.schema.results import Done, NodeAdded, Use
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.coordinator.state_machine.state.leaps import Leaps
 from idunno.wire.calls import Actor, Peer, Role
-from idunno.wire.key_rights import GRANTS, check_rights
+from idunno.wire.http_keys import GRANTS, check_rights
 
 NODES_MAX: Final = 10_000
 USERS_MAX: Final = 10_000

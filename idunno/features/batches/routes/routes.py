@@ -28,7 +28,7 @@ from idunno.gateway.protocols.openai.routes import resolve
 from idunno.models.openai import ApiError, Call
 from idunno.models.options import BatchOptions
 from idunno.wire.calls import A, Actor, Method, Q, Role
-from idunno.wire.key_rights import Rights, user_of
+from idunno.wire.http_keys import Rights, user_of
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster

@@ -13,8 +13,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Exhausted
-from idunno.wire.http_keys import PREFIX, hash_key
-from idunno.wire.key_rights import Rights
+from idunno.wire.http_keys import PREFIX, Rights, hash_key
 from idunno.wire.tokens import PREFIX as TOKEN_PREFIX
 
 RESET_S: Final = 60.0

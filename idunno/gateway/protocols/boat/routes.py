@@ -24,7 +24,7 @@ from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import HttpPrediction
 from idunno.wire.calls import Empty, Role
-from idunno.wire.key_rights import Rights
+from idunno.wire.http_keys import Rights
 
 log = logging.getLogger("idunno.gateway")
 

@@ -17,7 +17,7 @@ from idunno.gateway.access.core.keys import KeyState
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.core.stats import BOUNDS_S, Counts
 from idunno.gateway.inference.parameters import of_query
-from idunno.wire.key_rights import UNLIMITED, Rights
+from idunno.wire.http_keys import UNLIMITED, Rights
 
 KIND: Final = b"text/plain; version=0.0.4; charset=utf-8"
 SHOWN_BOUNDS_S: Final = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 30.0)

@@ -22,7 +22,7 @@ from idunno.models.openai import CHAT, COMPLETIONS, EMBEDDINGS, GENERATING, RERA
 from idunno.models.parameters import CONTRIBUTIONS
 from idunno.models.signature import IMAGE, Parameter, Signature
 from idunno.wire.calls import Role
-from idunno.wire.key_rights import Rights
+from idunno.wire.http_keys import Rights
 
 MODELS_MAX: Final = 500
 """Further models have no path of their own. All other requests wait while the document is made."""

@@ -29,7 +29,7 @@ from idunno.gateway.protocols.common.predictions import (
 from idunno.gateway.protocols.common.tables import CSV, prefers_csv, respond_csv
 from idunno.models.signature import call_timeout_s
 from idunno.wire.calls import Role
-from idunno.wire.key_rights import UNLIMITED, Rights
+from idunno.wire.http_keys import UNLIMITED, Rights
 
 _refuses: Final = re.compile(rb"text/event-stream\s*;\s*q=0(\.0*)?\s*(,|$)").search
 _QUORUM: Final = re.compile(rb"[?&]quorum(=1|=true)?(&|$)")

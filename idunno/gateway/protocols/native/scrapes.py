@@ -15,7 +15,7 @@ from idunno.gateway.access.clients import UserClients
 from idunno.gateway.http.request import Request
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common import metrics
-from idunno.wire import key_rights
+from idunno.wire import http_keys
 from idunno.wire.calls import Empty
 
 NODE_TIMEOUT_S: Final = 2.0
@@ -33,7 +33,7 @@ async def scrape(request: Request, service: InferenceService, clients: UserClien
     has_applications = any(plan.application.tracked for plan in service.applications.plans.values())
     if of_node and (has_applications or any(route.is_tracked for route in service.backend.routes.values())):
         with suppress(IdunnoError):  # the scraper has no key, or the cluster no quorum
-            async with clients.cluster(request, key_rights.METRICS) as cluster:
+            async with clients.cluster(request, http_keys.METRICS) as cluster:
                 of_node += (await cluster.session.call(ACCURACY_METRICS, Empty(), timeout_s=NODE_TIMEOUT_S)).metrics
     metrics.respond(
         request, service.all_counts(), [responded, *of_node, *metrics.of_keys(clients.access.keys, request.rights)]

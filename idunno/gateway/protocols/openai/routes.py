@@ -25,7 +25,7 @@ from idunno.ipc.calls import Opening, encode
 from idunno.models import options
 from idunno.models.openai import ENDPOINTS, RERANK, TRANSCRIPTIONS, ApiError, error_body, model_not_found
 from idunno.wire.calls import Role
-from idunno.wire.key_rights import Rights
+from idunno.wire.http_keys import Rights
 
 _OPTIONS: Final = {api: options.encode(options.Options(api=api)) for api in ENDPOINTS}
 _HALF_PAIR: Final = re.compile(rb"\\u[dD][89abAB]\w\w(?!\\u[dD][c-fC-F])")
