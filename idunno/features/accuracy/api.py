@@ -111,6 +111,7 @@ class Segments(msgspec.Struct, frozen=True):
     names: list[str]  # core/segments.py
     unreachable: list[str] = []  # nodes that could not flush
     deciders: list[tuple[str, int]] = []  # of an application: the versions whose classes it returns
+    is_blind: bool = False  # the labels come from a limited key, which may learn nothing of the outputs
 
 
 class GetSegment(msgspec.Struct, frozen=True):

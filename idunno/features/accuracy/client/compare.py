@@ -99,10 +99,16 @@ def predicted(output: Any, tracking: Tracking, classes: Sequence[str]) -> Value 
 
 
 def errors_of(
-    predictions: Sequence[Value], labels: Sequence[Any], task: str, classes: Sequence[str], new_classes: bool
+    predictions: Sequence[Value],
+    labels: Sequence[Any],
+    task: str,
+    classes: Sequence[str],
+    new_classes: bool,
+    is_blind: bool = False,
 ) -> list[float | None]:
     """The error of each row, for the predictions of one version. None: its label marks a missing
-    value. Raises InvalidArgument."""
+    value. `is_blind`: a refusal must not depend on which classes were predicted. Raises
+    InvalidArgument."""
     if task == REGRESSION:
         return _residuals(predictions, labels)
     counts = Counter(predictions)
@@ -113,13 +119,16 @@ def errors_of(
         )
     declared = set[Any](classes if str in kinds else map(cells.number, classes))
     is_declared = declared >= counts.keys()
-    known = declared if is_declared else set(counts)
+    is_hidden = is_blind and not is_declared
+    known = declared if is_declared else set() if is_hidden else set(counts)
     distinct = dict.fromkeys(zip(map(type, labels), labels, strict=True))  # since True == 1
     read = {(kind, label): _as_text(label) if str in kinds else _as_integer(label, known) for kind, label in distinct}
     found = list(map(read.__getitem__, zip(map(type, labels), labels, strict=True)))
     labelled = Counter(one for one in found if one is not None)
-    if not new_classes:
+    if not (new_classes or is_hidden):
         _check_classes(counts, labelled, known, is_declared)
+    elif not new_classes and not set(map(_form, labelled)) <= set(map(_form, counts)):
+        raise InvalidArgument("the labels and the model's classes are not both words, or both numbers")
     return [None if label is None else float(one != label) for one, label in zip(predictions, found, strict=True)]
 
 

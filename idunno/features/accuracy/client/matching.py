@@ -4,6 +4,7 @@
 # Rule 2: a label is never given to a row by a guess.
 # Rule 3: a labelled row without a prediction is stored too. Otherwise a version would look better
 #         for each hard row on which it returns null.
+# Rule 4: a blind sender, a limited key, gets no error that quotes an output or a key of the job.
 from __future__ import annotations
 
 import re
@@ -21,6 +22,7 @@ from idunno.features.accuracy.core.segments import OTHER_ROW, Entry, Segment
 from idunno.features.accuracy.core.sheets import JOB_ROWS, Errors
 from idunno.inputs.common.cells import is_missing
 from idunno.models import results
+from idunno.models.columns import listed
 from idunno.models.results import Block
 
 IDS_SHOWN: Final = 10
@@ -46,8 +48,8 @@ class _Rows:
 class Matches(Generic[K]):
     """Add the predictions, and then take the errors."""
 
-    def __init__(self, ids: Iterable[K], labels: Sequence[Any], tracking: Tracking) -> None:
-        self.tracking = tracking
+    def __init__(self, ids: Iterable[K], labels: Sequence[Any], tracking: Tracking, is_blind: bool = False) -> None:
+        self.tracking, self.is_blind = tracking, is_blind
         self.classes: dict[int, Sequence[str]] = {}  # by version
         self.wanted = {one: label for one, label in zip(ids, labels, strict=True) if label is not None}
         """The labels that have no prediction yet."""
@@ -59,7 +61,11 @@ class Matches(Generic[K]):
         self._unanswered: dict[Sheet, Errors] = {}  # each as a mistake
 
     def add(self, version: int, is_shadow: bool, sheet: Sheet, key: int, output: Any, label: Any) -> None:
-        value = compare.predicted(output, self.tracking, self.classes[version])
+        try:
+            value = compare.predicted(output, self.tracking, self.classes[version])
+        except InvalidArgument:
+            self._refuse_if_blind("the model's outputs do not fit the settings of `idunno track`")
+            raise
         if value is None and is_missing(label) and label not in self.classes[version]:
             self.empty += not is_shadow
             return
@@ -80,9 +86,12 @@ class Matches(Generic[K]):
         for (version, is_shadow), rows in self._rows.items():
             try:
                 errors = compare.errors_of(
-                    rows.predictions, rows.labels, self.tracking.task, self.classes[version], new_classes
+                    rows.predictions, rows.labels, self.tracking.task, self.classes[version], new_classes, self.is_blind
                 )
             except InvalidArgument as error:
+                classes = listed(list(self.classes[version]), 6) or "classes as the model writes them"
+                wanted = "finite numbers" if self.tracking.task == REGRESSION else classes
+                self._refuse_if_blind(f"the labels do not fit the model's outputs: give {wanted}")
                 which = f"for version {version}, " if version else ""
                 raise InvalidArgument(f"no label was stored; {which}{error}") from None
             for sheet, key, one in zip(rows.sheets, rows.keys, errors, strict=True):
@@ -116,16 +125,31 @@ class Matches(Generic[K]):
         shown = list(map(self._shown, islice(self.wanted, IDS_SHOWN)))
         if self.expired:
             note = "; ".join(filter(None, (note, f"the predictions for {self.expired:,} labels have expired")))
+        if self.is_blind and self.tracking.task != REGRESSION and not all(self.classes[at] for at, _ in self._rows):
+            note = "; ".join(filter(None, (note, "the model declares no classes, so a misspelled label is a mistake")))
         return Feedback(model, matched, unknown, self.empty, self.repeated, self.unanswered, shown, job, note)
+
+    def _refuse_if_blind(self, why: str) -> None:
+        if self.is_blind:
+            raise InvalidArgument(
+                f"no label was stored; {why}; the model's owner gets the details from `idunno feedback`"
+            ) from None
 
     def _shown(self, key: K) -> str:
         raise NotImplementedError
 
 
 class RequestMatches(Matches[tuple[str, int]]):
-    def __init__(self, requests: Sequence[Any], rows: Sequence[Any] | None, labels: Sequence[Any], tracking: Tracking):
+    def __init__(
+        self,
+        requests: Sequence[Any],
+        rows: Sequence[Any] | None,
+        labels: Sequence[Any],
+        tracking: Tracking,
+        is_blind: bool = False,
+    ):
         numbers = repeat("") if rows is None else tables.texts(rows)
-        super().__init__(map(_request_and_row, tables.texts(requests), numbers), labels, tracking)
+        super().__init__(map(_request_and_row, tables.texts(requests), numbers), labels, tracking, is_blind)
 
     def requests(self) -> set[str]:
         return {request for request, _ in self.wanted}
@@ -160,9 +184,11 @@ class RequestMatches(Matches[tuple[str, int]]):
 
 
 class JobMatches(Matches[tuple[str, ...]]):
-    def __init__(self, keys: Mapping[str, Sequence[Any]], labels: Sequence[Any], tracking: Tracking) -> None:
+    def __init__(
+        self, keys: Mapping[str, Sequence[Any]], labels: Sequence[Any], tracking: Tracking, is_blind: bool = False
+    ) -> None:
         """`keys`: the table's cells, by the name of the job's kept column."""
-        super().__init__(zip(*map(tables.texts, keys.values()), strict=True), labels, tracking)
+        super().__init__(zip(*map(tables.texts, keys.values()), strict=True), labels, tracking, is_blind)
         self._names, self._taken, self._others = list(keys), set[tuple[str, ...]](), list[tuple[str, ...]]()
         self._has_numbers = any(type(cell) in (int, float) for cells in keys.values() for cell in cells)
 
@@ -191,6 +217,7 @@ class JobMatches(Matches[tuple[str, ...]]):
         doubtful = {_undecorated(key): key for key in chain(self.wanted, self._taken if self._has_numbers else ())}
         for key in chain(self._others, self._taken) if doubtful else ():
             if (near := doubtful.get(_undecorated(key), key)) != key:
+                self._refuse_if_blind("the job writes some keys differently: copy them from its input, as text")
                 raise InvalidArgument(
                     f"no label was stored; the labels have the key {self._shown(near)}, and the job {self._shown(key)}: "
                     "write the keys as in the job's input, and read them as text"

@@ -100,7 +100,7 @@ class Labels(Base):
         request = next(filter(None, (tables.find(columns, name) for name in REQUEST_COLUMNS)), None)
         matches: Matches[Any]
         if request is None or job or keys:
-            (job, matches), note = await self._match_job(model, kept.tracking, columns, column, keys, job, deadline), ""
+            (job, matches), note = await self._match_job(model, kept, columns, column, keys, job, deadline), ""
         else:
             job, (matches, note) = "", await self._match_requests(model, kept, columns, column, request, deadline)
         for sheet, score in await to_thread(matches.scores, model, job, new_classes):
@@ -113,7 +113,9 @@ class Labels(Base):
     ) -> tuple[RequestMatches, str]:
         row = tables.find(columns, "row")
         labels = await to_thread(tables.labels_in, columns, [request, row or request], column)
-        matches = await to_thread(RequestMatches, columns[request], columns.get(row or ""), labels, kept.tracking)
+        matches = await to_thread(
+            RequestMatches, columns[request], columns.get(row or ""), labels, kept.tracking, kept.is_blind
+        )
         matches.classes[0] = await self._classes_of_application(kept, deadline)
         await self._look_up(model, matches, kept.names, deadline)
         if not matches.wanted:
@@ -160,7 +162,7 @@ class Labels(Base):
     async def _match_job(
         self,
         model: str,
-        tracking: Tracking,
+        segments: Segments,
         columns: Columns,
         column: str,
         keys: list[str],
@@ -174,7 +176,9 @@ class Labels(Base):
         if not version:
             raise InvalidArgument(f"the version that ran job {info.job} has been removed: label a newer job")
         labels = await to_thread(tables.labels_in, columns, list(kept.values()), column)
-        matches = await to_thread(JobMatches, {name: columns[own] for name, own in kept.items()}, labels, tracking)
+        matches = await to_thread(
+            JobMatches, {name: columns[own] for name, own in kept.items()}, labels, segments.tracking, segments.is_blind
+        )
         await self._learn_classes(model, matches, [version], deadline)
         async with aclosing(JobResults(self, info.job).parts(deadline)) as parts:
             async for part, file in parts:

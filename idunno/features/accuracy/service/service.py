@@ -41,6 +41,7 @@ from idunno.scheduler.api.calls import ByModel
 from idunno.sdfs.core.block_id import Offload
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_s, send_all
 from idunno.wire.fan_out import ask_all
+from idunno.wire.http_keys import is_limited
 from idunno.worker.storage.stored_files import Files
 
 log = logging.getLogger("idunno.node")
@@ -189,7 +190,8 @@ class AccuracyService:
             await self._coordinator.read(left_s(call))
         below, after_ms = folder(model, state, PREDICTIONS), self._closed_ms(state, REQUESTS)
         names = [name.removeprefix(below) for name in self._store.sizes(below) if sheets.time_of(name) > after_ms]
-        return Segments(state.tracking, names, unreachable, subjects.deciders_of(self._coordinator.machine, model))
+        deciders = subjects.deciders_of(self._coordinator.machine, model)
+        return Segments(state.tracking, names, unreachable, deciders, is_blind=is_limited(call.actor))
 
     async def _flush(self, call: Call[ByModel]) -> Empty:
         await self._serving.stats.requests(limit=0)  # the gateway first sends what it has collected
