@@ -2,12 +2,12 @@
 from __future__ import annotations
 
 import shlex
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from idunno.base.times import seconds_of
 from idunno.cli.common import render
 from idunno.cli.common.options import TEXT, Age, Duration, Section, group
 from idunno.cli.common.running import agree, can_ask, note, result, work
@@ -133,7 +133,7 @@ def key_command(key: dict[str, Any], now_s: float) -> str:
     for option, field in (("--allow", "allow"), ("--model", "models")):
         words += [word for value in key.get(field, ()) for word in (option, value)]
     if "expires" in key:
-        if (left_s := int((seconds_of(key["expires"]) or 0) - now_s)) <= 0:
+        if (left_s := int(datetime.fromisoformat(key["expires"]).timestamp() - now_s)) <= 0:
             return ""
         words += ["--expires", f"{left_s // 3600}h" if left_s >= 86_400 else f"{left_s}s"]
     return shlex.join(words)
