@@ -2,12 +2,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+import logging
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, NotFound
+from idunno.base.text import some_of
+from idunno.client import compat
 from idunno.client.connection.base import Base, new_request
 from idunno.client.serving.stage_notation import read_stage
 from idunno.formats import ensembles
@@ -24,6 +27,8 @@ from idunno.scheduler.api.applications import (
     PutApplication,
     Stage,
 )
+
+log = logging.getLogger("idunno.client")
 
 
 class Applications(Base):
@@ -109,12 +114,21 @@ class Applications(Base):
 
     application_figures = application_stats  # the name of earlier releases
 
-    async def remove_application(self, name: str) -> None:
-        """Remove an application, with its accuracy. Its models stay deployed. Raises NotFound.
+    async def remove_application(self, name: str, *, told: Callable[[str], None] | None = None) -> None:
+        """Remove an application, with its accuracy. Its models stay deployed.
+
+        `told` gets a warning about schedules that use it, which is logged by default. Raises
+        NotFound.
 
         >>> await cluster.remove_application("reader")
         """
+        scheduled = [info.name for info in (await compat.schedules(self)).schedules if info.dataset.model == name]
         await self._change_routes(REMOVE_APPLICATION, DeleteApplication(name, new_request()))
+        if scheduled:
+            (told or log.warning)(
+                f"the schedule{'s' * (len(scheduled) > 1)} {some_of(scheduled)} will now fail, or run the model {name} "
+                "if there is one: see `idunno schedule ls`"
+            )
 
 
 async def list_applications(client: Base, request: ListApplications) -> list[Application]:

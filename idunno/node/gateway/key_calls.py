@@ -14,6 +14,7 @@ from idunno.coordinator.state_machine.schema.records import target_of
 from idunno.features.accuracy import api as accuracy
 from idunno.features.batches import api as batches
 from idunno.features.durable.api import SUBMIT_REQUEST, SUBMIT_REQUEST_WITH_OPTIONS
+from idunno.features.pipelines.api import GET_PIPELINE
 from idunno.models.signature import SIGNATURES
 from idunno.scheduler.api import calls as scheduler
 from idunno.scheduler.api.applications import APPLICATIONS
@@ -74,6 +75,7 @@ RULES: Final[dict[str, Rules]] = {
     JOBS: {
         **_OWN_JOBS,
         **dict.fromkeys((scheduler.GET_MODEL, APPLICATIONS), _always),  # for the stages of an application
+        GET_PIPELINE: lambda request, rights, _: rights.covers(request.name),
         **dict.fromkeys((scheduler.SUBMIT, scheduler.SUBMIT_WITH_OPTIONS), _submits_upload),
         **dict.fromkeys((batches.ADD_FILE, batches.GET_FILE, batches.FILES, batches.DELETE_FILE), _always),
         **dict.fromkeys((batches.GET_BATCH, batches.BATCHES, batches.CANCEL_BATCH), _always),
