@@ -13,6 +13,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands as d
 from idunno.coordinator.state_machine.schema import team_commands as team
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
+from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
 from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import (
     STATE_MACHINE_VERSION,
@@ -106,6 +107,8 @@ def _team_steps(job: str) -> list[tuple[c.Command, Actor]]:
         (team.Transfer(objects, "alice", "root@local"), ALICE),
         (team.Transfer(objects[:2], "root@local", "alice"), ADMIN),
         (team.RecordChange("stream.add", job), ADMIN),
+        (c.AddKey(key("k-shop", "alice", allow=("jobs",), models=("st*",)), user("alice", i=60)), ADMIN),
+        (NoteKeyUse((("k-shop", 10**15), ("gone", 1))), SYSTEM),
     ]
 
 

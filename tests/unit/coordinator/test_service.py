@@ -281,3 +281,12 @@ async def test_a_key_acts_for_a_user_with_that_users_role_and_lets_nobody_in() -
     ]
     with pytest.raises(InvalidArgument, match="this is a key for HTTP"):
         await world.nodes[N1].ask(api.ENROLL, joining(made.token), NOBODY)
+
+
+@pytest.mark.parametrize("limits", [{"ttl_ms": 1000}, {"allow": ("predict",), "models": ("churn",)}])
+async def test_limited_key_needs_the_upgrade(limits: dict[str, Any]) -> None:
+    world = cluster()
+    await world.nodes[N1].coordinator.propose(RaiseVersion(6), actor=ADMIN, timeout_s=1)
+    with pytest.raises(Conflict, match=r"version 7.*`idunno upgrade`"):
+        await world.nodes[N2].ask(api.LIMITED_KEY_NEW, api.NewHttpKey("shop", "r1", **limits), ADMIN)
+    assert not any(token.user for token in world.nodes[N1].coordinator.machine.roster.tokens())

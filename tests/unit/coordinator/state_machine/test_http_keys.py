@@ -8,6 +8,7 @@ from idunno.base.errors import Conflict, IdunnoError, InvalidArgument, Permissio
 from idunno.coordinator.backup_file import for_a_report, without_secrets
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.effects import RosterChanged
+from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
 from idunno.coordinator.state_machine.state import roster as r
 from tests.support.state_machine import (
     ADMIN,
@@ -80,7 +81,7 @@ def test_no_key_lets_anybody_join_and_no_token_is_a_key() -> None:
         world.do(c.AddUser(user("eve", i=62), "k1"), SYSTEM)
     with pytest.raises(InvalidArgument, match="only keys for HTTP"):
         world.do(c.AddToken(msgspec.structs.replace(token("t9", "user"), user="shop")), ADMIN)
-    for bad in (token("k2", "user"), key("k2", "other"), msgspec.structs.replace(key("k2", "shop"), expires_ms=5)):
+    for bad in (token("k2", "user"), key("k2", "other"), msgspec.structs.replace(key("k2", "shop"), expires_ms=-5)):
         with pytest.raises(InvalidArgument):
             world.do(c.AddKey(bad, SHOP), ADMIN)
     with pytest.raises(PermissionDenied):
@@ -97,3 +98,43 @@ def test_neither_backups_nor_reports_hold_a_hash() -> None:
     world.do(c.AddKey(key("k1", "shop", b"secret hash of a key, 32 bytes.."), SHOP), ADMIN)
     for machine in (without_secrets(world.machine), for_a_report(world.machine)):
         assert b"secret hash" not in snapshot_of(machine)
+
+
+def expiring(name: str, expires_ms: int) -> c.AddKey:
+    return c.AddKey(msgspec.structs.replace(key(name, "shop"), expires_ms=expires_ms), SHOP)
+
+
+@pytest.mark.parametrize(
+    ("allow", "models", "role", "cause"),
+    [
+        (("deploy",), ("m",), "user", "cannot allow 'deploy'"),
+        (("predict",), (), "user", "needs models"),
+        ((), ("m",), "user", "needs actions"),
+        (("predict",), ("m@2",), "user", "without a version"),
+        (("predict",), ("a,b",), "user", "one name for each"),
+        (("predict",), ("m",) * 65, "user", "at most 64"),
+        (("metrics", "jobs"), ("m",), "reader", "is a reader"),
+    ],
+)
+def test_invalid_rights_are_refused(allow, models, role, cause) -> None:
+    with pytest.raises(InvalidArgument, match=cause):
+        World.newest().do(c.AddKey(key("k1", "shop", allow=allow, models=models), user("shop", role)), ADMIN)
+
+
+def test_expired_keys_make_room_for_new_ones() -> None:
+    world = World.newest()
+    for number in range(r.TOKENS_MAX - len(world.machine.roster.tokens())):
+        world.do(expiring(f"k{number}", number and world.now_ms + 60_000), ADMIN)
+    world.now_ms += 61_000
+    world.do(expiring("new", 0), ADMIN)
+    assert [one.token for one in world.machine.roster.tokens() if one.user] == ["k0", "new"]
+
+
+def test_key_keeps_its_lifetime_when_time_is_set_back() -> None:
+    world = World.newest()
+    world.now_ms = 100_000
+    world.do(expiring("k1", 105_000), ADMIN)
+    world.do(NoteKeyUse((("k1", 100_000),)), SYSTEM)
+    world.do(c.SetTimeBack(50_000), ADMIN)
+    stored = world.machine.roster.token("k1")
+    assert (stored.expires_ms, stored.used_ms) == (55_000, 50_000)

@@ -114,3 +114,33 @@ def test_keys_of_a_job_are_compared_as_text():
 def test_keys_that_may_be_mixed_up_are_refused(kept, keys, cause):
     with pytest.raises(InvalidArgument, match=cause):
         of_job(kept, keys)
+
+
+def blind_feedback(task, output, label, classes=()):
+    matches = RequestMatches([], None, [], Tracking(task), is_blind=True)
+    matches.classes[1] = classes
+    try:
+        matches.add(1, False, "sheet", 0, output, label)
+        matches.scores("m", "", False)
+    except InvalidArgument as error:
+        return str(error)
+    return matches.feedback("m", "", "")
+
+
+@pytest.mark.parametrize(
+    ("task", "outputs", "label", "classes", "is_refused"),
+    [
+        ("regression", (1.5, 2.5), "high", (), True),
+        ("regression", ("a", "b"), 1, (), True),
+        ("classification", (0.25, 0.75), 1, (), True),
+        ("classification", (3, 4), "yes", (), True),
+        ("classification", (1, 4), True, (), False),
+        ("classification", ("yes", "no"), 1, (), True),
+        ("classification", ("yes", "no"), "YES", (), False),
+        ("classification", ("yes", "no"), "YES", ("yes", "no"), True),
+    ],
+)
+def test_blind_sender_gets_the_same_response_for_any_output(task, outputs, label, classes, is_refused):
+    first, second = (blind_feedback(task, output, label, classes) for output in outputs)
+    assert first == second
+    assert isinstance(first, str) == is_refused

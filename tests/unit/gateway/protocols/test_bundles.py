@@ -36,6 +36,7 @@ class World:
 
     def __init__(self, *, key: Key | None = None, compute_s: float = 0.0001, merged: bool = True) -> None:
         self.now, self.model, keys = 100.0, FakePredictions(holds=True), Keys()
+        self.keys = keys
         route = self.model.routes["digits"]
         signature = msgspec.structs.replace(route.signature, batched=True, merged=merged)
         self.model.routes["digits"] = msgspec.structs.replace(route, signature=signature)
@@ -160,6 +161,7 @@ async def test_a_key_keeps_its_user_and_its_rate_limit(rate: int, counts: list[i
     assert world.run() == counts
     assert [client.answers()[0][0] for client in clients] == statuses
     assert {one.client for one in world.service.history.last("n1")} == {"shop"}
+    assert [state.requests for state in world.keys] == [6]
 
 
 @pytest.mark.parametrize("outcome", [ModelFailed("row 1: no"), Outputs(3, (b"1",) * 3, note="a note"), Outputs(3)])

@@ -20,6 +20,7 @@ from idunno.models import openai
 from idunno.models.openai import WAIT, ApiError, Reply
 from idunno.runner.calls import CallServer
 from idunno.runner.interface import calls
+from idunno.wire.http_keys import UNLIMITED
 from tests.support.fake_gateway import World
 from tests.unit.gateway.transport import Client
 
@@ -276,9 +277,9 @@ async def test_half_a_surrogate_pair_is_named(api):
 async def test_a_repositorys_name_never_means_another_users_model(api):
     routes = api.predictions.routes
     routes["theirs"] = msgspec.structs.replace(routes["words"], model="theirs", owner="bo", owner_is_admin=False)
-    assert [resolve(api.models, "org/words", user).route.model for user in ("", "cy", "bo")] == ["words"] * 2 + [
-        "theirs"
-    ]
+    assert [resolve(api.models, "org/words", user, UNLIMITED).route.model for user in ("", "cy", "bo")] == [
+        "words"
+    ] * 2 + ["theirs"]
     routes["words"] = msgspec.structs.replace(routes["words"], signature=None, signature_pending=True)
     assert error_of(api.post(model="org/words")) == (503, "not_ready", "true")
     del routes["words"]
