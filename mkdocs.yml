@@ -72,6 +72,7 @@ nav:
           - guides/sizing.md
           - guides/containers.md
           - guides/kubernetes.md
+          - guides/teams.md
           - guides/tls-and-keys.md
           - guides/load-balancer.md
           - guides/dashboard.md

@@ -51,8 +51,8 @@ class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_def
     versions: list[int]  # the one that serves, and those to which `rollback` can go
     loading: bool = False  # workers are loading it; `state` is "undeployed" until they finish
     owner: str = ""
-    co_owners: list[str] = []
-    deployments: list[Deployment] = []  # of all kept versions
+    co_owners: list[str] = msgspec.field(default_factory=list)
+    deployments: list[Deployment] = msgspec.field(default_factory=list)  # of all kept versions
 
 
 class Signatures(Base):
