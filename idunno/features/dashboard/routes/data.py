@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, PermissionDenied, Unauthenticated
+from idunno.base.ids import APPLICATION_PREFIX
 from idunno.features.audit.api import AUDIT, AuditQuery
 from idunno.features.dashboard.api import WATCH, Watch
 from idunno.features.dashboard.core.log_lines import newest
@@ -29,6 +30,7 @@ from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.native.routes import NativeRoutes
 from idunno.gateway.protocols.openai import routes as openai
 from idunno.models.openai import CHAT, TRANSCRIPTIONS
+from idunno.models.parameters import CONTRIBUTION_KINDS
 from idunno.wire.calls import Role
 
 SNAPSHOT_S: Final = 10.0
@@ -64,6 +66,7 @@ class Dashboard:
         yield HttpRoute("GET", "/api/snapshot", action(self._snapshot), early=True)
         yield HttpRoute("GET", "/api/events", action(self._events), early=True)
         yield HttpRoute("GET", "/api/models/{model}", action(self._model))
+        yield HttpRoute("GET", "/api/applications/{model}", action(self._application))
         yield HttpRoute("GET", "/api/trainings", action(self._trainings))
         yield HttpRoute("GET", "/api/audit", action(self._audit))
         yield HttpRoute("GET", "/api/logs", action(self._logs), early=True)
@@ -152,6 +155,7 @@ class Dashboard:
             body |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
             body |= {"schema": signature.schema, "chat": CHAT in signature.endpoints, "source": signature.source}
             body |= {"audio": TRANSCRIPTIONS in signature.endpoints, "samples": signature.samples}
+            body["contributions"] = signature.contributions is not False and signature.kind in CONTRIBUTION_KINDS
         async with self._clients.cluster_of(viewer) as cluster:
             if signature is None or not signature.stepwise:  # its rows are not sampled
                 with suppress(PermissionDenied):
@@ -165,6 +169,10 @@ class Dashboard:
                     async with asyncio.timeout(STORE_S):
                         body["labels"] = (await cluster.signature(model)).labels
         respond_json(request, body)
+
+    async def _application(self, request: Request, model: str) -> None:
+        async with self._clients.cluster_of(await self._viewers.viewer(request)) as cluster:
+            respond_json(request, {"accuracy": (await cluster.accuracy(APPLICATION_PREFIX + model)).document()})
 
     async def _trainings(self, request: Request) -> None:
         """Trainings are in the file store, so they are not part of the snapshot, which needs no

@@ -31,6 +31,7 @@ from idunno.gateway.inference.core.request import (
 from idunno.gateway.inference.parameters import of_query, signature_and_names
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import HttpPrediction, check_ready, check_serves, wait_for_signature
+from idunno.gateway.protocols.oip.applications import as_tensors, endpoint_of
 from idunno.gateway.protocols.oip.core import requests as oip
 from idunno.gateway.protocols.oip.core.responses import Writer
 from idunno.models.envelopes import check_once
@@ -115,13 +116,14 @@ class OipRoutes:
         self, kind: type[TensorPrediction], request: Request, model: str, version: str, json_size: int | None
     ) -> None:
         """`json_size`: where the binary tensors begin in the body."""
-        endpoint, number = self._service.endpoint(model), 0
+        endpoint, number = self._service.endpoint(model) if version else endpoint_of(self._service, model), 0
         if version and not endpoint.route.signature_pending:
             number = _version_number(endpoint.route, version)
             endpoint = self._service.endpoint(model, number)
         if endpoint.route.signature_pending:
             return wait_for_signature(request, lambda _: self.submit(kind, request, model, version, json_size))
-        tensors = kind(self._service, request, endpoint, _UNREAD, number, False)  # keywords would cost a dict
+        values = not endpoint.route.version  # it is an application
+        tensors = kind(self._service, request, endpoint, _UNREAD, number, values)  # keywords would cost a dict
         tensors.json_size = json_size
         tensors.stated_version = version if version and version != str(number) else ""
         try:
@@ -138,9 +140,9 @@ class OipRoutes:
 
     def _serving_route(self, model: str, version: str) -> ModelRoute:
         """Raises NotFound for a version that does not serve."""
-        return self._service.endpoint(
-            model, _version_number(self._service.route(model), version) if version else 0
-        ).route
+        if not version:
+            return endpoint_of(self._service, model).route
+        return self._service.endpoint(model, _version_number(self._service.route(model), version)).route
 
     # -- statistics and repository -----------------------------------------------------------------
 
@@ -152,7 +154,7 @@ class OipRoutes:
         self.reply(request, {"model_stats": [self._statistics(route) for route in routes]})
 
     def _statistics(self, route: ModelRoute) -> dict[str, Any]:
-        found = self._service.endpoint(route.model).stats
+        found = endpoint_of(self._service, route.model).stats
         return {
             "name": route.model,
             "version": str(route.version),
@@ -243,6 +245,7 @@ class TensorPrediction(HttpPrediction):
 
     def write(self, outputs: Outputs) -> None:
         try:
+            outputs = as_tensors(outputs) if self.values else outputs
             self.send(self._writer(outputs.version), outputs)
         except IdunnoError as error:
             self.request.refuse(error)
