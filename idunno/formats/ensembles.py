@@ -19,6 +19,8 @@ from idunno.models.columns import listed
 MODES: Final = ("vote", "mean")
 CLASSIFIERS: Final = {"label": "probabilities", "output_label": "output_probability"}
 """Where classifiers have their class, and their probabilities. The second pair is skl2onnx's."""
+CLASS_PARTS: Final = ("", *CLASSIFIERS, *CLASSIFIERS.values())
+"""A stage that passes on one of these parts still returns its model's prediction."""
 _NUMBERS: Final = frozenset((int, float))
 
 

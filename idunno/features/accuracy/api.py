@@ -110,6 +110,7 @@ class Segments(msgspec.Struct, frozen=True):
     tracking: Tracking
     names: list[str]  # core/segments.py
     unreachable: list[str] = []  # nodes that could not flush
+    is_application: bool = False
     deciders: list[tuple[str, int]] = []  # of an application: the versions whose classes it returns
     is_blind: bool = False  # the labels come from a limited key, which may learn nothing of the outputs
 

@@ -21,7 +21,7 @@ import msgspec
 from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, InvalidArgument, NotFound, NotReady
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.features.accuracy.core.segments import Collector
-from idunno.formats.ensembles import CLASSIFIERS
+from idunno.formats.ensembles import CLASS_PARTS
 from idunno.gateway.applications.core.contributions import predictions_in
 from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.runs import INVALID_ERRORS, ApplicationResponse, Applications, Run
@@ -387,7 +387,7 @@ class ClientRequest(InferenceRequest):
             # A durable request ran elsewhere. Only what the last model returned has come here.
             model, last = outputs.variants[-1].rpartition("@")[0], application.stages[-1]
             route = self.service.backend.routes.get(model)
-            if route is not None and route.is_tracked and last.mode == "split" and last.output in ("", *CLASSIFIERS):
+            if route is not None and route.is_tracked and last.mode == "split" and last.output in CLASS_PARTS:
                 self.keep(model, outputs, False)
 
     def _pair(self, seconds: float | None) -> None:

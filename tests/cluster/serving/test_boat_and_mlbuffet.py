@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 from onnx import TensorProto, helper
@@ -287,6 +288,25 @@ def test_what_is_acknowledged_survives_nodes_that_die_and_is_answered_once(clust
         assert ask(living[1], number)[1]["outputs"] == outputs
     assert ask(living[0], 0) == answered
     assert call(living[0], "GET", f"/jobs/{cancelled}")[1]["code"] == "cancelled"
+
+
+def test_mlbuffets_connection_test_needs_every_worker(cluster) -> None:
+    cluster.up()
+    scheduler = cluster.scheduler()
+    workers = [name for name in cluster.names() if name != scheduler]
+
+    def deal():
+        with closing(http.client.HTTPConnection(cluster.at[scheduler]["mlbuffet"], timeout=30)) as connection:
+            connection.request("POST", "/api/test/sendtomodelhost", json.dumps({"data": ["ONE", 2] * len(workers)}))
+            response = connection.getresponse()
+            return response.status, set(response.headers["idunno-note"].split("; "))
+
+    until(lambda: deal() == (200, {f"{name} acknowledged 2" for name in workers}), "all workers")
+    cluster.kill(workers[0])
+    status, outcomes = deal()
+    assert (status, f"{workers[0]} did not acknowledge" in outcomes) == (500, True)
+    cluster.up()
+    until(lambda: deal()[0] == 200, "the worker's return")
 
 
 @needs_curl

@@ -11,6 +11,7 @@ from contextlib import aclosing
 from typing import Any, Final
 
 from idunno.base.errors import IdunnoError, InvalidArgument
+from idunno.base.ids import APPLICATION_PREFIX
 from idunno.base.tasks import in_thread
 from idunno.client.connection.base import TRANSFER_S, Base, Deadline
 from idunno.client.jobs.control import FINISHED, HasId, id_of
@@ -23,6 +24,7 @@ from idunno.features.accuracy.client import tables
 from idunno.features.accuracy.client.matching import JobMatches, Matches, RequestMatches
 from idunno.features.accuracy.client.tables import Columns
 from idunno.features.accuracy.core.segments import entries_of, locate
+from idunno.formats.ensembles import CLASS_PARTS
 from idunno.models import options
 from idunno.models.columns import listed
 from idunno.scheduler.api.calls import GET_JOB, JOBS, OUTPUTS, GetJob, JobRequest, ListJobs, Outputs
@@ -116,7 +118,7 @@ class Labels(Base):
         matches = await to_thread(
             RequestMatches, columns[request], columns.get(row or ""), labels, kept.tracking, kept.is_blind
         )
-        matches.classes[0] = await self._classes_of_application(kept, deadline)
+        matches.classes[0] = await self._common_classes(kept.deciders, deadline)
         await self._look_up(model, matches, kept.names, deadline)
         if not matches.wanted:
             return matches, ""
@@ -145,9 +147,9 @@ class Labels(Base):
                 attempts.failed(error, passes=may_pass(error))
         raise attempts.late()
 
-    async def _classes_of_application(self, kept: Segments, deadline: Deadline) -> Sequence[str]:
-        """Those of its last models, if they agree."""
-        signatures = [await stored_signature(self, model, version, deadline) for model, version in kept.deciders]
+    async def _common_classes(self, versions: Iterable[tuple[str, int]], deadline: Deadline) -> Sequence[str]:
+        """Those of an application's last models, if they agree."""
+        signatures = [await stored_signature(self, model, version, deadline) for model, version in versions]
         classes = {() if signature is None else signature.labels for signature in signatures}
         return classes.pop() if len(classes) == 1 else ()
 
@@ -169,16 +171,19 @@ class Labels(Base):
         job: str | HasId,
         deadline: Deadline,
     ) -> tuple[str, JobMatches]:
-        found, kept = await self._job_with_keys(model, id_of(job), columns, column, keys, deadline)
-        info, version = found.job, found.model_version
+        found, kept = await self._job_with_keys(
+            model.removeprefix(APPLICATION_PREFIX), id_of(job), columns, column, keys, deadline
+        )
+        info, version = found.job, _version_of(found, is_application=segments.is_application)
         if info.state not in FINISHED:
             raise InvalidArgument(f"job {info.job} is still {info.state}: wait for it to finish")
-        if not version:
-            raise InvalidArgument(f"the version that ran job {info.job} has been removed: label a newer job")
         labels = await to_thread(tables.labels_in, columns, list(kept.values()), column)
         matches = await to_thread(
             JobMatches, {name: columns[own] for name, own in kept.items()}, labels, segments.tracking, segments.is_blind
         )
+        if not version and found.application is not None:
+            steps = found.application.labelling if found.application.stages[-1][1] in CLASS_PARTS else ()
+            matches.classes[0] = await self._common_classes((step.key for step in steps), deadline)
         await self._learn_classes(model, matches, [version], deadline)
         async with aclosing(JobResults(self, info.job).parts(deadline)) as parts:
             async for part, file in parts:
@@ -216,3 +221,20 @@ class Labels(Base):
             return list(options.decode(found.options).keep)
         with await fetch_part(self, part, deadline) as file:
             return await in_thread(tables.kept_names, blocks_of(part, file))
+
+
+def _version_of(found: Outputs, *, is_application: bool) -> int:
+    """The version for which the labels of a job count. Raises InvalidArgument."""
+    job, name, pipeline = found.job.job, found.job.model, found.application
+    if is_application:
+        if pipeline is None:
+            raise InvalidArgument(f"job {job} ran the model {name}, not the application: name another, with --job")
+        return 0
+    if pipeline is None:
+        if not found.model_version:
+            raise InvalidArgument(f"the version that ran job {job} has been removed: label a newer job")
+        return found.model_version
+    (mode, part), last = pipeline.stages[-1], pipeline.labelling
+    if mode != "split" or part not in CLASS_PARTS or [step.model for step in last] != [name]:
+        raise InvalidArgument(f"job {job} has the outputs of the application {name}: track and label app:{name}")
+    return last[0].version

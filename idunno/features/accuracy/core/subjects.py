@@ -9,7 +9,7 @@ from idunno.base.ids import APPLICATION_PREFIX
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import ModelRecord
-from idunno.formats.ensembles import CLASSIFIERS, MODES
+from idunno.formats.ensembles import CLASS_PARTS, MODES
 
 
 def subject_of(machine: ClusterStateMachine, name: str) -> str:
@@ -35,7 +35,7 @@ def deciders_of(machine: ClusterStateMachine, subject: str) -> list[tuple[str, i
     if application is None or not application.stages:
         return []
     last = application.stages[-1]
-    if last.output not in ("", *CLASSIFIERS, *CLASSIFIERS.values()):
+    if last.output not in CLASS_PARTS:
         return []
     return [
         (variant.model, variant.version or serving.version)

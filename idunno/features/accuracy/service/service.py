@@ -28,6 +28,7 @@ from idunno.coordinator.state_machine.schema.effects import (
     VersionMade,
 )
 from idunno.coordinator.state_machine.schema.names import ACCURACY, tracking_name
+from idunno.coordinator.state_machine.schema.records import target_of
 from idunno.features.accuracy import api
 from idunno.features.accuracy.api import Accuracy, AccuracyDay, Scored, Segments
 from idunno.features.accuracy.core import sheets, subjects
@@ -191,7 +192,14 @@ class AccuracyService:
         below, after_ms = folder(model, state, PREDICTIONS), self._closed_ms(state, REQUESTS)
         names = [name.removeprefix(below) for name in self._store.sizes(below) if sheets.time_of(name) > after_ms]
         deciders = subjects.deciders_of(self._coordinator.machine, model)
-        return Segments(state.tracking, names, unreachable, deciders, is_blind=is_limited(call.actor))
+        return Segments(
+            state.tracking,
+            names,
+            unreachable,
+            model.startswith(APPLICATION_PREFIX),
+            deciders,
+            is_blind=is_limited(call.actor),
+        )
 
     async def _flush(self, call: Call[ByModel]) -> Empty:
         await self._serving.stats.requests(limit=0)  # the gateway first sends what it has collected
@@ -211,7 +219,7 @@ class AccuracyService:
         unanswered = request.unanswered if machine.roster.machine_version >= 7 else {}
         if request.job:
             job = machine.ledger.find(request.job)
-            if job is None or job.model != model.removeprefix(APPLICATION_PREFIX):
+            if job is None or target_of(job) != model.removeprefix(APPLICATION_PREFIX):
                 raise NotFound(f"model {model} has no job {request.job[:80]}: see `idunno jobs`")
             keys = chain(*request.errors.values(), *request.unanswered.values())
             part = min(keys, default=0) // JOB_ROWS

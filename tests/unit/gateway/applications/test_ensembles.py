@@ -1,0 +1,100 @@
+"""Votes and means equal scikit-learn's, and refuse members that do not fit together."""
+
+from __future__ import annotations
+
+import json
+
+import numpy as np
+import pytest
+
+from idunno.base.errors import Conflict, InvalidArgument, ModelFailed
+from idunno.client.serving.stage_notation import read_stage, stage_text
+from idunno.coordinator.state_machine.schema.applications import check_modes
+from idunno.formats.ensembles import Member, combine
+from idunno.scheduler.api.applications import Application
+from idunno.scheduler.core.common.application_records import application_of, record_of
+
+ROWS = np.random.default_rng(0).normal(size=(300, 3))
+WEIGHTS = [None, [2, 1, 1], [0.1, 0.2, 0.3], [1 / 3, 0, 1 / 3]]
+
+
+def combined(mode, outputs, classes=None, weights=None, part=""):
+    members = list(map(Member, "abc"[: len(outputs)], weights or [1.0] * 3, classes or [()] * 3))
+    rows = [[json.dumps(row).encode() for row in rows] for rows in outputs]
+    return list(map(json.loads, combine(mode, members, rows, part)))
+
+
+def classified(label, probabilities):
+    return {"label": label, "probabilities": probabilities}
+
+
+@pytest.mark.parametrize("weights", WEIGHTS)
+@pytest.mark.parametrize("classes", [["b", "Z", "10", "9"], [10, 9, -1], [True, False], [2.0, 10.0]])
+def test_classifiers_equal_a_voting_classifier_also_in_ties(classes, weights):
+    from sklearn.ensemble import VotingClassifier
+    from sklearn.neighbors import KNeighborsClassifier
+
+    training = ROWS[:60], np.resize(classes, 60)
+    models = {f"k{count}": KNeighborsClassifier(count).fit(*training) for count in (1, 2, 5)}
+    outputs = [
+        list(map(classified, one.predict(ROWS).tolist(), one.predict_proba(ROWS).tolist())) for one in models.values()
+    ]
+    names = [list(map(str, sorted(classes)))] * 3
+    hard, soft = (
+        VotingClassifier(list(models.items()), voting=how, weights=weights).fit(*training) for how in ("hard", "soft")
+    )
+    assert repr(combined("vote", outputs, names, weights)) == repr(hard.predict(ROWS).tolist())
+    assert repr(combined("mean", outputs, names, weights, "label")) == repr(soft.predict(ROWS).tolist())
+    assert combined("mean", outputs, names, weights, "probabilities") == soft.predict_proba(ROWS).tolist()
+
+
+@pytest.mark.parametrize("weights", WEIGHTS)
+def test_numbers_have_the_weighted_mean(weights):
+    assert combined("mean", ROWS.T.tolist(), None, weights) == np.average(ROWS, axis=1, weights=weights).tolist()
+
+
+def test_classes_are_matched_by_value_and_a_null_is_never_left_out():
+    of_onnx = {"output_label": 1, "output_probability": {"1": 1.0, "0": 0.0}}
+    outputs, names = [[classified(False, [0.5, 0.5])], [of_onnx]], [("False", "True"), ()]
+    assert repr(combined("mean", outputs, names)) == repr([classified(True, [0.25, 0.75])])
+    assert combined("vote", outputs, names, [1, 2])[0] is True
+    assert combined("mean", [[1.0, 2.0], [None, [4.0]]]) == [None, 3.0]
+    assert combined("vote", [["a"], ["a"], [{"label": None}]]) == [None]
+
+
+@pytest.mark.parametrize(
+    ("mode", "row", "classes", "error"),
+    [
+        ("vote", ["a", "a"], ["ab", "abc"], "different classes"),
+        ("vote", ["a", "x"], ["ab", ""], 'b predicts "x"'),
+        ("vote", ["1", 1], None, "different types of labels"),
+        ("vote", [1, 0.7], None, "0.7 of b is not a class"),
+        ("mean", ["a", "b"], None, "have no mean"),
+        ("mean", [0, 1], ["01", "01"], "have no mean"),
+        ("mean", [classified(1, [0.3, 0.7]), 0.7], ["01", ""], "different outputs"),
+        ("mean", [classified(1, [0.3, 0.7])] * 2, ["01", ""], "of b are not known"),
+        ("mean", [[0.3, 0.7]] * 2, ["ab", "ba"], "different classes"),
+        ("mean", [[1.0, 2.0], [1.0, 2.0, 3.0]], None, "different outputs"),
+    ],
+)
+def test_members_that_do_not_fit_are_named(mode, row, classes, error):
+    with pytest.raises(ModelFailed, match=error):
+        combined(mode, [[output] for output in row], classes)
+
+
+@pytest.mark.parametrize("text", ["vote:a,b@2,c", "mean:a=0.3333333333333333,b=2,c=0,d=1e-07/label"])
+def test_a_stage_is_stored_exactly_and_only_after_the_upgrade(text):
+    record = record_of(Application("app", [read_stage(text)]))
+    assert stage_text(application_of(record).stages[0]) == text
+    with pytest.raises(Conflict, match="idunno upgrade"):
+        check_modes(record, 6)
+
+
+@pytest.mark.parametrize("text", ["a=-1,b", "a=nan,b", "a=0,b=0", "a,a", "a,b=shadow", "a,", "a"])
+def test_a_wrong_stage_is_refused(text):
+    with pytest.raises(InvalidArgument):
+        record_of(Application("app", [read_stage(f"mean:{text}")]))
+
+
+def test_the_output_vote_can_still_choose_a_model():
+    assert {read_stage(text).mode for text in ("vote:a", "vote:a,mean:b")} == {"choose"}
