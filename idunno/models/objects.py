@@ -1,4 +1,4 @@
-"""What is stored beside the pickle of a deployed object: the types of its example, but no cell."""
+"""What is stored beside the pickle of a deployed object: the types of its example, but no row."""
 
 from __future__ import annotations
 
@@ -22,6 +22,8 @@ class ExampleColumn(msgspec.Struct, frozen=True):
     name: str | int
     type: str  # as in a signature's Column; "": the input decides
     dtype: str  # its name in the example's library
+    levels: tuple[str | int | float | bool, ...] = ()  # of a categorical, only if the model depends on their order
+    ordered: bool = False
 
 
 class SavedObject(msgspec.Struct, frozen=True):

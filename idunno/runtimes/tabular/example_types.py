@@ -14,13 +14,24 @@ import numpy as np
 from idunno.models.kinds.interface import Predictor
 from idunno.models.objects import DATE, ExampleColumn, SavedObject
 from idunno.models.signature import DATETIME, JSON, Column, TensorSpec
+from idunno.runtimes.tabular.columns import Use
+from idunno.runtimes.tabular.walk import Walk
+
+
+def is_opaque(walk: Walk, saved: SavedObject) -> bool:
+    """Whether the walk has not found all that the model needs of its rows."""
+    dates = {column.name for column in saved.columns if column.type == DATETIME}
+    return walk.width is None or any(
+        Use.UNKNOWN in column.use or (name in dates and column.use) for name, column in walk.columns.items()
+    )
 
 
 def like_example(saved: SavedObject, call: Callable[..., Any]) -> Predictor:
     """`call` takes what the example was."""
     predict = partial(_call_converted, call, saved)
     if saved.form == "array":
-        return Predictor(predict, "array", [TensorSpec("input", "float64", (None, *saved.shape), 0)])
+        spec = TensorSpec("input", "float64", (None, *saved.shape), 0)
+        return Predictor(predict, "array" if saved.shape else "frame", [spec])  # single numbers come as a column
     if saved.form != "frame":
         return Predictor(predict, saved.form)
     names = tuple(column.name for column in saved.columns if isinstance(column.name, str))
@@ -34,7 +45,7 @@ def _call_converted(call: Callable[..., Any], saved: SavedObject, batch: Any, /,
 
 def _sequence(batch: Any, saved: SavedObject) -> Any:
     if saved.form == "array":
-        batch = _numbers(np.asarray(batch), saved.dtype)
+        batch = _numbers(np.asarray(batch).reshape(-1, *saved.shape), saved.dtype)
     if saved.container == "pandas":
         import pandas
 
@@ -58,7 +69,7 @@ def _table(frame: Any, saved: SavedObject) -> Any:
         rows = frame.to_numpy(object)
         return rows.tolist() if saved.container == "list" else rows
     for column, dtype in zip(saved.columns, list(frame.dtypes), strict=True):
-        if str(dtype) != column.dtype:
+        if column.levels or str(dtype) != column.dtype:
             frame[column.name] = _pandas(frame[column.name], column)
     return frame
 
@@ -66,6 +77,9 @@ def _table(frame: Any, saved: SavedObject) -> Any:
 def _pandas(cells: Any, column: ExampleColumn) -> Any:
     import pandas
 
+    if column.levels:
+        codes = pandas.Index(column.levels).get_indexer(cells.astype(object))
+        return pandas.Categorical.from_codes(codes, list(column.levels), ordered=column.ordered)
     if column.dtype == DATE:
         return pandas.to_datetime(cells).dt.date
     dtype = pandas.api.types.pandas_dtype(column.dtype)
@@ -92,5 +106,5 @@ def _polars(frame: Any, columns: Sequence[ExampleColumn]) -> Any:
         if column.dtype.startswith(("datetime64", "timedelta64")):
             frame[column.name] = _pandas(frame[column.name], column)
         elif column.dtype:
-            casts[column.name] = getattr(polars, column.dtype)
+            casts[column.name] = polars.Enum(column.levels) if column.levels else getattr(polars, column.dtype)
     return polars.from_pandas(frame).cast(casts)

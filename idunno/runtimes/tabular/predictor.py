@@ -23,7 +23,7 @@ from idunno.runtimes.tabular.boosters import Booster, LightGBM
 from idunno.runtimes.tabular.categories import bare
 from idunno.runtimes.tabular.columns import UNKNOWN, Name, TrainedColumn, Use
 from idunno.runtimes.tabular.contributions import explainer_of
-from idunno.runtimes.tabular.example_types import like_example
+from idunno.runtimes.tabular.example_types import is_opaque, like_example
 from idunno.runtimes.tabular.restore import Restorer
 from idunno.runtimes.tabular.walk import Walk, steps_of
 
@@ -130,8 +130,7 @@ def _predictor(model: Any, walk: Walk, call: Callable[..., Any]) -> Predictor:
         return Predictor(call, "texts")
     if type(steps[0]).__name__ in ("DictVectorizer", "FeatureHasher"):
         return Predictor(call, "values")
-    is_custom = not walk.columns or any(Use.UNKNOWN in column.use for column in walk.columns.values())
-    if walk.saved is not None and is_custom:
+    if walk.saved is not None and is_opaque(walk, walk.saved):
         return like_example(walk.saved, call)
     if walk.width is None and _takes_texts(model):
         return Predictor(call, "texts")

@@ -13,6 +13,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed, TooLarge
+from idunno.base.text import some_of
 from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
 from idunno.features.notebook.api import CHECK_EXAMPLE, STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
 from idunno.features.notebook.client.example import as_json, dense, row_count, rows_of
@@ -27,10 +28,7 @@ OF_LARGEST: Final = 1e-6
 """Of an output's largest value: a sum near zero has the rounding errors of its terms."""
 ROWS_ALONE: Final = 8
 REFUSE_S: Final = 2.0
-_TYPES_HINT: Final = (
-    "JSON and CSV lack the levels of a categorical, so a custom step must name them itself, as in "
-    "pd.Categorical(column, categories=[...]), or leave them to an encoder"
-)
+TOLERANCE: Final = "0.01 %, or a millionth of the largest output"
 
 Encode: TypeAlias = Callable[[Any, Signature | None, Options], tuple[bytes, str]]
 
@@ -75,7 +73,7 @@ class ExampleComparison:
             await asyncio.gather(deploying, checking, return_exceptions=True)
         self._told(
             f"version {info.version} answers the {row_count(self._fitted.example):,} rows of the example as the object "
-            f"does: the same labels, and numbers within {RELATIVE:.2%}"
+            f"does: the same labels, and numbers within {TOLERANCE}"
         )
         return info
 
@@ -132,9 +130,9 @@ class ExampleComparison:
         else:
             why = await asyncio.to_thread(self._difference, rows, expected, answer.outputs)
         if why:
-            hint = "look for a step that depends on chance, the time, or this machine's files or variables"
-            if is_json:
-                hint = f"that happens only when rows come as JSON. {_TYPES_HINT}"
+            steps = some_of(self._fitted.code) if self._fitted.code else "a step"
+            cause = "types that JSON lacks" if is_json else "chance, the time, other rows, or this machine"
+            hint = f"see whether {steps} may depend on {cause}"
             raise ModelFailed(f"{self._step.model} version {self._step.version} is refused, because {why}; {hint}")
 
     def _request(self, rows: range, *, is_json: bool) -> tuple[bytes, str]:
@@ -168,7 +166,7 @@ def difference(own: list[Any], served: list[Any], margin: float | None) -> str:
     for at, (here, there) in enumerate(zip(own, served, strict=True)):
         if not _equal(here, there, margin):
             where = f" as value {at}" if len(own) > 1 else ""
-            limit = f" (the tolerance is {RELATIVE:.2%})" if margin is not None and isinstance(here, float) else ""
+            limit = f" (the tolerance is {TOLERANCE})" if margin is not None and isinstance(here, float) else ""
             return f"{there!r:.80}{where} in the cluster, but {here!r:.80} here{limit}"
     return ""
 

@@ -12,6 +12,8 @@ from idunno.base.errors import InvalidArgument
 from idunno.models.objects import DATE, Container, ExampleColumn, SavedObject
 from idunno.models.signature import DATETIME, TEXT
 
+HEAD_ROWS: Final = 200
+SEARCHED_ROWS: Final = 10_000
 _CONTAINERS: Final[dict[str, Container]] = {"iloc": "pandas", "to_arrow": "polars", "ndim": "numpy", "append": "list"}
 """By an attribute that marks them."""
 _TYPES: Final = {
@@ -57,7 +59,7 @@ def describe(example: Any) -> SavedObject:
         if not are_names and labels != list(range(len(labels))):
             raise InvalidArgument("the example's columns need distinct strings as names: rename them, and fit again")
         return SavedObject(container, "frame", tuple(_pandas_column(name, example[name]) for name in labels))
-    head = dense(rows_of(example, range(1000)))
+    head = dense(rows_of(example, range(HEAD_ROWS)))
     cells = np.asarray(head, object)
     if all(isinstance(cell, int | float | np.number) for cell in cells.flat):
         return SavedObject(container, "array", dtype=np.asarray(head).dtype.name, shape=cells.shape[1:])
@@ -82,7 +84,7 @@ def _pandas_column(name: str | int, cells: Any) -> ExampleColumn:
 
 
 def _polars_column(name: str, dtype: Any) -> ExampleColumn:
-    base = dtype.base_type().__name__.replace("Enum", "Categorical")  # the levels of an Enum are cells
+    base = dtype.base_type().__name__.replace("Enum", "Categorical")
     if base == "Datetime":
         return ExampleColumn(
             name, DATETIME, f"datetime64[{', '.join(filter(None, (dtype.time_unit, dtype.time_zone)))}]"
@@ -91,6 +93,45 @@ def _polars_column(name: str, dtype: Any) -> ExampleColumn:
         return ExampleColumn(name, "", f"timedelta64[{dtype.time_unit}]")
     type_ = "int64" if dtype.is_integer() else "float64" if dtype.is_float() else _POLARS_TYPES.get(base, "")
     return ExampleColumn(name, type_, base if type_ else "")
+
+
+class ExampleCells:
+    """Recognises copies of the example's first rows, and of its columns."""
+
+    def __init__(self, example: Any) -> None:
+        head = np.asarray(dense(rows_of(example, range(HEAD_ROWS))), object)
+        self._names = list(getattr(example, "columns", ()))
+        self._prints = _prints(head)
+
+    def are_in(self, value: Any) -> bool:
+        if is_table(value):
+            has_all = self._names and set(self._names) <= set(value.columns)
+            value = value[self._names] if has_all else value
+        elif isinstance(value, list | tuple):
+            value = [cell for cell in value[:HEAD_ROWS] if isinstance(cell, str | int | float)]
+        elif not is_array(value):
+            return False
+        cells = np.asarray(getattr(value, "iloc", value)[:SEARCHED_ROWS], object)
+        return not self._prints.isdisjoint(_prints(cells) | _prints(cells[None]))
+
+
+def is_array(value: Any) -> bool:
+    """Or a table's column."""
+    return hasattr(type(value), "to_list") or (isinstance(value, np.ndarray) and value.ndim > 0)
+
+
+def is_table(value: Any) -> bool:
+    return hasattr(type(value), "columns") and hasattr(type(value), "head") and hasattr(type(value), "shape")
+
+
+def _prints(cells: Any) -> set[int]:
+    """Of each row, and of the start of each column, unless a constant could equal it by chance."""
+    if not cells.size or cells.ndim > 2:
+        return set()
+    table = cells.reshape(len(cells), -1)
+    rows = ["".join(map(str, row)) for row in table.tolist() if len(row) > 1 or " " in str(row[0])]
+    starts = ["".join(map(str, start)) for start in table[:16].T.tolist() if len(set(map(str, start))) > 4]
+    return {hash(text) for text in (*rows, *starts) if len(text) >= 12}
 
 
 def as_json(rows: Any) -> bytes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping
 from contextlib import nullcontext
+from copy import deepcopy
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,13 +16,14 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
 from idunno.base.toml_writer import toml_value
 from idunno.features.notebook.client import pickling
-from idunno.features.notebook.client.example import dense, describe, rows_of
+from idunno.features.notebook.client.example import ExampleCells, dense, describe, rows_of
+from idunno.features.notebook.client.levels import with_levels
 from idunno.features.notebook.client.packages import Packages
 from idunno.models import model_toml, objects, requirements
 from idunno.models.kinds import FoundModel, find_model
 from idunno.runtimes.common.tables import class_of, lists_targets, methods_of
 from idunno.runtimes.tabular.boosters import LightGBM, as_in_lightgbm
-from idunno.runtimes.tabular.walk import Walk
+from idunno.runtimes.tabular.walk import Walk, steps_of
 
 LIBRARIES: Final = frozenset(("sklearn", "xgboost", "lightgbm", "catboost"))
 PIECE_ROWS: Final = 1_000
@@ -33,6 +35,7 @@ class FittedObject:
 
     def __init__(self, model: Any, example: Any, api: str, settings: Mapping[str, Any]) -> None:
         self._model, self.example, self._api, self._settings = model, example, api, settings
+        self.code: list[str] = []  # the functions that are saved with it
         self._name = type(model).__name__
         if isinstance(model, type):
             raise InvalidArgument(f"{model.__name__} is a class: create an object of it, fit that, and deploy it")
@@ -54,12 +57,15 @@ class FittedObject:
 
     def save(self, folder: Path) -> tuple[FoundModel, str]:
         """The files, and a line about the code in them."""
-        packages, head = Packages(), np.asarray(dense(rows_of(self.example, range(PIECE_ROWS))), object).tolist()
-        rows = [tuple(row) if isinstance(row, list) else row for row in head]
-        contents = pickling.dump(self._model, folder / "model.pkl", packages, rows)
+        packages = Packages()
+        contents = pickling.dump(self._model, folder / "model.pkl", packages, ExampleCells(self.example))
         self.answers(range(PIECE_ROWS))  # only now, because a step may keep what it gets
-        output, code = self._settings.get("transform_output", "default"), sorted(contents.code)
-        saved = msgspec.structs.replace(self._saved, transform_output=output, python=objects.PYTHON, code=tuple(code))
+        self.code = code = sorted(contents.code)
+        output = self._settings.get("transform_output", "default")
+        columns = tuple(with_levels(column, self.example, self._outcome) for column in self._saved.columns)
+        saved = msgspec.structs.replace(
+            self._saved, columns=columns, transform_output=output, python=objects.PYTHON, code=tuple(code)
+        )
         (folder / objects.NAME).write_bytes(msgspec.json.encode(saved))
         (folder / requirements.NAME).write_text(packages.requirements({*contents.modules, saved.container, output}))
         if categories := self._lightgbm_categories():
@@ -70,6 +76,8 @@ class FittedObject:
                 f"warning: the model itself holds rows, in {some_of(sorted(contents.rows))}, and every user can read "
                 "a model's files"
             )
+        if names := [str(column.name) for column in columns if column.levels]:
+            found.notes.append(f"the categories of {some_of(names)} are stored, because the model needs their order")
         values = f", and the values of {', '.join(sorted(contents.variables))}" if contents.variables else ""
         return found, f"the model's file has the code of {some_of(code)}{values}" if code else ""
 
@@ -88,7 +96,7 @@ class FittedObject:
     def answers(self, rows: range) -> dict[str, Any]:
         """An array for each output, by the object's own methods."""
         try:
-            with sys.modules["sklearn"].config_context(**self._settings) if self._settings else nullcontext():
+            with self._configured():
                 return {name: self._call(method, rows_of(self.example, rows)) for name, method in self.methods.items()}
         except Exception as error:
             if "NotFitted" in type(error).__name__ or not getattr(self._model, "is_fitted", lambda: True)():
@@ -97,6 +105,20 @@ class FittedObject:
                 f"this {self._name} fails on the example here ({type(error).__name__}: {one_line(str(error))}): give "
                 "rows like those that it was fitted on"
             ) from error
+
+    def _outcome(self, rows: Any) -> list[Any] | None:
+        """With what the last step gets: a few rows may not show a change in a tree's output."""
+        try:
+            with self._configured():
+                outputs = [self._call(method, deepcopy(rows)) for method in self.methods.values()]
+                for step in steps_of(self._model, exact=True)[:-1]:
+                    rows = step.transform(rows)
+        except Exception:  # noqa: BLE001 - that it rejects these rows is the outcome
+            return None
+        return [*outputs, rows.tocsr().data if hasattr(rows, "tocsr") else np.asarray(rows)]
+
+    def _configured(self) -> Any:
+        return sys.modules["sklearn"].config_context(**self._settings) if self._settings else nullcontext()
 
     def _call(self, method: str, rows: Any) -> Any:
         if class_of(self._model) == "xgboost.Booster":

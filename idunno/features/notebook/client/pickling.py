@@ -13,7 +13,7 @@ import os
 import re
 import sys
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -27,10 +27,13 @@ import cloudpickle
 import numpy as np
 
 from idunno.base.errors import InvalidArgument
+from idunno.features.notebook.client.example import ExampleCells, is_array, is_table
 from idunno.features.notebook.client.packages import Packages
 
 VALUES_MAX: Final = 2_000
 """In one variable. A list of stop words or of countries fits."""
+PARTS_SEARCHED: Final = 100_000
+_PUBLIC: Final = "and every user can read a model's files"
 CHARACTERS_MAX: Final = 20_000
 _SECRET_NAME: Final = re.compile(
     r"(^|_)(secrets?|passw(or)?d|credentials?|(api|access|private|secret)_?key)(_|$)", re.IGNORECASE
@@ -39,7 +42,7 @@ _KEY_NAME: Final = re.compile(r"(^|_)(token|key|pass|auth)$", re.IGNORECASE)
 """These also name harmless words, such as a column or "<unk>"."""
 _KEY: Final = re.compile(r"(?=.*\d).{8,}|.{20,}", re.DOTALL)
 _SECRET: Final = re.compile(r"://[^/\s:@]*:[^/\s@]+@|PRIVATE KEY-----|^Bearer \S{8}")
-_TRAINING_ROWS: Final = ("_fit_X", "support_vectors_", "X_train_", "X_fit_", "X_")
+_TRAINING_ROWS: Final = ("_fit_X", "support_vectors_", "X_train_", "X_fit_")
 """Where scikit-learn's estimators keep rows."""
 _BY_VALUE: Final = threading.Lock()
 """cloudpickle has one list of such modules for the whole process."""
@@ -56,20 +59,21 @@ class Contents:
     names: set[str] = field(default_factory=set)  # all that its code mentions
 
 
-def dump(model: Any, path: Path, packages: Packages, rows: Sequence[Any]) -> Contents:
-    """`rows`: some of the example, each a tuple or a text. Raises InvalidArgument, OSError."""
+def dump(model: Any, path: Path, packages: Packages, example: ExampleCells) -> Contents:
+    """Raises InvalidArgument, OSError."""
     contents = Contents()
     while True:
         known = len(contents.names)
         with _BY_VALUE, ExitStack() as registrations, path.open("wb") as file:
-            pickler = _Pickler(file, contents, packages, rows, registrations)
+            pickler = _Pickler(file, contents, packages, example, registrations)
             try:
                 pickler.dump(model)
             except (InvalidArgument, OSError):
                 raise
             except Exception as error:
+                why = str(error).partition("\n")[0]
                 raise InvalidArgument(
-                    f"{pickler.holder()} cannot be saved ({error}): remove it, or create it where it is used"
+                    f"{pickler.holder()} cannot be saved ({why}): remove it, or create it where it is used"
                 ) from error
         # A later function may name more of a module that has been written already.
         if not pickler.has_modules or len(contents.names) == known:
@@ -78,11 +82,11 @@ def dump(model: Any, path: Path, packages: Packages, rows: Sequence[Any]) -> Con
 
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def __init__(
-        self, file: IO[bytes], contents: Contents, packages: Packages, rows: Sequence[Any], registrations: ExitStack
+        self, file: IO[bytes], contents: Contents, packages: Packages, example: ExampleCells, registrations: ExitStack
     ) -> None:
         super().__init__(file, protocol=4)  # with 5, arrays may come back read-only
         self._contents, self._packages, self._registrations = contents, packages, registrations
-        self._rows = set(map(repr, rows))
+        self._example = example
         self._secrets = {value for name, value in os.environ.items() if len(value) >= 8 and _is_secret(name, value)}
         self._holders: dict[int, str] = {}
         self._last: object = None
@@ -102,11 +106,23 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         elif hasattr(type(value), "cache_info") and self._is_local(value.__module__):
             raise InvalidArgument(f"{value.__qualname__} cannot be saved with its cache: remove that decorator")
         elif hasattr(type(value), "fit"):
-            for name, part in getattr(value, "__dict__", {}).items():
-                self._holders[id(part)] = where = f"{type(value).__name__}.{name}"
-                if _is_table(part) or (name in _TRAINING_ROWS and hasattr(part, "shape")) or self._has_rows(part):
-                    self._contents.rows.add(where)
+            self._estimator(value)
+        elif is_table(value):
+            self._contents.rows.add(self.holder())
         return super().reducer_override(value)
+
+    def _estimator(self, step: Any) -> None:
+        """What a library's estimator has learnt is the model. A custom step may hold anything."""
+        is_custom = self._is_local(type(step).__module__) or type(step).__name__ == "FunctionTransformer"
+        for name, value in getattr(step, "__dict__", {}).items():
+            self._holders[id(value)] = where = f"{type(step).__name__}.{name}"
+            if name in _TRAINING_ROWS or (name == "X_" and not is_custom):
+                self._contents.rows.add(where)
+            elif is_custom:
+                for key, part in islice(_parts(name, value, set()), PARTS_SEARCHED):
+                    self._holders[id(part)] = where
+                    if what := self._private(key, part):
+                        raise InvalidArgument(f"{where} holds {what}, {_PUBLIC}: keep only what predictions need")
 
     def _is_local(self, module: str) -> bool:
         """Any other module is noted as a requirement."""
@@ -160,50 +176,39 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 raise InvalidArgument(
                     f"{name} imports {word or 'a module'}, which workers lack: import it outside {name}"
                 )
+        if {"eval", "query"} & set(code.co_names):
+            for word in re.findall(r"@(\w+)", str(code.co_consts)):
+                if word in function.__globals__ and word not in (*used, *code.co_varnames):
+                    raise InvalidArgument(f"{name} names {word} only in a string: make it an argument, {word}={word}")
         self._check_variables(f"the function {name}", used | vars(function))
 
     def _check_variables(self, user: str, variables: Mapping[str, Any]) -> None:
         for name, value in variables.items():
             parts = list(islice(_parts(name, value, set()), VALUES_MAX + 1))
             self._holders.update((id(part), f"{name}, which {user} uses,") for _, part in parts)
-            dangers = (self._danger(*part) for part in parts)
+            dangers = (self._private(key, part) or _bulk(part) for key, part in parts)
             if what := next(filter(None, dangers), f"more than {VALUES_MAX:,} values" * (len(parts) > VALUES_MAX)):
                 raise InvalidArgument(
-                    f"{user} uses {name}, which holds {what}, and every user can read a model's files: let it use only "
-                    "the values that it needs, or pass what may be published as a parameter of its step, such as kw_args"
+                    f"{user} uses {name}, which holds {what}, {_PUBLIC}: let it use only the values that it needs, or "
+                    "pass a public lookup table as a parameter of its step, such as kw_args"
                 )
             if parts and value is not None:
                 self._contents.variables.add(name)
 
-    def _danger(self, name: str, value: Any) -> str:
+    def _private(self, name: str, value: Any) -> str:
         if value is os.environ or type(value).__module__.startswith("idunno."):
             return "this program's environment or connection"
         if isinstance(value, str | bytes):
             text = value if isinstance(value, str) else value.decode("latin-1")
-            if len(text) > CHARACTERS_MAX:
-                return f"more than {CHARACTERS_MAX:,} characters"
             is_secret = _is_secret(name, text) or any(secret in text for secret in self._secrets)
             return "what looks like a secret" if is_secret else ""
-        return "a table" if _is_table(value) else "rows of the example" if self._has_rows(value) else ""
-
-    def _has_rows(self, value: Any) -> bool:
-        if not (isinstance(value, list | tuple) or hasattr(type(value), "to_list") or _is_array(value)):
-            return False
-        head = np.asarray(value)[:VALUES_MAX].tolist() if hasattr(value, "shape") else value[:VALUES_MAX]
-        rows = (tuple(row) if isinstance(row, list) else row for row in (head, *head))
-        return any(repr(row) in self._rows for row in rows if isinstance(row, str) or _is_plain(row))
+        return "data of the example" if self._example.are_in(value) else ""
 
 
-def _is_plain(row: Any) -> bool:
-    return isinstance(row, tuple) and not any(isinstance(cell, list | tuple) or hasattr(cell, "fit") for cell in row)
-
-
-def _is_array(value: Any) -> bool:
-    return isinstance(value, np.ndarray) and value.ndim > 0
-
-
-def _is_table(value: Any) -> bool:
-    return hasattr(type(value), "columns") and not hasattr(type(value), "fit") and hasattr(value, "__len__")
+def _bulk(value: Any) -> str:
+    if isinstance(value, str | bytes) and len(value) > CHARACTERS_MAX:
+        return f"more than {CHARACTERS_MAX:,} characters"
+    return "a table" if is_table(value) else ""
 
 
 def _is_secret(name: str, text: str) -> bool:
@@ -232,11 +237,11 @@ def _parts(name: str, value: Any, inside: set[int]) -> Iterator[tuple[str, Any]]
         members = value.items()
     elif isinstance(value, list | tuple | set | frozenset):
         members = ((name, member) for member in value)
-    elif _is_array(value) or hasattr(type(value), "to_list"):
+    elif is_array(value):
         members = ((name, member) for member in np.asarray(value).flat)
     elif isinstance(value, partial):
         members = [(name, value.args), *value.keywords.items()]
     else:  # a logger is saved as its name
-        members = () if isinstance(value, Logger) else getattr(value, "__dict__", {}).items()
+        members = () if isinstance(value, Logger) or is_table(value) else getattr(value, "__dict__", {}).items()
     for key, member in members:
         yield from _parts(key if isinstance(key, str) else name, member, inside | {id(value)})

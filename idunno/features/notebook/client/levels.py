@@ -1,0 +1,65 @@
+"""Finds the categoricals whose levels a model needs, as code with `.cat.codes` or `get_dummies` does.
+
+Requests carry no levels. But levels are also cells of the example, so no others are stored.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+import numpy as np
+from msgspec.structs import replace
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.objects import ExampleColumn
+
+LEVELS_MAX: Final = 2_000
+PROBED_ROWS: Final = 100
+
+
+def with_levels(column: ExampleColumn, example: Any, outcome: Callable[[Any], list[Any] | None]) -> ExampleColumn:
+    """`outcome`: the arrays that the model makes of rows; None if it fails. Raises InvalidArgument."""
+    dtype = example[column.name].dtype if column.dtype in ("category", "Categorical") else None
+    if dtype is None or type(dtype).__name__ not in ("CategoricalDtype", "Enum") or not len(dtype.categories):
+        return column
+    levels, ordered = dtype.categories.to_list(), bool(getattr(dtype, "ordered", True))
+    # Each level is tried, since the example may have only the first. An encoder may reject some.
+    for cells in (
+        levels[:LEVELS_MAX] * max(1, PROBED_ROWS // len(levels)),
+        example[column.name].head(PROBED_ROWS).to_list(),
+    ):
+        usual, again = (outcome(_rows(example, column.name, cells, levels, ordered=ordered)) for _ in range(2))
+        if usual is not None:
+            rotated = outcome(_rows(example, column.name, cells, levels[1:] + levels[:1], ordered=False))
+            break
+    if usual is None or not _same(usual, again) or _same(usual, rotated):
+        return column
+    if len(levels) > LEVELS_MAX or not all(isinstance(level, str | int | float) for level in levels):
+        raise InvalidArgument(
+            f"the model depends on the order of the categories of {column.name}, which can be stored only for "
+            f"{LEVELS_MAX:,} texts or numbers: use an encoder, such as OrdinalEncoder"
+        )
+    return replace(column, levels=tuple(levels), ordered=ordered)
+
+
+def _rows(example: Any, name: str | int, cells: Sequence[Any], levels: Sequence[Any], *, ordered: bool) -> Any:
+    places = np.arange(len(cells)) % len(example)
+    if not hasattr(example, "iloc"):
+        polars = sys.modules["polars"]
+        return example[places].with_columns(polars.Series(name, cells, polars.Enum(levels)))
+    rows = example.iloc[places].reset_index(drop=True)
+    index = sys.modules["pandas"].Index(levels, example[name].cat.categories.dtype)
+    rows[name] = sys.modules["pandas"].Categorical(cells, index, ordered=ordered)
+    return rows
+
+
+def _same(first: list[Any], second: list[Any] | None) -> bool:
+    return second is not None and all(map(_same_array, first, second))
+
+
+def _same_array(first: Any, second: Any) -> bool:
+    if first.shape == second.shape and first.dtype.kind == second.dtype.kind == "f":
+        return bool(np.allclose(first, second, atol=0, equal_nan=True))  # threads add in any order
+    return repr(first.tolist()) == repr(second.tolist())
