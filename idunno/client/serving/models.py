@@ -133,7 +133,8 @@ class Models(Base):
 
         In place of a path, give a fitted model of scikit-learn, XGBoost, LightGBM or CatBoost, and
         some rows as `example`. It serves only if the cluster answers them as the object does: the
-        same labels, and numbers within 0.01 %. The rows are not stored (`idunno docs notebooks`).
+        same labels, and numbers within 0.01 %, or a millionth of the largest output. The rows are
+        not stored: see `idunno docs notebooks`.
 
         The string "hf:ORG/NAME[@REVISION]" names a model on the Hugging Face Hub, which this
         machine downloads first. For such a model or its folder, `task` says what it does if its
