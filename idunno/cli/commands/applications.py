@@ -155,7 +155,7 @@ def app_rm(name: str) -> None:
     async def body(cluster: Cluster) -> None:
         if (await cluster.application(name)).trial:
             raise usage(f"{name} is a model with a rollout in progress: `idunno rollback {name}` aborts it")
-        await cluster.remove_application(name)
+        await cluster.remove_application(name, told=note)
 
     work(body)
     result({"name": name}, lambda: click.echo(f"{name} removed"))
