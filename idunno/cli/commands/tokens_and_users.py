@@ -117,6 +117,8 @@ def _new_key(
         if allow:
             what = f"of {response.user} allows only {Rights(response.allow, response.models)},"
         note(f"key {response.id} {what} until {response.expires or f'`idunno token revoke {response.id}`'}")
+        if {"feedback", "metrics"} <= set(allow):
+            note("whoever sends labels and also reads the accuracy can work out predictions: consider separate holders")
         if unmatched := [model for model in response.models if not Rights(allow, [model]).visible(names)]:
             note(f"no model or application matches {', '.join(unmatched)} yet")
         if ca_file is not None:

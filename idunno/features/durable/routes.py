@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import uuid
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -18,7 +19,9 @@ from idunno.gateway.applications.core.runs import SLO_MISSED, ApplicationRespons
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import FOR_CALLERS, HttpRoute
 from idunno.gateway.inference.core.request import Body
+from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common.predictions import KEY, HttpPrediction, prefers_async
+from idunno.gateway.protocols.common.stage_names import hide_stages
 from idunno.scheduler.api.calls import JOB_ID_CHARS, JobInfo
 
 WAITING_MAX: Final = 256
@@ -36,9 +39,12 @@ def job_id(user: str, request: Request) -> str:
     return hashlib.blake2b(b"\0".join((user.encode(), path, key.strip())), digest_size=JOB_ID_CHARS // 2).hexdigest()
 
 
-def shown_to(request: Request, info: JobInfo) -> JobInfo:
-    """The reason why a job waits may name the other models of its workers."""
-    return info if request.rights.covers_all or info.finished else msgspec.structs.replace(info, reason="")
+def shown_to(request: Request, service: InferenceService, info: JobInfo) -> JobInfo:
+    """Without the names of other models. The reason why a job waits may name any."""
+    if request.rights.covers_all:
+        return info
+    hide = partial(hide_stages, service, request.rights, info.model)
+    return msgspec.structs.replace(info, reason=hide(info.reason) if info.finished else "", note=hide(info.note))
 
 
 def location(job: str) -> bytes:
@@ -46,7 +52,8 @@ def location(job: str) -> bytes:
 
 
 class DurableRoutes:
-    def __init__(self, access: Access, connect: Connect) -> None:
+    def __init__(self, service: InferenceService, access: Access, connect: Connect) -> None:
+        self._service = service
         self._clients = UserClients(access, connect, WAITING_MAX)
         self._begin = self._clients.action(self._predict)
 
@@ -88,20 +95,20 @@ class DurableRoutes:
         from idunno.features.durable.client import stored_response
 
         async with self._clients.cluster(request) as cluster:
-            info = shown_to(request, await cluster.job(job))
-            body = _state(info)
+            info = shown_to(request, self._service, await cluster.job(job))
+            body, hide = _state(info), partial(hide_stages, self._service, request.rights, info.model)
             if info.finished is None or not info.is_request:
                 body["reason"] = info.reason
             elif (found := await stored_response(cluster, info)).output is None:
-                body |= {"error": found.error, "code": found.code}
+                body |= {"error": hide(found.error), "code": found.code}
             else:
                 body |= {
                     "version": found.version,
                     "outputs": found.output,
                     "variants": request.rights.variants(found.variants),
                 }
-                body |= {"note": found.note} if found.note else {}
-                body |= {"default": True, "why": found.default} if found.default else {}
+                body |= {"note": hide(found.note)} if found.note else {}
+                body |= {"default": True, "why": hide(found.default)} if found.default else {}
         request.respond(msgspec.json.encode(body))
 
 

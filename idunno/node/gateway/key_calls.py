@@ -83,8 +83,7 @@ RULES: Final[dict[str, Rules]] = {
     },
     FEEDBACK: {
         **dict.fromkeys((accuracy.SEGMENTS, accuracy.SEGMENT, accuracy.SCORE), _is_its_model),
-        **dict.fromkeys((scheduler.GET_JOB, files.READ_BLOCK), _always),
-        scheduler.JOBS: lambda request, *_: not request.all,
+        **dict.fromkeys((scheduler.GET_JOB, scheduler.JOBS, files.READ_BLOCK), _always),
         scheduler.OUTPUTS: lambda request, rights, machine: _is_of_its_model(request.job, rights, machine),
         files.STAT: _is_to_label,
     },

@@ -172,7 +172,13 @@ class Labels(Base):
         deadline: Deadline,
     ) -> tuple[str, JobMatches]:
         found, kept = await self._job_with_keys(
-            model.removeprefix(APPLICATION_PREFIX), id_of(job), columns, column, keys, deadline
+            model.removeprefix(APPLICATION_PREFIX),
+            id_of(job),
+            columns,
+            column,
+            keys,
+            deadline,
+            of_all=segments.is_blind,
         )
         info, version = found.job, _version_of(found, is_application=segments.is_application)
         if info.state not in FINISHED:
@@ -191,10 +197,10 @@ class Labels(Base):
         return info.job, matches
 
     async def _job_with_keys(
-        self, model: str, job: str, columns: Columns, column: str, keys: list[str], deadline: Deadline
+        self, model: str, job: str, columns: Columns, column: str, keys: list[str], deadline: Deadline, *, of_all: bool
     ) -> tuple[Outputs, dict[str, str]]:
-        """The job, and the table's name for each column of its key."""
-        jobs = [await self._call(GET_JOB, GetJob(job))] if job else (await self._call(JOBS, ListJobs())).jobs
+        """The job, and the table's name for each column of its key. `of_all`: of any user."""
+        jobs = [await self._call(GET_JOB, GetJob(job))] if job else (await self._call(JOBS, ListJobs(of_all))).jobs
         fitting = []
         for info in reversed([one for one in jobs if one.model == model and not one.is_request]):
             found = await self._call(OUTPUTS, JobRequest(info.job, columnar=True), deadline)
@@ -205,9 +211,10 @@ class Labels(Base):
                 break
         if len(fitting) > 1:
             newest = ", ".join(f"{one.job.job[:8]} of {one.job.submitted[:10]}" for one, _ in fitting)
-            raise InvalidArgument(f"several jobs have kept this key ({newest}): name one, with --job")
+            raise InvalidArgument(f"several jobs have kept this key ({newest}): name one, with --job or ?job=")
         if not fitting:
-            which = f"job {jobs[0].job[:8]} is not a job of {model} that" if job else f"none of your jobs of {model}"
+            whose = "the" if of_all else "your"
+            which = f"job {jobs[0].job[:8]} is not a job of {model} that" if job else f"none of {whose} jobs of {model}"
             raise InvalidArgument(
                 f"the table has no column `request`, and {which} has kept {listed(keys or list(columns))}: give request "
                 "ids, or the key of `idunno infer --keep`"

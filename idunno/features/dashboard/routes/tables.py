@@ -74,7 +74,7 @@ class Tables:
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_S):
                     finished = await cluster.wait(job)
-            body: dict[str, Any] = {"job": finished or shown_to(request, await cluster.job(job))}
+            body: dict[str, Any] = {"job": shown_to(request, self._service, finished or await cluster.job(job))}
             if finished is not None and finished.queries and finished.dataset is None:
                 try:
                     results = await _bounded_results(cluster, finished.job)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from idunno.base.errors import IdunnoError, InvalidArgument, NotReady
 from idunno.base.text import join_notes
 from idunno.features.tracing.core.propagation import from_headers
+from idunno.gateway.applications.core.runs import ApplicationResponse
 from idunno.gateway.http.request import Handler, Request
 from idunno.gateway.inference.core.cache import max_age
 from idunno.gateway.inference.core.calls import Answered
@@ -17,6 +19,7 @@ from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, Pac
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bundles import open_bundle
 from idunno.gateway.protocols.common.notes import set_note
+from idunno.gateway.protocols.common.stage_names import hide_stages
 from idunno.scheduler.api.calls import Streaming
 
 POLL_S: Final = 0.01
@@ -71,9 +74,13 @@ class HttpPrediction(ClientRequest):
 
     def respond(self, outputs: Outputs) -> None:
         self.request.id_header = self.service.history.header % self.number
-        if self.request.key is not None and type(outputs) is Answered:
-            self.request.key.prompt_tokens += outputs.ending.prompt_tokens
-            self.request.key.completion_tokens += outputs.ending.completion_tokens
+        if (key := self.request.key) is not None:
+            if type(outputs) is Answered:
+                key.prompt_tokens += outputs.ending.prompt_tokens
+                key.completion_tokens += outputs.ending.completion_tokens
+            elif type(outputs) is ApplicationResponse and (outputs.note or outputs.default):
+                hide = partial(hide_stages, self.service, key.rights, self.model)
+                outputs = replace(outputs, note=hide(outputs.note), default=hide(outputs.default))
         if self.note:
             outputs = replace(outputs, note=join_notes(outputs.note, self.note))
         if outputs.note:
@@ -92,6 +99,11 @@ class HttpPrediction(ClientRequest):
             self.cancel()
             self.request.refuse(error)
         return not self.request.is_over
+
+    def failed(self, error: IdunnoError) -> None:
+        if (text := hide_stages(self.service, self.request.rights, self.model, str(error))) != str(error):
+            error.args = (text,)  # protocols tell errors apart by their own subclasses
+        super().failed(error)
 
     def refuse(self, error: IdunnoError) -> None:
         if self.number:
