@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import Any, Final
 
 from idunno.base.times import iso_time
@@ -18,8 +18,8 @@ from idunno.wire.calls import Actor, Role
 STEP_S: Final = 15.0
 FILES_PER_TURN: Final = 5_000
 """Files counted in one turn of the loop: a few ms."""
-_NOT_A_LOGIN: Final = re.compile(r"|[0-9a-f]{16}|.*@local")
-"""Nobody, a node, or the user of a node's own socket."""
+_NOT_A_LOGIN: Final = re.compile(r"|[0-9a-f]{16}|.*@.*")
+"""Nobody, a node, a limited key, or the user of a node's own socket."""
 
 
 async def files_of(machine: ClusterStateMachine, user: str, prefix: str = "") -> AsyncIterator[list[str]]:
@@ -37,10 +37,13 @@ async def transfer(cluster: Log, actor: Actor, objects: Sequence[tuple[str, str]
         await cluster.propose(Transfer(tuple(objects[at : at + OBJECTS_MAX]), owner, to), actor=actor, timeout_s=STEP_S)
 
 
-async def transfer_files(cluster: Log, actor: Actor, prefix: str, owner: str, to: str) -> int:
+async def transfer_files(
+    cluster: Log, actor: Actor, prefix: str, owner: str, to: str, is_wanted: Callable[[str], bool] = bool
+) -> int:
     """Returns how many there were."""
     count = 0
-    async for names in files_of(cluster.machine, owner, prefix):
+    async for page in files_of(cluster.machine, owner, prefix):
+        names = list(filter(is_wanted, page))
         await transfer(cluster, actor, [(FILE, name) for name in names], owner, to)
         count += len(names)
     return count

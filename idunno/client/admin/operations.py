@@ -220,7 +220,7 @@ class Operations(Base):
             await self._change_routes(USER_REVOKE, RevokeName(name, new_request(), keep_name=not released))
             if stopped := [info.name for info in schedules if info.runs_as == name]:
                 log.warning(
-                    "these schedules run as %s, and fail until an admin transfers them or a co-owner accepts them: %s",
+                    "these schedules run as %s, and fail until they are transferred or accepted (`idunno schedule accept`): %s",
                     name,
                     some_of(stopped),
                 )

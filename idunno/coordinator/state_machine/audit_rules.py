@@ -16,6 +16,7 @@ from idunno.coordinator.state_machine.ownership import can_transfer, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands
 from idunno.coordinator.state_machine.schema.names import SYSTEM, description_name, model_of
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult, PutDone
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
 from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
@@ -43,6 +44,8 @@ def record(
     """Call this after the command has succeeded. A retry changes nothing, and so is left out."""
     if machine.roster.machine_version < 7 or not getattr(result, "changed", machine.effects):
         return
+    if isinstance(command, c.ReportWorker) and getattr(result, "state", "") != "failed":
+        return  # other workers may yet load the version
     # A limited key acts as USER@KEY.
     who = AUTOMATIC if actor.role is Role.NODE else user_of(actor).removesuffix(f"@{actor.key}")
     for change in changes:
@@ -126,6 +129,13 @@ def _judge(command: c.JudgeRollout, machine: MachineState) -> Iterator[RecordCha
         yield _change(machine, action, command.model, f"version {command.version} {verb} its rule")
 
 
+def _report(command: c.ReportWorker, machine: MachineState) -> Iterator[RecordChange]:
+    """Without the error, which may quote rows."""
+    record = machine.registry.version(command.model, command.version)
+    if command.error and record is not None and record.before == NEVER_SERVED and record.state != "failed":
+        yield _change(machine, "model.fail", command.model)
+
+
 def _set_loaded(command: c.SetLoaded, machine: MachineState) -> Iterator[RecordChange]:
     yield _change(machine, "model.load" if command.loaded else "model.unload", command.model)
 
@@ -174,10 +184,15 @@ RULES: Final[dict[type[Any], Rule]] = {
     c.Undeploy: _plain("model.undeploy", "{c.model}"),
     c.Rollback: _plain("model.rollback", "{c.model}"),
     c.Promote: _promote,
+    c.ReportWorker: _report,
     c.JudgeRollout: _judge,
     c.SetLoaded: _set_loaded,
     c.SetBatchSize: _plain("model.configure", "{c.model}", "batch size {c.batch_size}"),
-    c.Configure: _plain("model.configure", "{c.model}", "version {c.version}"),
+    c.Configure: _plain(
+        "model.configure",
+        "{c.model}",
+        "version {c.version}, workers {c.workers_wanted} ({c.workers_min} to {c.workers_max}), batch size {c.batch_size}",
+    ),
     c.SetRule: _plain("model.set-rule", "{c.model}"),
     c.SetReference: _plain("model.set-reference", "{c.model}", "version {c.version}"),
     c.SetApplication: _set_application,

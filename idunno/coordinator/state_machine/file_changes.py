@@ -108,7 +108,9 @@ def _restore_trash(machine: MachineState, command: c.RestoreTrash, caller: Calle
     kind = c.REPEATED_AS[c.RestoreTrash]
     if machine.recent.has(kind, command.name, caller.actor.name, caller.request):
         return Restored(command.name, 0, changed=False)
-    count = machine.namespace.restore(command.name, None if caller.actor.may(Role.ADMIN) else caller.actor.name)
+    owners = [entry.owner for entry in machine.namespace.trash.of(command.name)]
+    has_all = all(machine.shares.allows(caller.actor, USER, owner, owner) for owner in owners)
+    count = machine.namespace.restore(command.name, None if has_all else caller.actor.name)
     machine.recent.add(kind, command.name, caller.actor.name, caller.request)
     return Restored(command.name, count)
 

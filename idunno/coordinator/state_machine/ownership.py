@@ -12,6 +12,7 @@ from idunno.coordinator.state_machine.machine_state import Caller, Handlers, Mac
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.coordinator.state_machine.schema.names import SYSTEM, job_directory, schedule_name
+from idunno.coordinator.state_machine.schema.records import held_input
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import (
     APPLICATION,
@@ -43,14 +44,31 @@ def owner_of(machine: MachineState, kind: str, name: str) -> str:
     return ""
 
 
-def code_owners(machine: MachineState, name: str, accepted: Collection[str] = ()) -> list[str]:
-    """Who decides what code gets the rows for a model or application. It leaves out what belongs to
-    the `accepted` users, or came from them by transfers. Raises NotFound."""
+def code_owners(machine: MachineState, name: str) -> list[str]:
+    """What a schedule or stream stores when it accepts those who decide which code gets its rows:
+    each owner, and FIRST>OWNER for what has come by transfers. Raises NotFound."""
+    lineages = _code_lineages(machine, name)
+    transfers = {f"{lineage[0]}>{lineage[-1]}" for lineage in lineages if len(lineage) > 1}
+    return sorted({lineage[-1] for lineage in lineages} | transfers)
+
+
+def unaccepted_owners(machine: MachineState, name: str, accepted: Collection[str]) -> list[str]:
+    """`accepted`: an earlier result of `code_owners`. Trust passes on to later owners, but not back
+    to a stranger who gives a model to an accepted user. Raises NotFound."""
+    return sorted(
+        {
+            first
+            for first, *later in _code_lineages(machine, name)
+            if first not in accepted and all(f"{first}>{owner}" not in accepted for owner in later)
+        }
+    )
+
+
+def _code_lineages(machine: MachineState, name: str) -> list[tuple[str, ...]]:
     application = machine.applications.find(name)
     objects = [(APPLICATION, name) if application else (MODEL, machine.registry.get(name).model)]
     objects += [(MODEL, variant.model) for variant in variants(application)]
-    lineages = [machine.shares.lineage(*pair, owner) for pair in objects if (owner := owner_of(machine, *pair))]
-    return sorted({lineage[-1] for lineage in lineages if set(lineage).isdisjoint(accepted)})
+    return [machine.shares.lineage(*pair, owner) for pair in objects if (owner := owner_of(machine, *pair))]
 
 
 def can_transfer(machine: MachineState, kind: str, name: str, owner: str) -> bool:
@@ -112,7 +130,7 @@ def _transfer_model(machine: MachineState, model: str, owner: str, to: str) -> N
 def _transfer_jobs(machine: MachineState, jobs: list[str], owner: str, to: str) -> None:
     """The right to read their blocks moves too."""
     for job in map(machine.ledger.job, jobs):
-        blocks = [] if job.input_small else list(job.input_blocks)
+        blocks = [] if job.input_small else list(held_input(job))
         for file in machine.namespace.below(job_directory(job.job)):
             for version in machine.namespace.transfer(file, owner, to):
                 blocks += stored_blocks(version)

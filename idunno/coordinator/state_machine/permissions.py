@@ -179,9 +179,7 @@ def _check_file(name: str, actor: Actor, machine: ClusterStateMachine, instead: 
 
 
 def _check_restore(command: c.RestoreTrash, actor: Actor, machine: ClusterStateMachine) -> None:
-    current = machine.namespace.find(command.name)
-    if current is not None:
-        _check_owner(command.name, current.owner, actor, "get the old versions under another name")
+    _check_shared(FILE, command.name, actor, machine, "get the old versions under another name")
 
 
 def _check_purge(command: c.Purge, actor: Actor, machine: ClusterStateMachine) -> None:
@@ -266,9 +264,12 @@ def _check_application(
         _check_shared(APPLICATION, name, actor, machine, "leave it as it is")
     else:
         _check_new_name(name, Actor(machine.application_owner(name, actor), actor.role), machine)
+    old = machine.applications.find(name) if machine.roster.machine_version >= 7 else None
+    pinned = {(variant.model, variant.version) for variant in variants(old)}  # perhaps by another owner
     for variant in variants(command.application) if isinstance(command, c.SetApplication) else ():
-        if variant.version:
+        if variant.version and (variant.model, variant.version) not in pinned:
             _check_shared(MODEL, variant.model, actor, machine, "name it without a version")
+        if variant.version:
             _check_no_servers(variant.model, actor, machine)
 
 

@@ -50,7 +50,7 @@ def _is_about(record: AuditRecord, name: str) -> bool:
 
 
 def _concerns(machine: MachineState, record: AuditRecord, user: Actor, schedule_owners: Mapping[str, str]) -> bool:
-    """The history of an object comes with a transfer or a share, but not with a reused name."""
+    """The history of an object comes with a transfer or a share, but not by taking its name."""
     if user.name in (record.actor, record.owner):
         return True
     kind, name = record.action.partition(".")[0], record.name

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 from idunno.base.errors import DeadlineExceeded, NotReady, PermissionDenied, Unavailable, from_code
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.ownership import code_owners
+from idunno.coordinator.state_machine.ownership import unaccepted_owners
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.streams.api import PREDICT_EACH, PredictEach
@@ -103,7 +103,7 @@ class RpcPredictions:
     async def _predict_each(self, call: Call[PredictEach]) -> Empty:
         self._gateway.check_caught_up()
         request, inputs = call.request, await receive_all(call.receive)
-        if others := code_owners(self._machine, request.model, request.owners):
+        if others := unaccepted_owners(self._machine, request.model, request.owners):
             raise PermissionDenied(
                 f"{request.model} now has code of {', '.join(others)}, which would see all messages: to allow "
                 f"that, run `idunno stream resume {request.stream}`"

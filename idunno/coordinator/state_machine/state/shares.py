@@ -21,7 +21,7 @@ class ShareRecord(Record, frozen=True):
     kind: str
     name: str
     users: tuple[str, ...] = ()  # sorted
-    owners: tuple[str, ...] = ()  # each has transferred it to the next
+    owners: tuple[str, ...] = ()  # from the first owner, by transfers, to the last
 
 
 class Shares:
@@ -61,8 +61,9 @@ class Shares:
         return len(users) != len(old.users)
 
     def transferred(self, kind: str, name: str, owner: str, to: str) -> None:
-        former = [user for user in self.lineage(kind, name, owner) if user != to]
-        self._put(replace(self.of(kind, name), owners=(*former, to)[-USERS_MAX:]))
+        first, *later = self.lineage(kind, name, owner)
+        between = [user for user in later if user != to][-USERS_MAX:]
+        self._put(replace(self.of(kind, name), owners=(first, *between, to)))
         for user in (owner, to):
             self.share(kind, name, user, remove=True)
 

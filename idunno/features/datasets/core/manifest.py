@@ -67,6 +67,11 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True):
         return hashlib.sha256(msgspec.json.encode((self.options, self.types), order="sorted")).hexdigest()[:16]
 
 
+def is_output_name(name: str) -> bool:
+    """Whether runs write files of such a name."""
+    return name.rpartition("/")[2] in (MANIFEST, SUCCESS) or _PART_NAME.fullmatch(name) is not None
+
+
 def options_of_parts(spec: DatasetSpec, kind: str, keys: Iterable[str]) -> dict[str, Any]:
     """All besides the model that decides what the parts hold, as it comes back from JSON."""
     options = {name: getattr(spec, name) for name in _OPTIONS} | {"input_format": kind, "hive_keys": sorted(keys)}

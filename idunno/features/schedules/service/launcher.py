@@ -23,6 +23,7 @@ from idunno.coordinator.ports import Log
 from idunno.coordinator.read_rounds import TRANSIENT_ERRORS
 from idunno.coordinator.state_machine.schema.commands import ExpireJob
 from idunno.features.datasets.api import DatasetSpec
+from idunno.features.datasets.core.manifest import is_output_name
 from idunno.features.locations.core.urls import SDFS
 from idunno.features.schedules.service import views
 from idunno.features.schedules.service.records import Outcome, Schedule, ScheduleRecords
@@ -157,7 +158,9 @@ class Launcher:
         settings = schedule.settings
         output = settings.spec.dataset.output
         for user in settings.earlier_writers if output.startswith(SDFS) else ():
-            await transfer_files(self._cluster, self._node, output.removeprefix(SDFS), user, settings.runs_as)
+            await transfer_files(
+                self._cluster, self._node, output.removeprefix(SDFS), user, settings.runs_as, is_output_name
+            )
 
     async def _record(self, schedule: Schedule, outcome: Outcome) -> None:
         runs = views.ended(schedule.runs, outcome)

@@ -10,7 +10,7 @@ from msgspec.structs import asdict, replace
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.times import iso_time
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.ownership import code_owners
+from idunno.coordinator.state_machine.ownership import unaccepted_owners
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema.records import JobRecord
 from idunno.coordinator.state_machine.schema.team_commands import SCHEDULE
@@ -30,8 +30,8 @@ def why_paused(machine: ClusterStateMachine, settings: Settings) -> str:
     if settings.cluster != machine.roster.cluster:
         return f"the cluster was restored or recovered: if the old one runs it no more, {resume}"
     with suppress(NotFound):  # the run fails, and says so
-        if others := ", ".join(code_owners(machine, spec.dataset.model, settings.model_owners)):
-            return f"{spec.dataset.model} now has code that belongs to {others}: if it may read the input, {resume}"
+        if others := ", ".join(unaccepted_owners(machine, spec.dataset.model, settings.model_owners)):
+            return f"{spec.dataset.model} now has code of {others}: if it may read the input, {resume}"
     try:
         next_due_ms(spec.cron, spec.time_zone, settings.after_ms)
     except InvalidArgument as error:  # this node's list of time zones is older

@@ -78,6 +78,13 @@ def test_decision_of_a_rule_is_recorded_without_its_evidence(promote, action):
     assert entries(world, ALICE, object="digits")[2:] == [(audit_log.AUTOMATIC, action)]
 
 
+def test_version_is_recorded_as_failed_once_no_worker_can_load_it():
+    world = team_world()
+    for is_final in (False, True):
+        world.do(c.ReportWorker("digits", world.deploy(), N1, "private", is_final=is_final), SYSTEM)
+    assert [r.detail for r in world.machine.audit.records() if r.action == "model.fail"] == ["version 3"]
+
+
 def test_nothing_is_recorded_before_the_upgrade():
     world = World()
     world.do(c.RaiseVersion(6), ADMIN)

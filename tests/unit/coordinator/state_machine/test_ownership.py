@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
-from idunno.coordinator.state_machine.ownership import code_owners
+from idunno.coordinator.state_machine.ownership import code_owners, unaccepted_owners
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import deployer_of
@@ -16,7 +16,9 @@ from tests.support.state_machine import (
     ALICE,
     BOB,
     N1,
+    SYSTEM,
     block,
+    done,
     key,
     machine_from,
     snapshot_of,
@@ -112,7 +114,8 @@ def test_co_owners_put_leaves_a_file_to_its_owner(world):
     world.do(Share((("user", "alice"),), "alice", "bob"))
     world.put("notes")
     world.put("notes", actor=BOB)
-    world.do(small("p", "notes"), BOB)
+    for command in (small("p", "notes"), c.DeleteFile("notes"), c.RestoreTrash("notes")):
+        world.do(command, BOB)
     assert {record.owner for record in world.machine.namespace.history("notes")} == {"alice"}
     assert is_denied(world, small("q", "notes"), CAROL)
 
@@ -132,7 +135,26 @@ def test_finished_job_moves_with_the_right_to_its_blocks(world):
 def test_trust_in_an_owner_follows_transfers_but_not_a_taken_name(world):
     world.do(Transfer(DIGITS, "alice", "bob"))
     world.do(Transfer(DIGITS, "bob", "carol"), BOB)
-    assert code_owners(world.machine, "digits", ["alice"]) == []
+    assert unaccepted_owners(world.machine, "digits", ["alice"]) == []
     world.do(c.Undeploy("digits"), CAROL)
     redeploy(world, BOB)
-    assert code_owners(world.machine, "digits", ["alice"]) == ["bob"]
+    assert unaccepted_owners(world.machine, "digits", ["alice"]) == ["bob"]
+    world.do(Transfer(DIGITS, "bob", "alice"), BOB)
+    assert unaccepted_owners(world.machine, "digits", ["alice"]) == ["bob"]
+    accepted = code_owners(world.machine, "digits")
+    world.do(Transfer(DIGITS, "alice", "carol"))
+    assert unaccepted_owners(world.machine, "digits", accepted) == []
+
+
+def test_job_moves_after_its_input_was_dropped(world):
+    world.planned(4, 4)
+    world.do(done("job1", 0, 4), SYSTEM)
+    assert world.machine.ledger.job("job1").input_dropped
+    assert world.do(Transfer((("job", "job1"),), "alice", "bob")).changed
+
+
+def test_new_owner_of_an_application_keeps_its_pins(world):
+    stages = (StageRecord((VariantRecord("digits", 1),)),)
+    world.do(c.SetApplication(ApplicationRecord("app", stages)))
+    world.do(Transfer((("application", "app"),), "alice", "bob"))
+    assert world.do(c.SetApplication(ApplicationRecord("app", stages, cache_s=5)), BOB).changed

@@ -275,10 +275,14 @@ async def test_transferred_schedule_runs_as_its_giver_until_it_is_accepted():
         assert await transfer(cluster, ALICE)
         await cluster.at(11)
         await cluster.call(ACCEPT_SCHEDULE, actor=BOB)
-        cluster.put("s/part-0.parquet")  # by the run in progress
+        cluster.put("s/notes")
+        cluster.put("s/a.00000.parquet")  # by the run in progress
         await cluster.at(25)
         assert clients(cluster) == ["alice", "bob"]
-        assert cluster.machine.namespace.latest("s/part-0.parquet").owner == "bob"
+        assert [cluster.machine.namespace.latest(name).owner for name in ("s/a.00000.parquet", "s/notes")] == [
+            "bob",
+            "alice",
+        ]
         with pytest.raises(PermissionDenied):
             await cluster.call(PAUSE_SCHEDULE)
 
