@@ -149,7 +149,7 @@ async def test_a_reused_name_inherits_nothing():
         assert (info.owner, info.job, info.last_run) == ("bob", "", None)
 
 
-@pytest.mark.parametrize("cause", ["belongs to bob", "restored"])
+@pytest.mark.parametrize("cause", ["code of bob", "restored"])
 async def test_another_owner_of_the_model_or_a_restore_pauses_it_until_it_is_resumed(cause):
     async with running() as cluster:
         await cluster.add()
