@@ -73,6 +73,8 @@ class JobResults:
     """A table has only these of the kept columns."""
     warn: Callable[[str], object] = log.warning
     """Gets the notes of a table."""
+    reword: Callable[[str], str] = str
+    """Changes each row's error in a table."""
 
     async def rows(self) -> AsyncGenerator[list[dict[str, Any]], None]:
         """In batches of those that are there."""
@@ -116,8 +118,11 @@ class JobResults:
         deadline = self.client._deadline(JOB_S)
         async with aclosing(self.parts(deadline)) as parts:
             async for part, file in parts:
-                await in_thread(extend, blocks_of(part, file))
+                await in_thread(extend, map(self.reworded, blocks_of(part, file)))
         await self._describe(table, deadline)
+
+    def reworded(self, block: Block) -> Block:
+        return msgspec.structs.replace(block, errors={at: self.reword(text) for at, text in block.errors.items()})
 
     async def _describe(self, table: ResultTable, deadline: Deadline) -> JobInfo:
         """Tell the table what the job and its model say about its columns."""

@@ -50,3 +50,14 @@ def test_owners_are_reserved_if_the_backup_has_no_users():
     machine = team()
     machine.roster = Roster(replace(machine.roster.state(), users=(), tokens=()))
     assert [one.name for one in owners.reserved_owners(machine)] == ["alice", "bob", "carol", "shop"]
+
+
+def test_limited_key_is_missed_with_its_limits_and_is_no_login():
+    world = World.newest()
+    limited = replace(key("k1", "shop", allow=("jobs",), models=("d*",)), expires_ms=86_400_000)
+    world.do(c.AddKey(limited, replace(user("shop"), key=b"")), ADMIN)
+    world.do(c.PutSmall("p1", ".idunno/jobs/j1/input", b"x"), Actor("shop@k1", Role.USER, "k1"))
+    missing = owners.left_out_access(without_secrets(world.machine))
+    (shown,) = missing["keys_missing"]
+    assert (shown["allow"], shown["models"], shown["expires"][:10]) == (["jobs"], ["d*"], "1970-01-02")
+    assert missing["logins_missing"] == []

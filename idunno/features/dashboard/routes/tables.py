@@ -5,9 +5,11 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import IO, TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, TooLarge
 from idunno.base.os_errors import reason
@@ -18,6 +20,10 @@ from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import FOR_JOBS, HttpRoute
 from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.protocols.common.stage_names import hiding_stages
+from idunno.models.results import lines as lines_of_block
+from idunno.models.results import of_lines
+from idunno.scheduler.api.calls import JobInfo
 from idunno.wire.calls import Role
 
 if TYPE_CHECKING:
@@ -62,13 +68,14 @@ class Tables:
         if request.rights.is_limited:  # the client's own error for an unknown name lists all models
             self._service.resolve(model)
         async with self._clients.cluster_of(user) as cluster, folder_of({name: request.body}) as folder:
-            job = await cluster.infer(model, folder / name, keep=keep, keep_all=not keep, column=args.get("column", ""))
+            with hiding_stages(self._service, request.rights, model):
+                job = await cluster.infer(
+                    model, folder / name, keep=keep, keep_all=not keep, column=args.get("column", "")
+                )
         respond_json(request, {"job": job.id})
 
     async def _job(self, request: Request, job: str) -> None:
         """The job after a short wait for its end, and then with its first results."""
-        from idunno.base.tasks import in_thread
-
         user, finished = await self._viewers.user(request), None
         async with self._clients.cluster_of(user) as cluster:
             with suppress(TimeoutError):
@@ -76,14 +83,21 @@ class Tables:
                     finished = await cluster.wait(job)
             body: dict[str, Any] = {"job": shown_to(request, self._service, finished or await cluster.job(job))}
             if finished is not None and finished.queries and finished.dataset is None:
-                try:
-                    results = await _bounded_results(cluster, finished.job)
-                    async with self._building.take(), results.table() as table:
-                        body["preview"] = await in_thread(table.preview, PREVIEW_ROWS)
-                        body["notes"] = table.notes
-                except (Exhausted, TooLarge) as error:
-                    body["notes"] = [f"no preview: {error}"]
+                with hiding_stages(self._service, request.rights, finished.model) as hide:
+                    failures = [replace(failure, error=hide(failure.error)) for failure in finished.failures]
+                    body["job"] = replace(body["job"], failures=failures)
+                    body |= await self._preview(cluster, finished.job, hide)
         respond_json(request, body)
+
+    async def _preview(self, cluster: Cluster, job: str, hide: Callable[[str], str]) -> dict[str, Any]:
+        from idunno.base.tasks import in_thread
+
+        try:
+            results = await _bounded_results(cluster, job, hide)
+            async with self._building.take(), results.table() as table:
+                return {"preview": await in_thread(table.preview, PREVIEW_ROWS), "notes": table.notes}
+        except (Exhausted, TooLarge) as error:
+            return {"notes": [f"no preview: {error}"]}
 
     async def _download(self, request: Request, job: str) -> None:
         user, format = await self._viewers.user(request), query_of(request).get("format", "csv")
@@ -93,7 +107,9 @@ class Tables:
             try:
                 with tempfile.TemporaryFile() as file:
                     async with self._building.take(), self._clients.cluster_of(user) as cluster:
-                        await _write(cluster, job, format, file)
+                        info = await cluster.job(job)
+                        with hiding_stages(self._service, request.rights, info.model) as hide:
+                            await _write(cluster, info, format, file, hide)
                     await _send(request, file, format)
             except IdunnoError:  # PermissionDenied is an OSError too
                 raise
@@ -116,11 +132,11 @@ class _Turns:
             self._free += 1
 
 
-async def _bounded_results(cluster: Cluster, job: str) -> JobResults:
+async def _bounded_results(cluster: Cluster, job: str, hide: Callable[[str], str]) -> JobResults:
     """Raises TooLarge. The job has finished."""
     from idunno.client.jobs.results import JobResults
 
-    results, size = JobResults(cluster, job, warn=lambda note: None), 0
+    results, size = JobResults(cluster, job, warn=lambda note: None, reword=hide), 0
     async with aclosing(results.runs(cluster._deadline())) as runs:
         async for run in runs:
             size += sum(part.size or ERROR_BYTES * (part.last - part.first) for part in run)
@@ -129,22 +145,27 @@ async def _bounded_results(cluster: Cluster, job: str) -> JobResults:
     return results
 
 
-async def _write(cluster: Cluster, job: str, format: str, file: IO[bytes]) -> None:
+async def _write(cluster: Cluster, info: JobInfo, format: str, file: IO[bytes], hide: Callable[[str], str]) -> None:
     from idunno.base.tasks import in_thread
 
-    info = await cluster.job(job)
     if info.dataset is not None:
         raise InvalidArgument(f"job {info.job} writes its results to {info.dataset.output}: read them there")
     if info.finished is None:
         raise Conflict(f"job {info.job} is {info.state}: wait for its end")
-    results = await _bounded_results(cluster, info.job)
+    results = await _bounded_results(cluster, info.job, hide)
     if format != "jsonl":
         async with results.table() as table:
             await in_thread(table.write, file, format)
         return
     async with aclosing(results.lines()) as batches:
         async for lines in batches:
-            await in_thread(file.writelines, lines)
+            await in_thread(file.writelines, (_reworded(results, line) for line in lines))
+
+
+def _reworded(results: JobResults, line: bytes) -> bytes:
+    if b'"error"' not in line or not (block := of_lines(0, [line])).errors:
+        return line
+    return b"".join(lines_of_block(results.reworded(block)))
 
 
 async def _send(request: Request, file: IO[bytes], format: str) -> None:

@@ -19,7 +19,7 @@ from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs, Pac
 from idunno.gateway.inference.service import ClientRequest, InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.bundles import open_bundle
 from idunno.gateway.protocols.common.notes import set_note
-from idunno.gateway.protocols.common.stage_names import hide_stages
+from idunno.gateway.protocols.common.stage_names import hide_in_error, hide_stages
 from idunno.scheduler.api.calls import Streaming
 
 POLL_S: Final = 0.01
@@ -101,8 +101,7 @@ class HttpPrediction(ClientRequest):
         return not self.request.is_over
 
     def failed(self, error: IdunnoError) -> None:
-        if (text := hide_stages(self.service, self.request.rights, self.model, str(error))) != str(error):
-            error.args = (text,)  # protocols tell errors apart by their own subclasses
+        hide_in_error(self.service, self.request.rights, self.model, error)
         super().failed(error)
 
     def refuse(self, error: IdunnoError) -> None:

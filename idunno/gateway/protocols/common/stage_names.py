@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
+from idunno.base.errors import IdunnoError
 from idunno.gateway.inference.service import InferenceService
 from idunno.wire.http_keys import Rights
 
@@ -23,3 +26,19 @@ def hide_stages(service: InferenceService, rights: Rights, application: str, tex
         return "*" if word[0] in hidden or word[0].rpartition(".")[0] in hidden else word[0]
 
     return _NAME.sub(shown, text)
+
+
+@contextmanager
+def hiding_stages(service: InferenceService, rights: Rights, application: str) -> Iterator[Callable[[str], str]]:
+    """Hides them in the block's error, and gives the function that does so in a text."""
+    try:
+        yield lambda text: hide_stages(service, rights, application, text)
+    except IdunnoError as error:
+        hide_in_error(service, rights, application, error)
+        raise
+
+
+def hide_in_error(service: InferenceService, rights: Rights, application: str, error: IdunnoError) -> None:
+    """In place, since protocols tell errors apart by subclasses of their own."""
+    if (text := hide_stages(service, rights, application, str(error))) != str(error):
+        error.args = (text,)
