@@ -103,7 +103,8 @@ def _of_object(
     if not may_remove:
         offered = {name: value for name, value in (params | offered).items() if declared is None or name in declared}
         return Split(content, {}, offered) if offered else None
-    names = (*(declared or ()), *([CONTRIBUTIONS] if is_wrapped else []))  # in a row, that is a column
+    is_switch = is_wrapped or bytes(rest.get(CONTRIBUTIONS, b"")) == b"true"  # else it is a further column
+    names = (*(declared or ()), *([CONTRIBUTIONS] if is_switch else []))
     beside = [name for name in rest if name in names and name.casefold() not in data]
     if len(beside) < len(rest):
         check_once(params | offered, beside)

@@ -261,8 +261,10 @@ class _BatchRun:
                 if batch.errors and batch.request_of(positions[first]) in batch.errors:
                     first += 1
                     continue
-                most = self._model.chunk_rows(policy, contributions=self.context.contributions)
-                last = first + min(most, -(-self._chunk_size.rows(CHUNK_S) // size) * size)
+                rows = self._chunk_size.rows(CHUNK_S)
+                if self.context.contributions:
+                    rows = self._model.inner.explainer.chunk_rows(rows)
+                last = first + min(self._model.chunk_rows(policy), -(-rows // size) * size)
                 if first == 0 and (last >= len(positions) or not merging.may_split(group, policy)):
                     last = len(positions)
                     yield group, positions

@@ -56,7 +56,7 @@ class PredictorModel(Model):
         self._restore = predictor.restore if isinstance(predictor, RestoringPredictor) else None
         # A compiled model reads columns in place. A library gets a C-contiguous copy (batch_of).
         self.takes_any_strides = isinstance(predictor, RestoringPredictor)
-        self.contributions_size = explainer_in(predictor).size
+        self.explainer = explainer_in(predictor)
         self._predict: Callable[[Group, CallContext], Any] = self._call_function
         if predictor.stream_only:
             self._predict = self._collect_streams
@@ -98,7 +98,7 @@ class PredictorModel(Model):
         return f"column {column}: {text}" if column else text
 
     def contributions(self, rows: Group, context: CallContext) -> Contributions:
-        of_batch, specs = explainer_in(self.predictor).of_batch, context.signature.inputs
+        of_batch, specs = self.explainer.of_batch, context.signature.inputs
         assert of_batch is not None, "the signature says so"
         names = (
             specs[0].columns if len(specs) == 1 else [name for spec in specs for name in spec.columns or [spec.name]]

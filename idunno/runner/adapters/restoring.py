@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from typing import Any, Protocol
 
 from idunno.inputs.common.rows import Origin
 from idunno.models.kinds.interface import Predictor
 from idunno.models.signature import TensorSpec, Training
-from idunno.runner.interface.contributions import Explainer
-
-NO_EXPLAINER: Final = Explainer(why_not="it runs code of another kind")
+from idunno.runner.interface.contributions import NO_EXPLAINER, Explainer
 
 
 class Restore(Protocol):

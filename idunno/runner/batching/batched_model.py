@@ -29,7 +29,6 @@ from idunno.runner.batching import missing_values, one_call, rejections
 from idunno.runner.batching.comparison import Baseline
 from idunno.runner.batching.invariance import CHECK_ROWS, Check, sample_indices
 from idunno.runner.batching.joining import Part, join
-from idunno.runner.interface.contributions import VALUES_AT_ONCE
 from idunno.runner.interface.model import BatchRejected, CallContext, Model, Resized, Results, Unit
 from idunno.runner.interface.outputs import json_row
 
@@ -55,10 +54,8 @@ class BatchedModel(Model):
         """With the version's signature and policy."""
         return CallContext(self.signature, self.policy, **fields)
 
-    def chunk_rows(self, policy: BatchPolicy, *, contributions: bool = False) -> int:
+    def chunk_rows(self, policy: BatchPolicy) -> int:
         """The most rows to pass to `run` at once."""
-        if contributions:
-            return max(1, min(self.chunk_rows(policy), VALUES_AT_ONCE // self.inner.contributions_size))
         is_limited = not policy.is_decided and not declares_tensors(self.signature.kind)
         return min(self._rows_max, UNDECIDED_ROWS_MAX) if is_limited else self._rows_max
 

@@ -53,7 +53,7 @@ def call_raw(model: Model, rows: Group, context: CallContext) -> Columns:
 def with_contributions(model: Model, rows: Group, context: CallContext, columns: Columns) -> Columns:
     """`columns`: the outputs of these rows. Raises BatchRejected, Expired."""
     context.checkpoint()
-    if rows.count > (most := contributions.VALUES_MAX // model.contributions_size):
+    if rows.count > (most := contributions.VALUES_MAX // model.explainer.size):
         raise BatchRejected(rows.count, f"one call has contributions for at most {most:,} rows: send fewer")
     given = _laid_out(rows, context.signature.inputs, 0, model.takes_any_strides)
     try:

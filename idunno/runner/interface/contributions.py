@@ -32,7 +32,16 @@ class Explainer(NamedTuple):
     """It takes what `predict` takes. The keyword `names` has the input's columns, or is empty."""
     size: int = 1
     """The number of values for a row."""
+    rows_min: int = 1
+    """A call with fewer rows is hardly quicker."""
     why_not: str = ""
+
+    def chunk_rows(self, wanted: int) -> int:
+        """`wanted`: the rows that take the time of a chunk."""
+        return max(1, min(max(wanted, self.rows_min), VALUES_AT_ONCE // self.size))
+
+
+NO_EXPLAINER: Final = Explainer(why_not="it runs code of another kind")
 
 
 def as_tensors(found: Contributions) -> Columns:

@@ -24,7 +24,7 @@ from idunno.models.batching import BatchPolicy
 from idunno.models.kinds.interface import Truncation
 from idunno.models.openai import INVOCATIONS, ApiError, Call, Handler, Steps
 from idunno.models.signature import Parameter, Signature, TensorSpec
-from idunno.runner.interface.contributions import Contributions
+from idunno.runner.interface.contributions import NO_EXPLAINER, Contributions
 from idunno.runner.interface.outputs import Columns
 
 CHUNK_BYTES: Final = 128 * 1024 * 1024
@@ -90,8 +90,8 @@ class Results(msgspec.Struct, frozen=True):
 class Model(ABC):
     """Only `run` is required."""
 
-    contributions_size = 1
-    """Internal: the number of contributions for a row."""
+    explainer = NO_EXPLAINER
+    """Internal."""
     inputs: Sequence[TensorSpec] = ()
     """(): model.toml specifies them."""
     parameters: Sequence[Parameter] = ()

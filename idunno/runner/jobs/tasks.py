@@ -89,6 +89,7 @@ class Task:
         self._model_s = 0.0  # of the last chunk
         self._for_version: Signature | None = None
         params, contributions = parameters.for_model(model.signature, self._chosen.params)
+        self._chunk_size = TaskChunkSize() if contributions else tasks.chunk_size  # they take far longer
         unit = Unit.ONE_CALL if self._plan.one_call else Unit.CHUNK
         self.context = CallContext(
             model.signature, self._first_policy(), params, unit, observer=observer, contributions=contributions
@@ -113,7 +114,7 @@ class Task:
                 self._tasks.slicer.on_chunk(SLICE_S if signature.stepwise else took_s, time.monotonic())
                 if first not in task.bad and not self._plan.one_call:
                     columns = _columns(chunk, self._plan, signature)
-                    self._tasks.chunk_size.took(count, took_s, model_s=self._model_s, columns=columns)
+                    self._chunk_size.took(count, took_s, model_s=self._model_s, columns=columns)
                 first += count
                 if tally.is_hopeless and not may_succeed and not (may_succeed := self._takes_any(first)):
                     break
@@ -146,12 +147,15 @@ class Task:
 
     def _chunk_rows(self, left: int) -> int:
         policy = self.context.policy
-        most = self._model.chunk_rows(policy, contributions=self.context.contributions)
+        most = self._model.chunk_rows(policy)
+        if self.context.contributions:
+            wanted = self._chunk_size.rows(self._tasks.slicer.chunk_s(time.monotonic()))
+            return min(most, self._model.inner.explainer.chunk_rows(wanted))
         # More rows make the check more reliable, and a stepwise model pauses within a chunk.
         if self._task.only_timed or not policy.is_decided or self._model.signature.stepwise:
             return most
         size, seconds = policy.size or 1, self._tasks.slicer.chunk_s(time.monotonic())
-        rows = self._tasks.chunk_size.rows
+        rows = self._chunk_size.rows
         count = left if left <= rows(seconds * LAST_CHUNK_RATIO) else rows(seconds)
         return min(most, -(-count // size) * size)
 

@@ -19,8 +19,8 @@ from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.parameters import shown_default
 from idunno.models.signature import BYTES, DATETIME, JSON, TEXT, Column, Parameter, Signature, TensorSpec
-from idunno.runner.adapters.restoring import NO_EXPLAINER, explainer_in
-from idunno.runner.interface.contributions import Explainer
+from idunno.runner.adapters.restoring import explainer_in
+from idunno.runner.interface.contributions import NO_EXPLAINER, Explainer
 from idunno.runtimes.boosters.load import xgboost_call
 from idunno.runtimes.common.row_wise import why_independent
 from idunno.runtimes.common.tables import class_of, lists_targets

@@ -15,11 +15,13 @@ import numpy as np
 
 from idunno.runner.interface.contributions import Contributions, Explainer
 from idunno.runtimes.common.tables import labels_of, library_of
-from idunno.runtimes.tabular.boosters import Booster, LightGBM, XGBoost, best_rounds
+from idunno.runtimes.tabular.boosters import Booster, CatBoost, LightGBM, XGBoost, best_rounds
 from idunno.runtimes.tabular.walk import Walk, steps_of
 
 TOLERANCE: Final = 1e-3
 """Relative to the sum of the magnitudes. XGBoost adds thousands of trees in float32."""
+CATBOOST_STEPS_MAX: Final = 10_000_000
+"""These take about four seconds on one core."""
 _LINEAR_MODULES: Final = ("sklearn.linear_model", "sklearn.svm", "sklearn.discriminant_analysis")
 _Compute: TypeAlias = Callable[[Any], Any]
 """From the last step's input to `Contributions.values`."""
@@ -41,7 +43,16 @@ def explainer_of(model: Any, walk: Walk, rounds: int = 0) -> Explainer:
     else:
         return Explainer(why_not=f"it predicts with {type(last).__name__}")
     own_names = booster.names if booster is not None else list(getattr(last, "feature_names_in_", ()))
-    return Explainer(_Steps(steps, compute, own_names, classes), size)
+    return Explainer(
+        _Steps(steps, compute, own_names, classes), size, _catboost_rows(last) if isinstance(booster, CatBoost) else 1
+    )
+
+
+def _catboost_rows(model: Any) -> int:
+    """With more rows than a tree has leaves, CatBoost first computes the values of all leaves, and
+    is then a hundred times faster for each row. For deep trees that would exceed the timeout."""
+    leaves = model.get_tree_leaf_counts().astype(float)
+    return 8_192 if (leaves**2).sum() * max(1, len(labels_of(model)) - 1) <= CATBOOST_STEPS_MAX else 1
 
 
 class _Steps:
