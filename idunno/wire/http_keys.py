@@ -30,6 +30,8 @@ GRANTS: Final = frozenset((FEEDBACK, METRICS))
 """An admin gives these whatever the key's user may do."""
 ALL_MODELS: Final = "*"
 MODELS_MAX: Final = 64
+NAME_CHARS_MAX: Final = 200
+"""No model has a longer name, and a body may hold one of megabytes."""
 
 _is_pattern: Final = re.compile(r"[A-Za-z0-9*?][A-Za-z0-9._*?-]{0,62}").fullmatch
 
@@ -47,11 +49,12 @@ def hash_key(text: bytes) -> bytes:
 class Rights:
     """Without actions, nothing is limited. `models`: names or patterns, of applications too."""
 
-    __slots__ = ("_matches", "allow", "is_limited", "models")
+    __slots__ = ("_checked", "_matches", "allow", "is_limited", "models")
 
     def __init__(self, allow: Sequence[str] = (), models: Sequence[str] = ()) -> None:
         self.allow, self.models, self.is_limited = allow, models, bool(allow)
         self._matches = re.compile("|".join(map(fnmatch.translate, models))).fullmatch
+        self._checked: str | None = None  # the last name that passed: matching takes 1 % of a small request
 
     def __str__(self) -> str:
         return f"{', '.join(self.allow)} for {', '.join(self.models)}" if self.is_limited else "all"
@@ -61,7 +64,9 @@ class Rights:
         return not self.is_limited or ALL_MODELS in self.models
 
     def covers(self, name: str) -> bool:
-        return not self.is_limited or self._matches(name.removeprefix(APPLICATION_PREFIX)) is not None
+        if not self.is_limited:
+            return True
+        return len(name) <= NAME_CHARS_MAX and self._matches(name.removeprefix(APPLICATION_PREFIX)) is not None
 
     def visible(self, names: Iterable[str]) -> list[str]:
         """Those that it covers, sorted."""
@@ -73,8 +78,10 @@ class Rights:
 
     def check(self, name: str) -> None:
         """Raises PermissionDenied. Call it before the name is looked up."""
-        if not self.covers(name):
-            raise self.refusal()
+        if name != self._checked and self.is_limited:
+            if not self.covers(name):
+                raise self.refusal()
+            self._checked = name
 
     def refusal(self) -> PermissionDenied:
         """The same for every cause, so that it tells nothing about other models."""

@@ -78,9 +78,9 @@ def test_job_is_only_for_its_key_but_takes_labels(cluster, model):
     first, second = (Key(cluster, f"--allow jobs --allow feedback --model {model} --model new") for _ in range(2))
     job = first.score(model)
     assert ("price" in first.text) == (model == "price")
-    assert "c7,7.125" in first(f"GET /api/jobs/{job}/results", node="n1")
+    assert "c7,7.125" in first(f"GET /api/jobs/{job}/results", node="n1").replace('"', "")
     assert model == "price" or "price" not in first.text + first(f"GET /api/jobs/{job}/results?format=jsonl")
-    assert "could not convert" in first.text
+    assert "rejects this row" in first.text
     for path in (f"/api/jobs/{job}", f"/api/jobs/{job}/results", f"/jobs/{job}"):
         second(f"GET {path}", status=403)
     assert second(f"POST /models/{model}/feedback", [{"id": "c7", "label": 7}])["matched"] == 1

@@ -55,7 +55,7 @@ def resolve(service: InferenceService, name: str, user: str, rights: Rights) -> 
     """The model with this name, or the one from this repository. Raises IdunnoError."""
     if "/" in name:
         name = _from_repository(_visible(service, rights), name, user)
-    rights.check(name[:200])
+    rights.check(name)
     try:
         endpoint = service.resolve(name)
     except NotFound as error:

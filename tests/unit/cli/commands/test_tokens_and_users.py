@@ -26,6 +26,14 @@ def test_keys_for_http_name_their_user(idunno: Terminal) -> None:
     assert "key 77aa acts as shop (user) until `idunno token revoke 77aa`" in key.err
     asked = idunno.fake.world.asked("token.new-http")[0]
     assert (asked.user, asked.role, asked.requests_per_s) == ("shop", "", 50)
-    assert set(idunno.ok("token", "new", "--http", "shop", "--json").json) == {"id", "token", "user", "role"}
+    assert set(idunno.ok("token", "new", "--http", "shop", "--json").json) == {
+        "id",
+        "token",
+        "user",
+        "role",
+        "allow",
+        "models",
+        "expires",
+    }
     for wrong in (["--http", "shop", "--ttl", "1d"], ["--http", "shop", "--role", "node"], ["--rate", "5"], []):
         assert idunno("token", "new", *wrong).status == 2
