@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import pickle
 import threading
 import zipfile
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -30,6 +31,7 @@ def test_the_dashboard_of_a_real_cluster(page, tmp_path):
             a_dropped_model_classifies_a_dropped_image(page, cluster, client, tmp_path)
             a_day_that_differs_is_told(page, cluster, client)
             a_dropped_table_comes_back_with_its_ids(page, client, tmp_path)
+            a_row_shows_its_contributions(page, client, tmp_path)
             a_page_at_another_port_reads_and_changes_nothing(page, cluster, client)
             metrics_have_all_that_the_board_for_grafana_asks_for(cluster)
             an_admin_can_leave_a_dropped_model_to_its_owner(page, cluster, client)
@@ -139,6 +141,25 @@ def a_dropped_table_comes_back_with_its_ids(page, client, tmp_path):
         if job.model == "iris":
             client.forget(client.wait(job.job).job)
     client.undeploy("iris")
+
+
+def a_row_shows_its_contributions(page, client, tmp_path):
+    import pandas
+    from sklearn.linear_model import LinearRegression
+
+    model = LinearRegression().fit(pandas.DataFrame({"<b>age": [0, 1, 0], "spend": [0, 0, 1]}), [5, 3, 6])
+    (tmp_path / "price.pkl").write_bytes(pickle.dumps(model))
+    (tmp_path / "price.requirements.txt").touch()  # the node's packages
+    client.deploy("price", tmp_path / "price.pkl", workers=1)
+    page.run("location.hash = '#/models/price'")
+    page.shows("<b>age", ".cells")
+    page.fill(".cells input", "2")
+    page.click(".cells .main")
+    shown = " ".join(page.text(".contributions ul").split())
+    assert shown == "Base value 5 <b>age \N{MINUS SIGN}4 spend 0 Raw score 1"
+    assert page.run("document.querySelector('.contributions .lowers').getBoundingClientRect().width") > 20
+    page.go("now")
+    client.undeploy("price")
 
 
 def a_page_at_another_port_reads_and_changes_nothing(page, cluster, client):

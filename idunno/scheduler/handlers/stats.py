@@ -200,6 +200,8 @@ def subject(
     try:
         node = machine.roster.resolve(what)
     except NotFound:
+        if what in machine.applications:
+            raise NotFound(f"{what} is an application: explain one of the models in `idunno app show {what}`") from None
         nodes = (node.node for node in machine.roster.nodes())
         begun = begun_by(what, chain(job_ids(machine, actor), nodes), "id") if len(what) < JOB_ID_CHARS else None
         if begun is not None:
