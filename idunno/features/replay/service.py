@@ -254,7 +254,7 @@ class Replayer:
         if self._errors[SANDBOX] and result.failed == result.rows:
             raise VersionRefused(f"it {in_words(result)}: see `idunno docs sandbox`")
         if self._is_strict and not result.passed:
-            raise VersionRefused(f"{STRICT_REFUSAL}: it {in_words(result)}")
+            raise VersionRefused(f"--{STRICT_REFUSAL}: it {in_words(result)}")
         return api.encode(result)
 
 

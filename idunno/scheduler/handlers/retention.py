@@ -53,7 +53,7 @@ class RetentionCalls:
 
     async def old_jobs(self, call: Call[ListOldJobs]) -> OldJobs:
         if call.request.all and not call.actor.may(Role.ADMIN):
-            raise PermissionDenied("only admins may forget the jobs of all users: leave out --all")
+            raise PermissionDenied("only admins may forget the jobs of all users: forget your own, or ask one")
         machine = await self._cluster.read(left_s(call))
         client = None if call.request.all else call.actor.name
         until_ms = self._machine_ms() - call.request.age_ms

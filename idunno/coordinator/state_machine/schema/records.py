@@ -190,7 +190,7 @@ class WorkerRecord(Record, frozen=True):
 
 
 NEVER_SERVED: Final = -1
-STRICT_REFUSAL: Final = "--strict refuses it"
+STRICT_REFUSAL: Final = "strict refuses it"
 """In a worker's error. The state machine looks for this text, so it must not change."""
 
 

@@ -109,6 +109,8 @@ def test_keys_of_repeated_requests_never_change_whatever_commands_are_called() -
         "remove-application": "RemoveApplication",
         "submit-job": "SubmitJob",
         "forget-job": "ForgetJob",
+        "retain-job": "RetainJob",
+        "retain-jobs": "RetainJobs",
     }
 
 
