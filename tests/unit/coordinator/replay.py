@@ -192,6 +192,7 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
                 (who,),
                 trial=10 * (at % 3),
                 keep_owner=is_new,
+                has_example=is_new,
                 fingerprint=str(at % 5) * is_new,
             ),
             person,

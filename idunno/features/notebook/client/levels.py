@@ -1,4 +1,4 @@
-"""Finds the categoricals whose levels a model needs, as code with `.cat.codes` or `get_dummies` does.
+"""Finds the categoricals whose levels a model needs, as `.cat.codes` and `get_dummies` do.
 
 Requests carry no levels. But levels are also cells of the example, so no others are stored.
 """
@@ -20,7 +20,7 @@ PROBED_ROWS: Final = 100
 
 
 def with_levels(column: ExampleColumn, example: Any, outcome: Callable[[Any], list[Any] | None]) -> ExampleColumn:
-    """`outcome`: the arrays that the model makes of rows; None if it fails. Raises InvalidArgument."""
+    """`outcome`: what the model makes of rows; None if it fails. Raises InvalidArgument."""
     dtype = example[column.name].dtype if column.dtype in ("category", "Categorical") else None
     if dtype is None or type(dtype).__name__ not in ("CategoricalDtype", "Enum") or not len(dtype.categories):
         return column

@@ -1,0 +1,109 @@
+"""A version with an example serves only after its check, and the rows stay off the nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+
+import pandas as pd
+import pytest
+from sklearn.linear_model import Ridge
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import FunctionTransformer
+
+import idunno
+from idunno.client.connection.base import new_request
+from idunno.client.serving.model_files import put_model
+from idunno.features.notebook.api import CHECK_EXAMPLE, ExampleStep
+from idunno.models.examples import example_or_path
+from idunno.models.kinds import find_model
+from idunno.scheduler.api.calls import DEPLOY, DeployModel
+from tests.cluster.harness import Cluster, until
+from tests.cluster.users import log_in
+
+pytestmark = pytest.mark.cluster
+
+ROW = [5.1, 3.5, 1.4, 0.2]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(3) as cluster:
+        yield cluster
+
+
+async def test_the_example_is_stored_nowhere_whether_it_passes_or_fails(cluster):
+    def pipeline(only_in):
+        def lengths(table):
+            sys.stderr.write(f"{table}\n")
+            if only_in not in (None, os.getpid()):
+                raise ValueError(table["name"].iloc[0])
+            return table["name"].str.len().to_frame()
+
+        return make_pipeline(FunctionTransformer(lengths), Ridge()).fit(rows, [1, 2])
+
+    rows = pd.DataFrame({"name": ["QZMARKER", "QZMARKER2"], "group": pd.Categorical(["QZMARKER", "b"])})
+    async with await idunno.connect_async(cluster.directory) as client:
+        await client.deploy("names", "example:iris", workers=1)
+        await client.track("names", "regression")
+        await client.deploy("names", pipeline(None), example=rows, workers=1)
+        with pytest.raises(idunno.ModelFailed, match=r"version 3 is refused.*row 0.*QZMARKER.*lengths"):
+            await client.deploy("names", pipeline(os.getpid()), example=rows, workers=1, canary=50)
+        info = await client.model("names")
+        assert (info.version, info.state) == (2, "deployed")
+        assert "QZMARKER" not in f"{info} {await client.explain('names')} {await client.drift('names')}"
+        assert (await client.deploy("names", "example:iris", workers=1)).replay.rows == 0
+    await asyncio.to_thread(cluster.down)  # which writes what was only in memory
+    files = [path for path in cluster.directory.rglob("*") if path.is_file()]
+    assert any(b"lengths" in path.read_bytes() for path in files)
+    assert [path for path in files if b"QZMARKER" in path.read_bytes() or "environments" in path.parts] == []
+    await asyncio.to_thread(cluster.up)
+
+
+def call(client, method, request):
+    return client._thread.run(client._original._call(method, request))
+
+
+def deploy_without_checking(client, **options):
+    async def put():
+        found = find_model(example_or_path("example:iris"))
+        return await put_model(client._original, "held", new_request(), found, client._original._deadline(), None)
+
+    files = client._thread.run(put())
+    request = DeployModel(model="held", runtime="onnx", files=files, request=new_request(), has_example=True, **options)
+    return waiting_worker(client, call(client, DEPLOY, request).version)
+
+
+def waiting_worker(client, version):
+    return until(lambda: call(client, CHECK_EXAMPLE, ExampleStep("held", version)).node or None, "a worker that waits")
+
+
+def test_no_traffic_before_the_verdict_also_under_a_new_leader(cluster):
+    with idunno.connect(cluster.directory) as client, idunno.connect(cluster.directory, timeout_s=0.5) as hasty:
+        node = deploy_without_checking(client)
+        for send in (hasty.predict, hasty.infer):
+            with pytest.raises((idunno.NotReady, idunno.DeadlineExceeded)):
+                send("held", [ROW])
+        verdict = ExampleStep("held", 1, node, passed=True)
+        with log_in(cluster, "bob") as bob, pytest.raises(idunno.PermissionDenied):
+            call(bob, CHECK_EXAMPLE, verdict)
+        call(client, CHECK_EXAMPLE, verdict)
+        until(lambda: client.model("held").state == "deployed" or None, "version 1")
+
+        deploy_without_checking(client, trial=99)
+        assert {client.predict("held", ROW).version for _ in range(5)} == {1}
+        client.set_application("pinned", ["held@2"])
+        with pytest.raises((idunno.NotReady, idunno.DeadlineExceeded)):
+            hasty.predict("pinned", ROW)
+
+        deploy_without_checking(client)
+        cluster.kill(cluster.scheduler())
+        assert client.infer("held", [ROW]).wait().version == client.predict("held", ROW).version == 1
+
+        def accept():
+            if node := call(client, CHECK_EXAMPLE, ExampleStep("held", 3)).node:
+                call(client, CHECK_EXAMPLE, ExampleStep("held", 3, node, passed=True))
+            return client.model("held").version == 3 or None
+
+        until(accept, "version 3")
