@@ -3,7 +3,7 @@
 Both keys have a rate limit above saturation. The address is on loopback and requires keys, so both
 pass all checks, and no TLS hides the difference. A second ordinary key shows the noise.
 
-    python bench/keys.py [--rounds 30] [--connections 64]
+    python bench/keys.py [--rounds 30] [--connections 64] [--keys-optional]
 """
 
 from __future__ import annotations
@@ -25,9 +25,10 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=30)
     parser.add_argument("--connections", type=int, default=64)
     parser.add_argument("--port", type=int, default=27_500)
+    parser.add_argument("--keys-optional", action="store_true", help="as on loopback by default")
     options = parser.parse_args()
     cluster = HttpCluster(1, options.port)
-    cluster.configure(http=cluster.address("n1"), http_require_keys=True)
+    cluster.configure(http=cluster.address("n1"), http_require_keys=not options.keys_optional)
     with cluster:
         cluster.json("deploy", "digits", str(DIGITS))
         targets = []

@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -14,7 +15,7 @@ from idunno.cli.common.running import agree, can_ask, note, result, work
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
-    from idunno.coordinator.api import NewHttpKeyResponse
+    from idunno.coordinator.api import NewHttpKeyResponse, TokenRow
 
 TOKEN_TTL_S = 86_400.0
 
@@ -145,15 +146,24 @@ def key_command(key: dict[str, Any], now_s: float) -> str:
 def token_ls() -> None:
     """List the tokens and keys, with the rights, expiry and last use of each key."""
     rows = work(lambda cluster: cluster.tokens())
+    result(rows, lambda: _show_tokens(rows))
+
+
+def _show_tokens(rows: list[TokenRow]) -> None:
+    from idunno.wire.http_keys import Rights
+
+    def cell(row: TokenRow, column: str) -> str:
+        if column == "rights":
+            return str(Rights(row.allow, row.models)) if row.user else ""
+        text: str = getattr(row, column)
+        is_short = text and column in ("expires", "last_used") and sys.stdout.isatty()
+        return f"{text[:16]}Z" if is_short else text  # to the minute
+
     columns = ["id", "role", "expires", "created_by", "state", "user"]
     columns += ["name"] if any(row.name for row in rows) else []
-    cells = [[getattr(row, column) for column in columns] for row in rows]
-    if any(row.user for row in rows):
-        columns += ["allow", "models", "last_used"]
-        for row, line in zip(rows, cells, strict=True):
-            rights = [",".join(row.allow) or "all", ",".join(row.models) or "*"]
-            line += [*rights, row.last_used] if row.user else ["", "", ""]
-    result(rows, lambda: render.table(columns, cells, spare=("created_by", "role")))
+    columns += ["last_used", "rights"] if any(row.user for row in rows) else []
+    cells = [[cell(row, column) for column in columns] for row in rows]
+    render.table(columns, cells, spare=("created_by", "rights", "role"), reason="rights")
 
 
 @token.command("revoke", example="idunno token revoke 5f3a9c")

@@ -136,9 +136,8 @@ class Access:
             request.key, request.rights = state, rights
             if not (is_required or rights.is_limited):
                 return action(request, **names)
-            if key.requests_per_s:
+            if key.requests_per_s and not state.take(now):
                 request.siblings = None  # each request must come here for its limit
-                state.take(now)
             if not rights.is_limited:
                 if key.role not in roles:
                     raise PermissionDenied(f"this needs the role {role.value}, but {key.user} has the role {key.role}")

@@ -56,7 +56,7 @@ def test_limited_key_is_missed_with_its_limits_and_is_no_login():
     world = World.newest()
     limited = replace(key("k1", "shop", allow=("jobs",), models=("d*",)), expires_ms=86_400_000)
     world.do(c.AddKey(limited, replace(user("shop"), key=b"")), ADMIN)
-    world.do(c.PutSmall("p1", ".idunno/jobs/j1/input", None, b"x"), Actor("shop@k1", Role.USER, "k1"))
+    world.put(".idunno/jobs/j1/input", "x", Actor("shop@k1", Role.USER, "k1"))
     missing = owners.left_out_access(without_secrets(world.machine))
     (shown,) = missing["keys_missing"]
     assert (shown["allow"], shown["models"], shown["expires"][:10]) == (["jobs"], ["d*"], "1970-01-02")

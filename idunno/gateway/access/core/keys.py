@@ -21,6 +21,8 @@ RESET_S: Final = 60.0
 DELAY_S: Final = 0.1
 DELAY_MAX_S: Final = 5.0
 ADDRESSES_MAX: Final = 1_000
+BUNDLE_ROOM: Final = 256
+"""Four full bundles. Nearer to its limit, each request of a key is checked by itself."""
 REPORT_S: Final = 30.0
 """How often the node is told that a key is in use."""
 
@@ -57,13 +59,21 @@ class KeyState:
     def update(self, key: Key, now: float) -> None:
         self.key, self.expires = key, now + key.left_s
 
-    def take(self, now: float) -> None:
-        """Apply the rate limit. An idle key may burst one second's worth. Raises Exhausted."""
+    def take(self, now: float) -> bool:
+        """Apply the rate limit. An idle key may burst one second's worth. Returns whether it has
+        room for a bundle. Raises Exhausted."""
         rate = self.key.requests_per_s
         self._bucket, self._filled = min(rate, self._bucket + (now - self._filled) * rate), now
         if self._bucket < 1:  # a refused request costs nothing
             raise Exhausted(f"key {self.key.id} may send {rate} requests/s to this node: wait, or use more nodes")
         self._bucket -= 1
+        return self._bucket >= BUNDLE_ROOM
+
+    def add_bundled(self, count: int, *, is_rated: bool) -> None:
+        """Count the requests that have joined a checked one. Concurrent bundles may overdraw the
+        bucket, and later requests pay for that."""
+        self.requests += count
+        self._bucket -= count if is_rated else 0
 
 
 class Keys:

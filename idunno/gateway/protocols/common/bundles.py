@@ -101,7 +101,7 @@ class Bundle(ClientRequest):
             self._submit(self._leader)
         else:
             if (key := self._leader.request.key) is not None:
-                key.requests += self.count - 1
+                key.add_bundled(self.count - 1, is_rated=bool(self._leader.request.user))
             self.content = msgspec.structs.replace(self._first, inputs=(b"".join(self._rows),), rows=self.count)
             self.service.submit(self)
 

@@ -194,3 +194,13 @@ async def test_a_bundle_times_out_as_its_requests_do() -> None:
     assert (world.run(), world.model.asked) == ([3], [])
     assert [client.answers()[0][0] for client in clients] == [504] * 3
     assert world.service.endpoint("digits").stats.failed == 3
+
+
+async def test_limited_key_is_bundled_until_it_nears_its_rate_limit() -> None:
+    secret = make_key()[0]
+    header = f"Authorization: Bearer {secret}\r\n"
+    world = World(key=Key("k1", hash_key(secret.encode()), "shop", "user", 300, ("predict",), ("*",)))
+    await world.send_twice(NATIVE, rows(), header)
+    assert world.run() == [3]
+    await world.send(NATIVE, rows() * 100, header)
+    assert sum(world.run()) == 300 - 6
