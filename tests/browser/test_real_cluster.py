@@ -29,9 +29,9 @@ def test_the_dashboard_of_a_real_cluster(page, tmp_path):
         cluster.address = urlsplit(cluster.link).netloc
         with idunno.connect(cluster.directory / "n1") as client:
             a_dropped_model_classifies_a_dropped_image(page, cluster, client, tmp_path)
+            a_row_shows_its_contributions(page, client, tmp_path)
             a_day_that_differs_is_told(page, cluster, client)
             a_dropped_table_comes_back_with_its_ids(page, client, tmp_path)
-            a_row_shows_its_contributions(page, client, tmp_path)
             a_page_at_another_port_reads_and_changes_nothing(page, cluster, client)
             metrics_have_all_that_the_board_for_grafana_asks_for(cluster)
             an_admin_can_leave_a_dropped_model_to_its_owner(page, cluster, client)
@@ -155,7 +155,7 @@ def a_row_shows_its_contributions(page, client, tmp_path):
     page.shows("<b>age", ".cells")
     page.fill(".cells input", "2")
     page.click(".cells .main")
-    shown = " ".join(page.text(".contributions ul").split())
+    shown = " ".join(page.wait("document.querySelector('.contributions ul')?.innerText").split())
     assert shown == "Base value 5 <b>age \N{MINUS SIGN}4 spend 0 Raw score 1"
     assert page.run("document.querySelector('.contributions .lowers').getBoundingClientRect().width") > 20
     page.go("now")

@@ -293,6 +293,7 @@ class Jobs(Base):
         target = await job_target(self, model, deadline)
         if params:
             await target.check_params(params)  # before the upload
+            batch_size = batch_size or await target.batch_size(params)
         job = new_request()
         if stored is not None:
             kind = kind_of_stored(stored)

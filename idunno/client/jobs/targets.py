@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -23,6 +23,9 @@ from idunno.scheduler.api.calls import (
     ListModels,
     ModelInfo,
 )
+
+CONTRIBUTION_ROWS: Final = 4_096
+"""In a task: seconds of work, and enough for the preparation that CatBoost does in each call."""
 
 
 class JobTarget(NamedTuple):
@@ -56,6 +59,16 @@ class JobTarget(NamedTuple):
         signatures = await self._signatures(self.pipeline.steps)
         if sum(signature.typed for signature in signatures) == len(self.pipeline.steps):
             params_by_step(self.pipeline, signatures, params)
+
+    async def batch_size(self, params: Mapping[str, Any]) -> int:
+        """For a job that names none. Tasks are otherwise sized by the cost of plain predictions."""
+        signature = await self.signature() if parameters.CONTRIBUTIONS in params else None
+        if signature is None or signature.kind not in parameters.CONTRIBUTION_KINDS or signature.batching.whole:
+            return 0
+        is_plain = (self.pipeline is None or self.pipeline.is_plain) and not parameters.declares_contributions(
+            signature
+        )
+        return CONTRIBUTION_ROWS if is_plain and parameters.wants_contributions(params) else 0
 
     async def _signatures(self, steps: Sequence[Step]) -> list[Signature]:
         return list(filter(None, [await stored_signature(self.client, *step.key, self.deadline) for step in steps]))

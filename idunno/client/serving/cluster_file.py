@@ -127,7 +127,7 @@ def read(content: bytes) -> ClusterFile:
     schedules = {
         name: _schedule(name, table) for name, table in _table(given.get("schedules", {}), "schedules").items()
     }
-    tracking = {
+    tracking: dict[str, Tracking | None] = {
         name: _tracking(APPLICATION_PREFIX + name, table["track"], f"applications.{name}")
         for name, table in given.get("applications", {}).items()
         if "track" in table

@@ -40,8 +40,15 @@ def track(model: str, task: str, **options: Any) -> None:
         result({"model": model}, lambda: click.echo(f"{model} keeps no predictions"))
         return
     found = work(lambda cluster: cluster.track(model, task, **given))
+    if work(lambda cluster: _is_hidden_model(cluster, model)):
+        note(f"this tracks the model {model}, wherever it is called; the application of that name is app:{model}")
     kept = f"{render.counted(found.days, 'day')}, in at most {found.megabytes} MB"
     result(found, lambda: click.echo(f"{model} keeps its predictions for {kept}; give labels with `idunno feedback`"))
+
+
+async def _is_hidden_model(cluster: Cluster, name: str) -> bool:
+    has_application = any(not one.trial for one in await cluster.applications(name))
+    return has_application and any(info.model == name for info in await cluster.models())
 
 
 @command("feedback", section=Section.MODELS, brief="give true labels", example="idunno feedback churn labels.csv")

@@ -68,4 +68,4 @@ def _by_feature(values: np.ndarray[Any, Any], features: Sequence[str]) -> list[d
     if len(features) <= WIDTH_MAX:
         return [dict(zip(features, row, strict=True)) for row in values.tolist()]
     # These are words of a vocabulary, or the like: nearly all are 0.
-    return [{features[at]: row[at].item() for at in np.flatnonzero(row)} for row in values]
+    return [{features[at]: row[at].item() for at in np.flatnonzero(row).tolist()} for row in values]

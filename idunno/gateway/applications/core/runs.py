@@ -441,13 +441,14 @@ class Run:
     def _on_slo_timeout(self) -> None:
         self._timer, plan = None, self.plan
         waiting = [request for request in self._requests if not request.finished]
+        blamed = waiting or self._requests  # an ensemble may wait only for a signature
         if self._max_age_s and plan.late_requests < LATE_MAX:
             self._requests = []
             for request in waiting:
                 request.is_late, plan.late_requests = True, plan.late_requests + 1
         error = DeadlineExceeded(f"{SLO_MISSED} {plan.application.latency_ms:g} ms")
-        if waiting:
-            self.on_failed(waiting[0], error)
+        if blamed:
+            self.on_failed(blamed[0], error)
 
     def _end_with_default(self, why: str, *, is_late: bool = False) -> None:
         content = self._parent.content
