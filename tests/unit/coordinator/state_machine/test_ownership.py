@@ -147,7 +147,9 @@ def test_trust_in_an_owner_follows_transfers_but_not_a_taken_name(world):
 
 
 def test_job_moves_after_its_input_was_dropped(world):
-    world.planned(4, 4)
+    world.put(name := ".idunno/jobs/job1/input")
+    world.do(c.SubmitJob("job1", "digits", name, 1, "lines", drops_input=True))
+    world.do(c.PlanJob("job1", 4, 4), SYSTEM)
     world.do(done("job1", 0, 4), SYSTEM)
     assert world.machine.ledger.job("job1").input_dropped
     assert world.do(Transfer((("job", "job1"),), "alice", "bob")).changed
