@@ -46,13 +46,15 @@ def test_undeploying_ends_the_tracking():
     assert world.machine.namespace.find(NAME) is None
 
 
-async def test_the_next_owner_of_a_name_gets_no_predictions_that_still_waited():
-    state = State(Tracking("classification"), "epoch", {REQUESTS: Expired()}, oldest=2)
+@pytest.mark.parametrize(("oldest", "owners"), [(2, ["", ""]), (0, ["alice", "bob"])], ids=["model", "application"])
+async def test_the_next_owner_of_a_name_gets_no_predictions_that_still_waited(oldest, owners):
+    state = State(Tracking("classification"), "epoch", {REQUESTS: Expired()}, oldest, owners[1])
     store = SimpleNamespace(state=AsyncMock(return_value=state), write=AsyncMock(), rollout_ms=lambda model: 0)
+    store.application_owner = lambda model: owners[1]
     writer, collector = SegmentWriter(store, lambda: 1_000), Collector("0000000a", lambda seconds, call: None)
     collector.send = writer.add
     for number in (1, 2):
-        collector.add("digits", [(number, number, False, [b"7"], [])], 1)
+        collector.add("digits", [(number, number, False, [b"7"], [])], 1, owners[number - 1])
         collector.flush()
     await writer.save()
     assert [entry[1] for entry in entries_of(store.write.call_args.args[1], {1, 2})] == [2]
