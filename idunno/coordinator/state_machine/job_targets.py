@@ -13,7 +13,6 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.features.pipelines.api import Pipeline, Step
 
 PIPELINES_SINCE: Final = 7
-NOTE_MAX: Final = 200
 
 
 def check_upgraded(machine: MachineState) -> None:
@@ -47,42 +46,32 @@ def _workers_max(record: ModelRecord) -> int:
 
 
 def _pipeline(machine: MachineState, application: ApplicationRecord) -> Pipeline:
-    name, notes = application.name, list[str]()
+    name = application.name
     if not application.stages:
         raise NotReady(f"application {name} has no model, and jobs get no default: see `idunno app set --help`")
     steps: list[Step] = []
     for number, stage in enumerate(application.stages, 1):
         try:
-            steps += _steps(machine, application, stage, number, notes)
+            steps += _steps(machine, application, stage, number)
         except (NotFound, NotReady) as error:
             raise type(error)(f"stage {number} of application {name}: {error}") from None
     pipeline = Pipeline(name, tuple((stage.mode, stage.output) for stage in application.stages), tuple(steps))
     hidden = machine.registry.find(name)
-    if hidden is not None and not (pipeline.is_plain and steps[0].key == (name, hidden.version)):
-        notes.insert(0, f"this job runs the application {name}, not the model of that name")
-    return replace(pipeline, note="; ".join(notes)[:NOTE_MAX])
+    if hidden is None or (pipeline.is_plain and steps[0].key == (name, hidden.version)):
+        return pipeline
+    return replace(pipeline, note=f"this job runs the application {name}, not the model of that name")
 
 
-def _steps(
-    machine: MachineState, application: ApplicationRecord, stage: StageRecord, number: int, notes: list[str]
-) -> list[Step]:
-    """A split does without a model that is gone, but not without one that is only not ready: the
-    moment of the submit would decide over all rows."""
-    steps, errors = [], []
-    for at, variant in enumerate(stage.variants):
-        if variant.shadow:
-            continue
-        try:
-            version = _version(machine, application, variant)
-        except NotFound as error:
-            errors.append(error)
-            notes.append(f"stage {number} runs without {variant.model}, which was undeployed")
-        else:
-            weight = stage.weights[at] if stage.weights else str(variant.weight)
-            steps.append(Step(number, variant.model, version, bool(variant.version), weight, variant.when))
-    if errors and (stage.mode != "split" or not steps):
-        raise errors[0]
-    return steps
+def _steps(machine: MachineState, application: ApplicationRecord, stage: StageRecord, number: int) -> list[Step]:
+    """Even a split needs all its models, or the moment of the submit would decide over all rows."""
+    weights = stage.weights or [str(variant.weight) for variant in stage.variants]
+    return [
+        Step(
+            number, variant.model, _version(machine, application, variant), bool(variant.version), weight, variant.when
+        )
+        for variant, weight in zip(stage.variants, weights, strict=True)
+        if not variant.shadow
+    ]
 
 
 def _version(machine: MachineState, application: ApplicationRecord, variant: VariantRecord) -> int:

@@ -20,7 +20,7 @@ from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned
-from idunno.scheduler.core.placement.companions import Companions
+from idunno.scheduler.core.placement.companions import Companions, Holding
 from idunno.scheduler.core.placement.failed_setups import FailedSetups
 from idunno.scheduler.core.placement.placement import Move
 from idunno.scheduler.leader.proposals import Proposals
@@ -68,12 +68,12 @@ class ModelHolders:
         self._moves_from = {
             key: node for key, node in self._moves_from.items() if key[0] != model or (key[1], node) in held
         }
-        self.due.update(dict.fromkeys((model, *self._companions.followers(model))))
+        self.due.update(dict.fromkeys((model, *self._companions.partners(model))))
 
     def job_opened(self, job: JobRecord) -> None:
         if job.application is not None:
             self._companions.add(job.job, (job.model, job.model_version), job.application.versions)
-            self.due.update(dict.fromkeys(self._companions.followers(job.model)))
+            self.due.update(dict.fromkeys(self._companions.partners(job.model)))
 
     def job_ended(self, job: str) -> None:
         self.due.update(dict.fromkeys(self._companions.remove(job)))
@@ -145,9 +145,17 @@ class ModelHolders:
                 return holders.retry(record, [node for node in able if node not in paused], retried)
         source = self._moves_from.get((model, version))
         commands = holders.changes(record, able, present, load, machine.roster.name, retried, paused, source)
-        leads = (machine.registry.version(*key) for key in self._companions.leads((model, version)))
-        beside = {worker.node for lead in leads if lead for worker in lead.workers if worker.state != "failed"}
-        return holders.also_on(record, commands, sorted(beside.intersection(able) - paused), retried)
+        return holders.also_on(
+            record, commands, sorted(self._companions.nodes((model, version), self._holding)), retried
+        )
+
+    def _holding(self, version: tuple[str, int]) -> Holding:
+        record = self._cluster.machine.registry.version(*version)
+        if record is None:
+            return Holding(set(), set(), set())
+        failed = {worker.node for worker in record.workers if worker.state == "failed"}
+        able = set(self.candidates(record, self.eligible())) - self._dispatch.paused
+        return Holding({worker.node for worker in record.workers} - failed, failed, able)
 
     def _propose(self, command: Assign | Unassign) -> None:
         subject = "deploy", command.model, command.version, command.node

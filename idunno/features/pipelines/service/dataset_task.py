@@ -37,7 +37,7 @@ class PipelineDatasetTask(StagedTask, DatasetTask):
     async def _score(self, run: Run, path: str, scoring: Scoring, row_s: float) -> Ran:
         self._is_whole = run.spec.per_file
         inputs = await self._inputs(path, scoring)
-        self.times.queries = count = inputs[0].count
+        self.times.queries = count = inputs[0].rows
         self._extra_s = min(CALLS_S, SLOWDOWN_MAX * row_s * count)
         return (await self._pass(inputs, range(count), run.options, scoring)).ran
 
@@ -51,7 +51,7 @@ class PipelineDatasetTask(StagedTask, DatasetTask):
             for types, own in zip(scoring.types.readers, params, strict=False)
         )
         counted = await self._count(0, first)
-        return [source._replace(count=counted.queries) for source in (first._replace(counted=counted), *others)]
+        return [source._replace(rows=counted.queries) for source in (first._replace(counted=counted), *others)]
 
     async def _sample(self, request: Sample) -> Sampled:
         spec, readers = request.spec, list[Sampled]()
@@ -91,7 +91,7 @@ class PipelineDatasetTask(StagedTask, DatasetTask):
     async def _probes(self, path: str, scoring: Scoring, share_us: int) -> AsyncIterator[Passed]:
         """Of more and more of the first rows. The first one also pays for warming up."""
         inputs, chosen = await self._inputs(path, scoring), options.encode(options_of(scoring.spec))
-        count, times_us = inputs[0].count, list[int]()
+        count, times_us = inputs[0].rows, list[int]()
         for rows in sorted({count if self._is_whole else min(count, rows) for rows in PROBE_ROWS} - {0}):
             probe = await self._pass(inputs, range(rows), chosen, scoring)
             yield probe

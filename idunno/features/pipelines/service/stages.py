@@ -24,9 +24,9 @@ from idunno.features.pipelines.api import Pipeline
 from idunno.ipc.control import Continue, Counted, Direct, Directed, Ran, StepCall
 from idunno.models import plans
 from idunno.models.results import column_labels
-from idunno.models.signature import RULES, Signature
+from idunno.models.signature import RULES, Signature, rules_of
 from idunno.worker.hosting.host import ModelHost
-from idunno.worker.hosting.runner import Runner, RunnerFactory
+from idunno.worker.hosting.runner import ModelDied, Runner, RunnerFactory
 from idunno.worker.tasks.leased_task import PLAN, LeasedTask
 from idunno.worker.tasks.poison_rows import PoisonRows, no_rows
 
@@ -63,7 +63,7 @@ class Input(NamedTuple):
 
     path: str
     kind: str
-    count: int  # the rows that it must have
+    rows: int  # that it must have
     counted: Counted | None = None  # None: it is counted before it is run
     split: Scoring | None = None
 
@@ -175,13 +175,25 @@ class StagedTask(LeasedTask):
         with self._naming(call.step, offset):
             async with self._slot(host), self._process(host, run, self._call_s(host)) as (runner, processes):
                 began_s = self._begin_computing()
-                counted = source.counted or await self._count_in(runner, call.step, source, call.options)
-                if counted.queries != source.count:
-                    raise InvalidArgument(f"it read {source.count} rows as {counted.queries}")
+                counted = source.counted or await self._count_for(runner, call, source)
+                if counted.queries != source.rows:
+                    raise InvalidArgument(f"it read {source.rows} rows as {counted.queries}")
                 if counted.whole_rows and not self._is_whole:
                     raise InvalidArgument(plans.FOUND_LATE)
                 ran = await self._run_rows(host, processes, rows, plans.decode(counted.plan), offset)
                 return ran.size, clock() - began_s
+
+    async def _count_for(self, runner: Runner, call: StepCall, source: Input) -> Counted:
+        """Counting also checks the model on some rows. If one of them kills the process, the run
+        finds it."""
+        try:
+            return await self._count_in(runner, call.step, source, call.options)
+        except ModelDied as death:
+            if death.killed or source.split is not None:
+                raise
+        signature = self._signatures[call.step]
+        plan = plans.Plan(plans.Verdict.of(signature.batching))
+        return Counted(source.rows, rules_of(signature), plan=plans.encode(plan))
 
     async def _count(self, step: int, source: Input, chosen: bytes = b"") -> Counted:
         host = self._host_of(step)
