@@ -124,7 +124,7 @@ def test_apply_follows_an_alias_through_replay_and_a_canary(registry, server, cl
 
     def move(version):
         registry.set_registered_model_alias("churn", "champion", str(version))
-        return cluster.command("apply", "cluster.toml")
+        return cluster.command("apply", "cluster.toml", timeout_s=600)  # workers install MLflow first
 
     def assert_unchanged(why):
         downloads = server.log.read_text().count("GET /api/2.0/mlflow-artifacts")

@@ -18,7 +18,7 @@ def test_deploy_shows_each_worker_and_ends_with_the_ready_ones(idunno: Terminal,
     (tmp_path / "m.onnx").write_bytes(b"model")
     idunno.fake.world.model_story = [model("digits")]
     outcome = idunno.ok("deploy", "digits", str(tmp_path / "m.onnx"), "--json", "--weight", "2", "--workers", "9")
-    assert list(outcome.json) == ["model", "version", "state", "workers", "seconds", "replay"]
+    assert list(outcome.json) == ["model", "version", "state", "workers", "seconds", "replay", "source"]
     assert (outcome.json["state"], outcome.json["workers"]) == ("deployed", ["n1", "n2"])
     few = "9 workers were requested, but only 2 nodes can hold digits now"
     assert outcome.err.splitlines() == ["n1: assigned", "n1: ready", "n2: ready", few]
