@@ -87,7 +87,8 @@ def infer(
     retain: float | None,
     **dataset: Any,
 ) -> None:
-    """Run a batch job that passes INPUT through MODEL. The result of a single row is printed.
+    """Run a batch job that passes INPUT through MODEL, which may be an application. The result of
+    a single row is printed.
 
     INPUT is a table, an array, a folder, an archive, several files that are one row each, or
     sdfs:NAME for a file that is already stored. INPUT and --output may also be s3://BUCKET/KEY or
