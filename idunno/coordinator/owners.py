@@ -105,6 +105,7 @@ def _owners(machine: ClusterStateMachine) -> Iterator[str]:
     yield from (job.client for job in machine.ledger.jobs())
     yield from (record.deployer for record in machine.registry.all_versions())
     yield from (user for share in machine.shares.records() for user in (*share.users, *share.owners))
-    yield from (record.actor for record in machine.audit.records() if machine.roster.user(record.actor))
+    actors = {record.actor for record in machine.audit.records() if record.action != "user.login"}
+    yield from filter(machine.roster.user, actors)  # they read their entries
     for application in machine.applications.each():
         yield from (application.owner, *(owner for _, owner in application.awaited))

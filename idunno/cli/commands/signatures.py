@@ -79,7 +79,7 @@ def _json(found: ModelSignature) -> dict[str, Any]:
     return document
 
 
-def _people(found: ModelSignature) -> Iterator[str]:
+def _owners_and_deployers(found: ModelSignature) -> Iterator[str]:
     if found.owner:
         shared = f", shared with {', '.join(found.co_owners)}" if found.co_owners else ""
         yield from ("owner", f"  {found.owner}{shared}")
@@ -103,7 +103,7 @@ def _page(
     yield f"{found.model} version {found.version} ({found.kind}) is {render.model_state(found)}"
     if others := [str(version) for version in found.versions if version != found.version]:
         yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"
-    yield from _people(found)
+    yield from _owners_and_deployers(found)
     for what, text in (("source", found.source), ("task", found.task)):
         yield from (what, f"  {text}") if text else ()
     if found.endpoints:

@@ -41,7 +41,8 @@ def audit(limit: int | None, **filters: Any) -> None:
     rows = [
         (f"{row.time[:19]}Z", row.actor, row.key or None, row.action, row.object or None, row.detail) for row in entries
     ]
-    result(entries, lambda: render.table(columns, rows, ids=("object",), reason="detail"))
+    spare = ("detail", "key") if any(row.key for row in entries) else ("key", "detail")
+    result(entries, lambda: render.table(columns, rows, ids=("object",), spare=spare))
     if is_cut and len(entries) == SHOWN:
         note(f"these are the newest {SHOWN} entries; --limit shows more")
 
