@@ -9,6 +9,7 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.records import ModelRecord, WorkerRecord
+from idunno.coordinator.state_machine.state.shares import Shares
 
 ME, OTHER, THIRD = NodeId("1" * 16), NodeId("2" * 16), NodeId("3" * 16)
 
@@ -43,6 +44,6 @@ class Registry:
 
 def machine_with(registry: Registry) -> ClusterStateMachine:
     roster = SimpleNamespace(nodes=list, name={ME: "n1", OTHER: "n2", THIRD: "n3"}.get, user={}.get, find={}.get)
-    parts = {"registry": registry, "roster": roster, "applications": Applications()}
+    parts = {"registry": registry, "roster": roster, "applications": Applications(), "shares": Shares()}
     parts["namespace"] = SimpleNamespace(find={}.get)
     return cast(ClusterStateMachine, SimpleNamespace(**parts, pinned_versions=lambda model: ()))
