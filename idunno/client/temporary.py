@@ -19,7 +19,8 @@ from idunno.client.sync import Cluster, connect
 
 NODES_MAX: Final = 16
 START_S: Final = 120.0
-STOP_S: Final = 60.0
+STOP_S: Final = 300.0
+"""The processes end at once, but deleting installed packages may take a minute on a slow disk."""
 
 
 class TemporaryCluster(Cluster):
@@ -68,6 +69,16 @@ def local_cluster(nodes: int = 1, *, timeout_s: float | None = None) -> Temporar
         return TemporaryCluster(cluster, directory, cleanup.pop_all())
 
 
+def _stop(keeper: subprocess.Popen[bytes]) -> None:
+    keeper.terminate()
+    try:
+        keeper.wait(STOP_S)
+    except subprocess.TimeoutExpired:
+        raise DeadlineExceeded(
+            f"process {keeper.pid} is still deleting the temporary cluster after {STOP_S:g} s: check the disk"
+        ) from None
+
+
 def _start(nodes: int, cleanup: ExitStack) -> Path:
     with tempfile.TemporaryFile() as errors, selectors.DefaultSelector() as selector:
         keeper = subprocess.Popen(
@@ -78,8 +89,7 @@ def _start(nodes: int, cleanup: ExitStack) -> Path:
             start_new_session=True,  # interrupting a notebook's cell must not end it
             cwd="/",
         )
-        cleanup.callback(keeper.wait, STOP_S)
-        cleanup.callback(keeper.terminate)
+        cleanup.callback(_stop, keeper)
         assert keeper.stdout is not None
         with keeper.stdout as output:
             selector.register(output, selectors.EVENT_READ)
