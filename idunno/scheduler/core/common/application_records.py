@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import math
+from typing import TYPE_CHECKING
 
 import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import APPLICATION_PREFIX
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, check_application
 from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.scheduler.api.applications import Application, Stage
+
+if TYPE_CHECKING:
+    from idunno.coordinator.state_machine.machine import ClusterStateMachine
 
 
 def record_of(application: Application) -> ApplicationRecord:
