@@ -308,5 +308,8 @@ def _parse(text: str) -> dict[str, Any]:
 
 
 def save_config(directory: Path, config: NodeConfig) -> None:
-    lines = [f"{name} = {toml_value(value)}\n" for name, value in asdict(config).items()]
+    settings = asdict(config)
+    if not config.http_require_keys:  # after a downgrade, release 0.3.0 would refuse the file
+        del settings["http_require_keys"]
+    lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(str(directory / CONFIG_FILE), "".join(lines).encode())
