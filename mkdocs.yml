@@ -28,10 +28,12 @@ nav:
           - guides/hugging-face.md
           - guides/scikit-learn.md
           - guides/xgboost-and-lightgbm.md
+          - guides/notebooks.md
           - guides/spark-ml.md
           - guides/pytorch.md
           - guides/tensorflow.md
           - guides/mlflow.md
+          - guides/model-registry.md
           - guides/onnx.md
           - guides/python-models.md
           - guides/jvm-models.md
@@ -62,6 +64,7 @@ nav:
           - guides/object-stores.md
           - guides/streaming.md
           - guides/parameters.md
+          - guides/contributions.md
           - guides/durable-requests.md
           - guides/streams.md
           - guides/brokers.md
@@ -74,6 +77,7 @@ nav:
           - guides/kubernetes.md
           - guides/teams.md
           - guides/tls-and-keys.md
+          - guides/limited-keys.md
           - guides/load-balancer.md
           - guides/dashboard.md
           - guides/monitoring.md
