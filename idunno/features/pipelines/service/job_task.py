@@ -23,6 +23,9 @@ from idunno.worker.tasks.leased_task import PLAN, Report, TaskContext
 from idunno.worker.tasks.task import RunningTask
 
 WARM_UP_ROWS: Final = 4
+STEP_US: Final = 25_000
+"""The least fixed cost that is assumed for each model. On a busy machine, probes miss the waits
+between processes. Tasks that consist of these would seem long enough, and stay tiny."""
 STEPWISE_ROWS: Final = 8
 """Of a task in which a later stage generates text, whose cost is not measured."""
 
@@ -100,7 +103,18 @@ class PipelineTask(StagedTask, RunningTask):
                 await cost.measure(probe, count)
         note = self._note([counted.note for counted in readers])
         plan = encode_plan(readers, bool(self._whole_rows), task_rows)
-        return PlanDone(self._context.me, self.lease.job, count, RULES, note, *cost.estimate, plan, self._whole_rows)
+        call_us = max(cost.estimate.call_us, STEP_US * len(self._pipeline.steps))
+        return PlanDone(
+            self._context.me,
+            self.lease.job,
+            count,
+            RULES,
+            note,
+            cost.estimate.query_us,
+            call_us,
+            plan,
+            self._whole_rows,
+        )
 
     async def _count_readers(self, path: str) -> list[Counted]:
         """Raises InvalidArgument unless they agree on the rows."""
