@@ -179,6 +179,8 @@ def programs_predict_score_and_label(team):
     scored = pd.read_csv(io.StringIO(team.call("etl", f"/api/jobs/{team.job}/results?format=csv").text))
     assert list(scored.label) == list(team.expected)
     assert not team.admin.ls(f".idunno/jobs/{team.job}/input")
+    with pytest.raises(idunno.InvalidArgument, match="none of your jobs"):  # the schedule's job is skipped
+        team.ada.feedback("churn", pd.DataFrame({"id": [1], "label": ["stays"]}))
 
 
 def a_rule_rolls_a_broken_canary_back(team):
@@ -210,6 +212,9 @@ def work_goes_on(team):
     team.bea.put(ROWS.to_csv(index=False).encode(), "in/day2.csv")
     run_schedule(team, team.bea, files=2)
     assert sum(day.rows for day in team.bea.accuracy("churn").days) == len(ROWS)
+    for _ in range(2):
+        team.bea.untrack("churn")
+    assert len(team.bea.audit(action="untrack")) == 1
     team.bea.rollback("linear")
     with pytest.raises(idunno.PermissionDenied, match="ada"):
         team.bea.predictor("linear", local=True)

@@ -35,7 +35,7 @@ def app_ls() -> None:
     rows = work(lambda cluster: cluster.applications())
     cells = [(one.name, _stages(one), _settings(one), one.owner, one.reason) for one in rows]
     columns = ["name", "stages", "settings", "owner", "reason"]
-    result(rows, lambda: render.table(columns, cells, spare=("reason", "owner", "settings"), reason="reason"))
+    result(rows, lambda: render.table(columns, cells, spare=("reason", "settings", "owner"), reason="reason"))
 
 
 @app.command("show", example="idunno app show reader")

@@ -395,7 +395,7 @@ def jobs(everybody: bool) -> None:
                 for row in rows
             ],
             ids=("job", "reason"),
-            spare=("kept until", "reason", "client", "submitted", "errors", "stored"),
+            spare=("kept until", "reason", "submitted", "client", "errors", "stored"),
             reason="reason",
         ),
     )

@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from idunno.base.errors import NotFound
 from idunno.cli.common.running import agree, can_ask, note, work
 
 if TYPE_CHECKING:
-    from idunno.client.api import Cluster
+    pass
 
 KEEP_OWNER: Final[Callable[[Any], Any]] = click.option(
     "--keep-owner", is_flag=True, help="As an admin, leave another user's model to its owner."
@@ -24,15 +23,8 @@ YES: Final[Callable[[Any], Any]] = click.option(
 def ask_before_taking(model: str) -> None:
     """On a terminal, ask whether a new version may change the model's owner. Raises Exit."""
 
-    async def owner(cluster: Cluster) -> str:
-        from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
+    from idunno.client.serving.model_files import displaced_owner
 
-        try:
-            stored = await cluster._call(STORED_MODEL, ByVersion(model))
-        except NotFound:  # the model is new
-            return ""
-        return stored.owner if stored.changes_owner else ""
-
-    if can_ask() and (name := work(owner)):
+    if can_ask() and (name := work(lambda cluster: displaced_owner(cluster, model))):
         note(f"{model} belongs to {name}, who could no longer change it; --keep-owner leaves it to {name}")
         agree(f"Become the owner of {model}?")

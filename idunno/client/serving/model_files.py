@@ -13,6 +13,7 @@ from idunno.client.files.files import discard, put_file
 from idunno.client.files.transfer import Progress, Tally, several
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
+from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, FileVersion, GetModel
 
 
@@ -28,6 +29,15 @@ async def owner_of(client: Base, model: str) -> str:
         return (await client._call(GET_MODEL, GetModel(model))).owner
     except NotFound:
         return ""
+
+
+async def displaced_owner(client: Base, model: str) -> str:
+    """Who would lose the model if this client deployed it, or an empty string."""
+    try:
+        stored = await client._call(STORED_MODEL, ByVersion(model))
+    except NotFound:
+        return ""
+    return stored.owner if stored.changes_owner else ""
 
 
 async def put_model(

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from idunno.base.aliases import aliases_of, hidden_by
 from idunno.base.errors import Conflict, PermissionDenied
+from idunno.coordinator.state_machine.ownership import creator
 from idunno.coordinator.state_machine.permissions import present_actor
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.wire.calls import Actor, Role
@@ -32,9 +33,9 @@ def check_aliases(command: c.Command, actor: Actor, machine: ClusterStateMachine
     elif isinstance(command, c.SetApplication) and machine.applications.find(command.application.name) is None:
         name = command.application.name
         ahead = aliases_of(name)
-        actor = Actor(machine.application_owner(name, actor), actor.role)
     else:
         return
+    actor = creator(machine, command, actor)
     for other in (*ahead, *hidden_by(name)):
         owner = _owner(other, machine)
         if owner is None or owner == actor.name:

@@ -10,11 +10,12 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from idunno.base.times import iso_time
+from idunno.base.times import age_text, iso_time
 from idunno.coordinator.state_machine.machine_state import Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import can_transfer, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands
+from idunno.coordinator.state_machine.schema.applications import StageRecord
 from idunno.coordinator.state_machine.schema.names import SYSTEM, description_name, model_of
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult, PutDone
@@ -46,10 +47,9 @@ def record(
         return
     if isinstance(command, c.ReportWorker) and getattr(result, "state", "") != "failed":
         return  # other workers may yet load the version
-    # A limited key acts as USER@KEY.
-    who = AUTOMATIC if actor.role is Role.NODE else user_of(actor).removesuffix(f"@{actor.key}")
+    who = AUTOMATIC if actor.role is Role.NODE else user_of(actor)
     for change in changes:
-        if isinstance(result, ModelResult | PutDone):
+        if isinstance(result, ModelResult) or (isinstance(result, PutDone) and change.action == "file.put"):
             version = f"{'to ' if isinstance(command, c.Rollback) else ''}version {result.version}"
             change = msgspec.structs.replace(change, detail=_listed(version, change.detail))
         if not change.owner:  # the object is new
@@ -140,14 +140,32 @@ def _set_loaded(command: c.SetLoaded, machine: MachineState) -> Iterator[RecordC
     yield _change(machine, "model.load" if command.loaded else "model.unload", command.model)
 
 
+def _stage(stage: StageRecord) -> str:
+    models = [f"{variant.model}@{variant.version}".removesuffix("@0") for variant in stage.variants]
+    return models[0] if len(models) == 1 else f"{stage.mode} {_listed(*models)}"
+
+
 def _set_application(command: c.SetApplication, machine: MachineState) -> Iterator[RecordChange]:
-    stages = (f"{stage.mode} {_listed(*(v.model for v in stage.variants))}" for stage in command.application.stages)
+    stages = map(_stage, command.application.stages)
     yield _change(machine, "application.set", command.application.name, "; ".join(stages))
 
 
 def _submit_dataset(command: dataset_commands.SubmitDataset, machine: MachineState) -> Iterator[RecordChange]:
     schedule = command.schedule and f"by schedule {command.schedule}"
     yield _change(machine, "job.submit", command.job, _listed(command.model, schedule))
+
+
+def _retain_files(command: c.SetRetention, machine: MachineState) -> Iterator[RecordChange]:
+    versions = f"{command.versions} versions" if command.versions else ""
+    age = age_text(command.age_ms) if command.age_ms else ""
+    yield RecordChange(
+        "retention.set" if versions or age else "retention.remove", command.prefix, _listed(versions, age)
+    )
+
+
+def _retain_jobs(command: RetainJobs | RetainJob, machine: MachineState) -> Iterator[RecordChange]:
+    kind, name = ("job", command.job) if isinstance(command, RetainJob) else ("cluster", "")
+    yield _change(machine, f"{kind}.set-retention", name, age_text(command.kept_ms))
 
 
 def _transfer(command: Transfer, machine: MachineState) -> Iterator[RecordChange]:
@@ -179,7 +197,7 @@ RULES: Final[dict[type[Any], Rule]] = {
     c.DeleteFile: _file,
     c.RestoreTrash: _plain("file.restore", "{c.name}"),
     c.Purge: _purge,
-    c.SetRetention: _plain("retention.set", "{c.prefix}", "{c.versions} versions, {c.age_ms} ms"),
+    c.SetRetention: _retain_files,
     c.Deploy: _deploy,
     c.Undeploy: _plain("model.undeploy", "{c.model}"),
     c.Rollback: _plain("model.rollback", "{c.model}"),
@@ -201,8 +219,8 @@ RULES: Final[dict[type[Any], Rule]] = {
     dataset_commands.SubmitDataset: _submit_dataset,
     c.CancelJob: _plain("job.cancel", "{c.job}"),
     c.ForgetJob: _plain("job.forget", "{c.job}"),
-    RetainJobs: _plain("cluster.set-retention", "", "jobs for {c.kept_ms} ms"),
-    RetainJob: _plain("job.set-retention", "{c.job}", "{c.kept_ms} ms"),
+    RetainJobs: _retain_jobs,
+    RetainJob: _retain_jobs,
     Transfer: _transfer,
     Share: _share,
     RecordChange: lambda command, machine: [command],

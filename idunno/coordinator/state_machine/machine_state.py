@@ -12,7 +12,6 @@ from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.names import ACCURACY, SCHEDULES, description_name, job_of, model_of
 from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
 from idunno.coordinator.state_machine.schema.results import Done
-from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References
 from idunno.coordinator.state_machine.state.leaps import VOID_MS, Leaps, time_before, with_leap
@@ -94,12 +93,6 @@ class MachineState:
         """The name of the model's description, if it has one."""
         name = description_name(model)
         return name if self.roster.machine_version >= 5 and self.namespace.find(name) is not None else None
-
-    def application_owner(self, name: str, actor: Actor) -> str:
-        """Of a new application. One that a co-owner puts in front of a model belongs to the model's
-        owner, or it would keep the model's requests after the share has ended."""
-        model = self.registry.find(name)
-        return model.owner if model and actor.name in self.shares.co_owners(MODEL, name, model.owner) else actor.name
 
     def pinned_versions(self, model: str) -> list[int]:
         """The versions that must stay loaded beside the serving one, in ascending order: those that

@@ -10,6 +10,7 @@ from idunno.base.errors import Conflict, NotFound
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.base.latency import check_timing
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
+from idunno.coordinator.state_machine.ownership import first_owners
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, check_application, variants
@@ -30,6 +31,7 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
     old = machine.registry.versions(command.model)
     if old and machine.shares.co_owners(MODEL, command.model, old[0].owner):
         command = msgspec.structs.replace(command, keep_owner=True)
+    owner, *co_owners = first_owners(machine, command, caller.actor)
     done = machine.registry.deploy(
         command,
         caller.actor.name,
@@ -44,7 +46,10 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
         machine.emit(e.ModelChanged(command.model))
         _update_references(machine, command.model, old)
         if not old and machine.roster.machine_version >= 7:
-            for name in machine.applications.name_taken(command.model, caller.actor.name):
+            machine.registry.set_owner(machine.registry.get(command.model), owner)
+            for user in co_owners:
+                machine.shares.share(MODEL, command.model, user)
+            for name in machine.applications.name_taken(command.model, owner):
                 machine.emit(e.ApplicationChanged(name))
     return done
 
@@ -198,7 +203,7 @@ def _set_application(machine: MachineState, command: c.SetApplication, caller: C
         if old is not None and command.only_new:
             raise Conflict(f"application {old.name} already exists")
         name = command.application.name
-        owner = old.owner if old else machine.application_owner(name, caller.actor)
+        owner, *co_owners = (old.owner,) if old else first_owners(machine, command, caller.actor)
         awaited = _still_awaited(machine, old, command) if old else ()
         new = msgspec.structs.replace(command.application, owner=owner, awaited=awaited)
         for variant in variants(new):
@@ -207,9 +212,8 @@ def _set_application(machine: MachineState, command: c.SetApplication, caller: C
         if new == old:
             return Done(changed=False)
         machine.applications.set(new)
-        if old is None and (model := machine.registry.find(name)) is not None and model.owner == owner:
-            for user in machine.shares.of(MODEL, name).users:
-                machine.shares.share(APPLICATION, name, user)
+        for user in co_owners:
+            machine.shares.share(APPLICATION, name, user)
         return _application_changed(machine, new.name, old, new)
 
     return machine.once(command, command.application.name, caller, set_application)

@@ -7,10 +7,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from idunno.base.aliases import clipper_model, names_with
 from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, stored_blocks
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import variants
+from idunno.coordinator.state_machine.schema.commands import Deploy, SetApplication
 from idunno.coordinator.state_machine.schema.names import SYSTEM, job_directory, schedule_name
 from idunno.coordinator.state_machine.schema.records import held_input
 from idunno.coordinator.state_machine.schema.results import Done
@@ -25,7 +27,7 @@ from idunno.coordinator.state_machine.schema.team_commands import (
     Transfer,
 )
 from idunno.coordinator.state_machine.state.ledger import FINISHED
-from idunno.wire.calls import Role
+from idunno.wire.calls import Actor, Role
 
 
 def owner_of(machine: MachineState, kind: str, name: str) -> str:
@@ -42,6 +44,39 @@ def owner_of(machine: MachineState, kind: str, name: str) -> str:
         record = machine.registry.find(name) if kind == MODEL else machine.applications.find(name)
         return record.owner if record else ""
     return ""
+
+
+def family(machine: MachineState, name: str) -> list[tuple[str, str]]:
+    """The models and applications that get requests for this name, and so keep one owner."""
+    pairs = [(kind, other) for other in names_with(name) for kind in (MODEL, APPLICATION)]
+    pairs += [
+        (APPLICATION, app.name) for app in machine.applications.each() if clipper_model(app.name, app.labels) == name
+    ]
+    return [pair for pair in dict.fromkeys(pairs) if owner_of(machine, *pair)]
+
+
+def first_owners(machine: MachineState, command: Deploy | SetApplication, actor: Actor) -> tuple[str, ...]:
+    """The owner of a new model or application, and then its co-owners. One that joins a family gets
+    those of the family, or a co-owner would keep its requests after the share has ended."""
+    if isinstance(command, Deploy):
+        names = names_with(command.model)
+    else:
+        new = command.application
+        names = [*names_with(new.name), clipper_model(new.name, new.labels)]
+    for pair in ((kind, name) for name in names for kind in (MODEL, APPLICATION)):
+        if (owner := owner_of(machine, *pair)) and actor.name in (owner, *machine.shares.co_owners(*pair, owner)):
+            return owner, *machine.shares.of(*pair).users
+    return (actor.name,)
+
+
+def creator(machine: MachineState, command: Deploy | SetApplication, actor: Actor) -> Actor:
+    """As whom the name of a new model or application is checked. A share of one of the family
+    gives no right to the requests of the others."""
+    name = command.model if isinstance(command, Deploy) else command.application.name
+    owner = first_owners(machine, command, actor)[0]
+    pairs = [(kind, other) for other in names_with(name) for kind in (MODEL, APPLICATION)]
+    has_all = all(machine.shares.allows(actor, *pair, owner) for pair in pairs if owner_of(machine, *pair) == owner)
+    return Actor(owner, actor.role) if has_all else actor
 
 
 def code_owners(machine: MachineState, name: str) -> list[str]:
@@ -85,9 +120,10 @@ def can_transfer(machine: MachineState, kind: str, name: str, owner: str) -> boo
     return kind == APPLICATION or (kind == FILE and not name.startswith(SYSTEM))
 
 
-def check_recipient(machine: MachineState, name: str) -> None:
+def check_recipient(machine: MachineState, name: str, giver: Actor) -> None:
     """Raises NotFound, InvalidArgument."""
-    if name.endswith("@local"):  # the user of a node's own socket is in no roster
+    # The user of a node's own socket is in no roster.
+    if name.endswith("@local") and (name == giver.name or machine.audit.has_actor(name)):
         return
     user = machine.roster.user(name)
     if user is None or not user.fingerprint:
@@ -97,7 +133,7 @@ def check_recipient(machine: MachineState, name: str) -> None:
 
 
 def _transfer(machine: MachineState, command: Transfer, caller: Caller) -> Done:
-    check_recipient(machine, command.to)
+    check_recipient(machine, command.to, caller.actor)
     owner, to = command.owner, command.to
     objects = [pair for pair in dict.fromkeys(command.objects) if owner != to and can_transfer(machine, *pair, owner)]
     for kind, name in objects:
@@ -145,7 +181,7 @@ def _share(machine: MachineState, command: Share, caller: Caller) -> Done:
         if not _is_shareable(machine, kind, name, command.owner):
             raise Conflict(f"{command.owner} has no {kind} {name} to share: see `idunno owner ls`")
         if not command.remove:
-            check_recipient(machine, command.user)
+            check_recipient(machine, command.user, caller.actor)
             machine.shares.check_room(kind, name, command.user)
     changes = [machine.shares.share(*pair, command.user, remove=command.remove) for pair in command.objects]
     return Done(changed=any(changes))

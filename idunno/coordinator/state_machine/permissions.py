@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import Conflict, PermissionDenied
 from idunno.base.ids import APPLICATION_PREFIX, ENDPOINT, NodeId, check_file_name
-from idunno.coordinator.state_machine.ownership import owner_of
+from idunno.coordinator.state_machine.ownership import creator, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands
 from idunno.coordinator.state_machine.schema.applications import variants
@@ -231,7 +231,7 @@ def _check_model(
         instead = "choose another name" if isinstance(command, c.Deploy) else "leave it as it is"
         _check_shared(MODEL, command.model, actor, machine, instead)
     elif isinstance(command, c.Deploy):
-        _check_new_name(command.model, actor, machine)
+        _check_new_name(command.model, creator(machine, command, actor), machine)
     for file in command.files if isinstance(command, c.Deploy) else ():
         check_read(file.name, actor, machine)
     _check_no_servers(command.model, actor, machine)
@@ -263,7 +263,9 @@ def _check_application(
     if machine.applications.find(name) is not None:
         _check_shared(APPLICATION, name, actor, machine, "leave it as it is")
     else:
-        _check_new_name(name, Actor(machine.application_owner(name, actor), actor.role), machine)
+        _check_new_name(
+            name, creator(machine, command, actor) if isinstance(command, c.SetApplication) else actor, machine
+        )
     old = machine.applications.find(name) if machine.roster.machine_version >= 7 else None
     pinned = {(variant.model, variant.version) for variant in variants(old)}  # perhaps by another owner
     for variant in variants(command.application) if isinstance(command, c.SetApplication) else ():
@@ -328,7 +330,6 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.AddToken: (Role.ADMIN, None),
     c.RevokeToken: (Role.ADMIN, None),
     c.AddKey: (Role.ADMIN, None),
-    key_commands.NoteKeyUse: (Role.NODE, None),
     c.BeginPut: (Role.USER, _check_put),
     c.CommitPut: (Role.USER, _check_end_put),
     c.AbortPut: (Role.USER, _check_end_put),
@@ -373,6 +374,7 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     Transfer: (Role.USER, _check_giver),
     Share: (Role.USER, _check_giver),
     RecordChange: (Role.USER, None),
+    key_commands.NoteKeyUse: (Role.NODE, None),
 }
 """The minimum role for each command, and its additional check."""
 

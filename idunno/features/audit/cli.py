@@ -16,7 +16,7 @@ SHOWN: Final = 50
 
 
 @command("audit", section=Section.TOOLS, brief="who changed what", example="idunno audit --object churn --since 7d")
-@click.option("--user", type=TEXT, metavar="NAME", help="Only what this user has done.")
+@click.option("--user", type=TEXT, metavar="NAME", help="Only what this user has done, or `automatic`.")
 @click.option("--object", type=TEXT, metavar="NAME", help="Only this model, file, job or key. * matches anything.")
 @click.option("--action", type=TEXT, metavar="ACTION", help="Only this action: model.deploy, deploy or model.")
 @click.option(
@@ -43,6 +43,8 @@ def audit(limit: int | None, **filters: Any) -> None:
     ]
     spare = ("detail", "key") if any(row.key for row in entries) else ("key", "detail")
     result(entries, lambda: render.table(columns, rows, ids=("object",), spare=spare))
+    if not entries and query != AuditQuery():
+        note("no entry that you may read matches: check the filters against `idunno audit`")
     if is_cut and len(entries) == SHOWN:
         note(f"these are the newest {SHOWN} entries; --limit shows more")
 

@@ -32,7 +32,7 @@ def search(
 def _matches(record: AuditRecord, query: AuditQuery) -> bool:
     return (
         not 0 < query.before <= record.number
-        and query.user in ("", record.actor)
+        and query.user in ("", record.actor, record.actor.strip("()"))
         and (not query.action or query.action in (record.action, *record.action.split(".")))
         and (not query.object or _is_about(record, query.object[:TEXT_MAX]))
         and (query.since_ms is None or record.at_ms >= query.since_ms)

@@ -7,12 +7,11 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
-from idunno.base.aliases import aliases_of, hidden_by
 from idunno.base.errors import Conflict, InvalidArgument, NotFound
 from idunno.coordinator.owners import transfer, transfer_files
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine import permissions
-from idunno.coordinator.state_machine.ownership import can_transfer, check_recipient, owner_of
+from idunno.coordinator.state_machine.ownership import can_transfer, check_recipient, family, owner_of
 from idunno.coordinator.state_machine.schema.commands import SINCE
 from idunno.coordinator.state_machine.schema.team_commands import (
     APPLICATION,
@@ -23,10 +22,13 @@ from idunno.coordinator.state_machine.schema.team_commands import (
     Share,
     Transfer,
 )
+from idunno.features.datasets.core.manifest import is_output_name
+from idunno.features.locations.core.urls import SDFS
 from idunno.features.owners import api
 from idunno.features.owners.api import ChangeOwner, ListOwners, OwnerChange, OwnerPage, Ownership
+from idunno.features.schedules.service.records import Settings
 from idunno.features.schedules.service.service import ScheduleService
-from idunno.wire.calls import Call, Registrar, left_s
+from idunno.wire.calls import Call, Registrar, Role, left_s
 
 
 class _Selection(NamedTuple):
@@ -73,19 +75,39 @@ class OwnerService:
     async def _transfer(self, call: Call[ChangeOwner]) -> OwnerChange:
         selection, to = await self._select(call), call.request.user
         owner, is_all = selection.owner, call.request.kind == USER
-        if owner == to:  # perhaps a retry
+        # Perhaps a retry. But an admin's transfer of a schedule also accepts it.
+        if owner == to and not (selection.names(SCHEDULE) and call.actor.may(Role.ADMIN)):
             return selection.result([])
         permissions.check(Transfer((), owner, to), call.actor, self._machine)
-        check_recipient(self._machine, to)
+        check_recipient(self._machine, to, call.actor)
         if is_all:
             selection = await self._all_of(owner)
+        if is_all and call.actor.may(Role.ADMIN):
+            unaccepted = [settings for settings in await self._schedules.running_as(owner) if settings.owner == to]
+            selection.objects.extend((SCHEDULE, settings.spec.name) for settings in unaccepted)
         objects = [pair for pair in selection.objects if pair[0] != SCHEDULE]
         await transfer(self._cluster, call.actor, objects, owner, to)
         warnings = [await self._schedules.transfer(call, name, owner, to) for name in selection.names(SCHEDULE)]
-        files = await transfer_files(self._cluster, call.actor, "", owner, to) if is_all else 0
         await self._cluster.read(left_s(call))
-        warnings += self._left_with(owner) if is_all else self._not_covered(call.request, to)
-        return selection.result(list(filter(None, warnings)), files)
+        if not is_all:
+            return selection.result([*filter(None, warnings), *self._not_covered(call.request, to)])
+        lent = await self._schedules.running_as(owner)
+        # A run can replace only its own user's results. They follow when the schedule is accepted.
+        outputs = tuple(settings.spec.dataset.output for settings in lent)
+        files = await transfer_files(
+            self._cluster,
+            call.actor,
+            "",
+            owner,
+            to,
+            lambda name: not ((SDFS + name).startswith(outputs) and is_output_name(name)),
+        )
+        if not (files or selection.objects or self._machine.roster.user(owner) or owner.endswith("@local")):
+            raise NotFound(f"there is no user {owner[:80]!r}: see `idunno users`")
+        warnings += [
+            _still_runs(settings) for settings in lent if (SCHEDULE, settings.spec.name) not in selection.objects
+        ]
+        return selection.result([*filter(None, warnings), *self._left_with(owner)], files)
 
     async def _share(self, call: Call[ChangeOwner], *, remove: bool) -> OwnerChange:
         selection, user = await self._select(call), call.request.user
@@ -102,6 +124,8 @@ class OwnerService:
         shares = (await self._cluster.read(left_s(call))).shares
         if any(user in shares.co_owners(*pair, owner) for pair in selection.objects):
             return selection.result([f"{user} keeps rights by another share: see `idunno owner ls {user}`"])
+        if lent := [s for s in await self._schedules.running_as(user) if (SCHEDULE, s.spec.name) in selection.objects]:
+            return selection.result(list(map(_still_runs, lent)))
         return selection.result([] if was_shared else [f"{user[:80]} was not a co-owner: see `idunno owner ls`"])
 
     async def _select(self, call: Call[ChangeOwner]) -> _Selection:
@@ -117,13 +141,10 @@ class OwnerService:
             raise NotFound(f"there is no schedule {name[:80]!r}: see `idunno schedule ls`")
         owners = [owner for its_kind in (MODEL, APPLICATION) if (owner := owner_of(machine, its_kind, name))]
         if not owners:
-            raise NotFound(f"there is no model or application {name[:80]!r}: see `idunno owner ls`")
+            hint = f"write --schedule {name}" if name in await self._schedules.owners() else "see `idunno owner ls`"
+            raise NotFound(f"there is no model or application {name[:80]!r}: {hint}")
         owner = next((owner for owner in owners if owner != call.request.user), owners[0])
-        # What gets the same requests must keep one owner (decision 22).
-        roots = (name, *hidden_by(name))
-        names = sorted({*roots, *(alias for root in roots for alias in aliases_of(root))})
-        pairs = [(its_kind, its_name) for its_name in names for its_kind in (MODEL, APPLICATION)]
-        return _Selection(owner, [pair for pair in pairs if owner_of(machine, *pair) == owner])
+        return _Selection(owner, [pair for pair in family(machine, name) if owner_of(machine, *pair) == owner])
 
     async def _all_of(self, owner: str) -> _Selection:
         """Without files."""
@@ -142,11 +163,14 @@ class OwnerService:
 
     def _left_with(self, owner: str) -> Iterator[str]:
         machine = self._machine
-        if machine.roster.user(owner) is None and not owner.endswith("@local"):
-            yield f"there is no user {owner[:80]!r}: see `idunno users`"
         if any(job.client == owner for job in machine.ledger.unfinished()):
             yield f"unfinished jobs stay with {owner}: repeat this when they have ended"
         if any(rule.owner == owner for rule in machine.namespace.retention.rules()):
             yield f"the retention rules of {owner} no longer apply to these files: see `idunno retain`"
         if any(key.user == owner and not key.revoked for key in machine.roster.tokens()):
             yield f"the HTTP keys of {owner} end when that user is revoked: see `idunno token ls`"
+
+
+def _still_runs(settings: Settings) -> str:
+    name = settings.spec.name
+    return f"{name} runs as {settings.runs_as} until {settings.owner} runs `idunno schedule accept {name}`"

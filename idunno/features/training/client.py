@@ -12,7 +12,7 @@ from typing import Final
 from idunno.base.errors import Cancelled, DeadlineExceeded, IdunnoError, InvalidArgument, ModelFailed
 from idunno.base.ids import begun_by, check_label
 from idunno.client.connection.base import TRANSFER_S, Base, new_request
-from idunno.client.serving.model_files import discard_model, new_owner_in_words, owner_of, put_model
+from idunno.client.serving.model_files import discard_model, displaced_owner, new_owner_in_words, put_model
 from idunno.features.training.api import (
     CANCEL_TRAINING,
     ENDED,
@@ -70,7 +70,7 @@ class Trainings(Base):
         given = await asyncio.to_thread(_given, Path(script), Path(requirements) if requirements else None, paths)
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
-        training, owner = PREFIX + new_request(), await owner_of(self, model)
+        training, owner = PREFIX + new_request(), await displaced_owner(self, model)
         files = await put_model(self, model, training, FoundModel("", given), deadline, sent)
         try:
             info = await self._call(
@@ -79,7 +79,7 @@ class Trainings(Base):
         except IdunnoError as error:
             await discard_model(self, files, error)
             raise
-        if owner not in ("", info.owner) and not keep_owner:
+        if owner and not keep_owner:
             log.warning(
                 "%s; `idunno train --keep-owner` avoids that",
                 new_owner_in_words(model, owner, info.owner, is_later=True),

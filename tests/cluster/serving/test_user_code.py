@@ -148,6 +148,16 @@ def test_a_training_deploys_its_model_with_its_packages(cluster, ann, tmp_path):
     ann.undeploy("taught")  # it is hers
 
 
+def test_co_owners_training_announces_no_new_owner(cluster, ann, tmp_path, caplog):
+    write(tmp_path, {"train.py": "open('ours.py', 'w').write('def predict(b): return b')"})
+    with idunno.connect(cluster.directory) as admin:
+        admin.deploy("ours", "example:echo", workers=1)
+        admin.share("ours", user="ann")
+    ann.train("ours", tmp_path / "train.py")
+    assert "passes to" not in caplog.text
+    ann.undeploy("ours")
+
+
 @pytest.mark.parametrize(
     ("script", "more", "told"),
     [

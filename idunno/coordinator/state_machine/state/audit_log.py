@@ -49,6 +49,9 @@ class AuditLog:
         """The oldest first."""
         return list(self._records.values())
 
+    def has_actor(self, name: str) -> bool:
+        return any(actor == name for queues in self._queues.values() for actor, _ in queues)
+
     def append(self, change: RecordChange, at_ms: int, actor: str, key: str) -> None:
         is_routine = change.action.startswith(ROUTINE)
         if self._counts[is_routine] >= ENTRIES_MAX:
@@ -68,8 +71,11 @@ class AuditLog:
 
     def _evict(self, is_routine: bool) -> None:
         queues = self._queues[is_routine]
+        totals: Counter[str] = Counter()  # a flood may be spread over many actions
+        for (actor, _), queue in queues.items():
+            totals[actor] += len(queue)
         # A tie must not depend on the order of the queues, which a snapshot does not keep.
-        source, queue = max(queues.items(), key=lambda item: (len(item[1]), -item[1][0]))
+        source, queue = max(queues.items(), key=lambda item: (totals[item[0][0]], len(item[1]), -item[1][0]))
         for _ in range(1 + len(queue) // EVICTED_SHARE):
             del self._records[queue.popleft()]
             self._counts[is_routine] -= 1

@@ -201,8 +201,12 @@ class Labels(Base):
     ) -> tuple[Outputs, dict[str, str]]:
         """The job, and the table's name for each column of its key. `of_all`: of any user."""
         jobs = [await self._call(GET_JOB, GetJob(job))] if job else (await self._call(JOBS, ListJobs(of_all))).jobs
+        if job and jobs[0].dataset is not None:
+            raise InvalidArgument(
+                f"job {jobs[0].job[:8]} is a dataset job, which takes no labels: name a job on one file"
+            )
         fitting = []
-        for info in reversed([one for one in jobs if one.model == model and not one.is_request]):
+        for info in reversed([one for one in jobs if one.model == model and not (one.is_request or one.dataset)]):
             found = await self._call(OUTPUTS, JobRequest(info.job, columnar=True), deadline)
             names = await self._kept_names(found, deadline)
             if kept := tables.key_columns(names, columns, keys, column):

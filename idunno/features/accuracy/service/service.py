@@ -138,7 +138,8 @@ class AccuracyService:
     async def _track(self, call: Call[api.Track]) -> Empty:
         model, tracking = await self._check(call), call.request.tracking
         if tracking is None:
-            await self._record(call, model, "untrack")
+            if self._coordinator.machine.namespace.find(tracking_name(model)) is not None:
+                await self._record(call, model, "untrack")
             await self._store.delete(tracking_name(model))
             return Empty()
         machine, owner = self._coordinator.machine, self._store.application_owner(model)

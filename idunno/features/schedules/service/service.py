@@ -84,6 +84,9 @@ class ScheduleService:
         """By schedule, at least as new as this node's state machine."""
         return {schedule.name: schedule.settings.owner for schedule in await self._records.all()}
 
+    async def running_as(self, user: str) -> list[Settings]:
+        return [schedule.settings for schedule in await self._records.all() if schedule.settings.runs_as == user]
+
     async def transfer(self, call: Call[Any], name: str, owner: str, to: str) -> str:
         """The caller is `owner` or an admin. Only an admin can lend it the rights of `to`. Returns
         what is left to do."""
@@ -99,10 +102,13 @@ class ScheduleService:
                     new = await self._run_as(new, present_actor(self._machine.roster, to))
             return new
 
-        command = Transfer(((SCHEDULE, name),), owner, to)
-        while True:
-            settings = await transferred((await self._find(name, call)).settings)
-            await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+        while (settings := await transferred(old := (await self._find(name, call)).settings)) != old:
+            if old.owner == to:
+                await self._put(settings, "accept", call)
+                continue
+            await self._cluster.propose(
+                Transfer(((SCHEDULE, name),), owner, to), actor=call.actor, timeout_s=left_s(call)
+            )
             with suppress(Conflict):  # another call has changed it meanwhile
                 await self._records.put_settings(settings)
                 break

@@ -104,6 +104,7 @@ class TrainingService:
             files=request.files,
             limit_s=request.limit_s,
             keep_owner=request.keep_owner,
+            http_key=actor.key,
             submitted_ms=self._cluster.now_ms(),
         )
         try:

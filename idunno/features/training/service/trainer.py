@@ -27,7 +27,7 @@ from idunno.features.training.service.attempt import Attempts
 from idunno.features.training.service.output import OutputBuffer
 from idunno.features.training.service.records import Records, Training
 from idunno.scheduler.api.calls import DEPLOY, GET_MODEL, DeployModel, GetModel, ModelInfo
-from idunno.wire.calls import Caller
+from idunno.wire.calls import Actor, Caller
 
 log = logging.getLogger("idunno.worker")
 
@@ -193,7 +193,7 @@ class Trainer:
                 workers_min=old.workers_min,
                 workers_max=old.workers_max,
             )
-        owner = present_actor(machine.roster, training.owner)
+        owner = Actor(training.owner, present_actor(machine.roster, training.owner).role, training.http_key)
 
         async def here(timeout_s: float) -> ModelInfo:
             return await self._here.call(DEPLOY, request, timeout_s=timeout_s, actor=owner)

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from idunno.base.aliases import CLIPPER_MODEL
 from idunno.base.errors import Conflict, DecodeError, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.base.ids import check_label
 from idunno.base.structs import json_or_text
@@ -42,7 +43,7 @@ T = TypeVar("T")
 DEFAULT, LINK = "clipper-default", "clipper-link"
 # The labels of a version. It is registered once it has CONTAINER. NUMBER is idunno's version, and
 # UPLOADED marks one that a ContainerManager uploaded.
-MODEL, VERSION, CONTAINER, LABELS = "clipper-model", "clipper-version", "clipper-container", "clipper-labels"
+MODEL, VERSION, CONTAINER, LABELS = CLIPPER_MODEL, "clipper-version", "clipper-container", "clipper-labels"
 CURRENT, NUMBER, UPLOADED = "clipper-current", "clipper-number", "clipper-uploaded"
 
 INPUT_TYPES: Final = {

@@ -7,7 +7,7 @@ import pytest
 from idunno.coordinator.state_machine import audit_rules, permissions
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
-from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
+from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
 from idunno.coordinator.state_machine.state import audit_log
 from idunno.features.audit.api import AuditQuery
 from idunno.features.audit.core import search
@@ -76,6 +76,7 @@ def test_decision_of_a_rule_is_recorded_without_its_evidence(promote, action):
     world.do(c.JudgeRollout("digits", 2, 0, b"evidence"), SYSTEM)
     world.do(c.JudgeRollout("digits", 2, 1, b"", b"report", promote), SYSTEM)
     assert entries(world, ALICE, object="digits")[2:] == [(audit_log.AUTOMATIC, action)]
+    assert entries(world, user="automatic", object="digits") == [(audit_log.AUTOMATIC, action)]
 
 
 def test_version_is_recorded_as_failed_once_no_worker_can_load_it():
@@ -148,3 +149,21 @@ def test_filters_combine():
     redeploy(world, ADMIN)
     assert entries(world, action="deploy", until_ms=8_999) == [("alice", "model.deploy")]
     assert entries(world, since_ms=9_000) == entries(world, user="root", object="digits") == [("root", "model.deploy")]
+
+
+def test_flood_of_many_actions_spares_the_deploys_of_others(monkeypatch):
+    monkeypatch.setattr(audit_log, "ENTRIES_MAX", 40)
+    log = audit_log.AuditLog()
+    for actor, action in [("ci", "deploy")] * 15 + [("bob", i % 10) for i in range(200)]:
+        log.append(RecordChange(f"model.{action}", "m"), 0, actor, "")
+    assert sum(record.actor == "ci" for record in log.records()) == 15
+
+
+def test_retention_is_recorded_as_it_is_typed():
+    world = team_world()
+    world.do(c.SetRetention("in/", 0, 86_400_000))
+    world.do(c.SetRetention("in/"))
+    assert [(r.action, r.detail) for r in world.machine.audit.records()[-2:]] == [
+        ("retention.set", "1d"),
+        ("retention.remove", ""),
+    ]

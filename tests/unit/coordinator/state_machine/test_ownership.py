@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, PermissionDenied
-from idunno.coordinator.state_machine.ownership import code_owners, unaccepted_owners
+from idunno.coordinator.state_machine.alias_owners import check_aliases
+from idunno.coordinator.state_machine.ownership import code_owners, family, unaccepted_owners
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import deployer_of
@@ -73,7 +74,7 @@ def test_objects_of_others_do_not_move(world):
 def test_recipient_must_be_able_to_act(world, kind):
     world.do(c.RevokeUser("bob"), ADMIN)
     world.do(c.AddKey(key("k", "rita"), user("rita", "reader", i=70)), ADMIN)
-    for name in ("bob", "nobody", "rita"):
+    for name in ("bob", "nobody", "rita", "carol@local"):
         with pytest.raises((NotFound, InvalidArgument)):
             world.do(kind(DIGITS, "alice", name))
 
@@ -160,3 +161,32 @@ def test_new_owner_of_an_application_keeps_its_pins(world):
     world.do(c.SetApplication(ApplicationRecord("app", stages)))
     world.do(Transfer((("application", "app"),), "alice", "bob"))
     assert world.do(c.SetApplication(ApplicationRecord("app", stages, cache_s=5)), BOB).changed
+
+
+@pytest.mark.parametrize("name", ["service.digits", "digits.onnx", "digits.1"])
+def test_co_owners_alias_or_clipper_version_stays_with_the_model(world, name):
+    world.do(Share(DIGITS, "alice", "bob"))
+    command = c.SetApplication(ApplicationRecord(name, FRONT.application.stages, labels=(("clipper-model", "digits"),)))
+    check_aliases(command, BOB, world.machine)
+    world.do(command, BOB)
+    assert world.machine.applications.get(name).owner == "alice"
+    assert family(world.machine, "digits") == [*DIGITS, ("application", name)]
+    world.do(c.RemoveApplication(name), BOB)
+
+
+def test_co_owner_deploys_a_removed_model_again_behind_its_application(world):
+    world.do(Share(DIGITS, "alice", "bob"))
+    world.do(FRONT)
+    world.do(c.Undeploy("digits"), BOB)
+    redeploy(world, BOB)
+    assert people(world) == [(2, "alice", "bob")]
+    assert not world.machine.applications.get("digits").awaited
+    world.do(c.Undeploy("digits"), BOB)
+
+
+def test_label_of_a_shared_model_opens_no_other_name(world):
+    world.do(c.SetApplication(ApplicationRecord("service", FRONT.application.stages)))
+    world.do(Share((("application", "service"),), "alice", "bob"))
+    command = c.SetApplication(ApplicationRecord("service.digits", labels=(("clipper-model", "service"),)))
+    with pytest.raises(PermissionDenied):
+        check_aliases(command, BOB, world.machine)

@@ -7,11 +7,11 @@ const REFRESH_S = 5
 const PERIODS = [[0, 'any time'], [3600, 'last hour'], [86400, 'last day'], [604800, 'last week'], [2592000, 'last 30 days']]
 
 const Row = ({ time, actor, key, action, object, detail }) => html`<tr><td>${time.slice(0, 19).replace('T', ' ')}</td>
-  <td>${actor}${key && html` <span class="quiet">key ${key}</span>`}</td><td>${action}</td><td>${object}</td><td class="extra quiet">${detail}</td></tr>`
+  <td>${actor}${key && html` <span class="quiet">key ${key}</span>`}</td><td>${action}</td><td>${object}</td><td class="quiet">${detail}</td></tr>`
 
 function Entries({ entries, more }) {
   if (!entries.length) return html`<p class="none">No change matches.</p>`
-  return html`<div class="wrap"><table class="audit"><thead><tr>${['Time (UTC)', 'Actor', 'Action', 'Object'].map(name => html`<th scope="col">${name}</th>`)}<th scope="col" class="extra">Detail</th></tr></thead>
+  return html`<div class="wrap"><table class="audit"><thead><tr>${['Time (UTC)', 'Actor', 'Action', 'Object', 'Detail'].map(name => html`<th scope="col">${name}</th>`)}</tr></thead>
     <tbody>${list(entries, entry => entry.id, Row)}</tbody></table></div>
     ${more && html`<p class="note">These are the newest ${entries.length}. <code>idunno audit --json</code> lists all.</p>`}`
 }
