@@ -81,7 +81,7 @@ class Signatures(Base):
             co_owners=kept.co_owners,
             deployments=kept.deployments,
             loading=info.loading,
-            **msgspec.structs.asdict(found) | {"source": info.source or found.source},
+            **msgspec.structs.asdict(msgspec.structs.replace(found, source=info.source or found.source)),
         )
 
     async def drift(self, model: str) -> Drift:

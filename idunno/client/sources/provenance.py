@@ -10,7 +10,7 @@ from pathlib import Path
 from blake3 import blake3
 
 from idunno.models.kinds import FoundModel
-from idunno.models.kinds.files import ModelFile
+from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.repositories import Choices
 
 
