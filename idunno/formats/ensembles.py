@@ -15,6 +15,8 @@ import msgspec
 
 from idunno.base.errors import ModelFailed
 from idunno.models.columns import listed
+from idunno.models.parameters import CONTRIBUTION_KINDS
+from idunno.models.signature import Signature
 
 MODES: Final = ("vote", "mean")
 CLASSIFIERS: Final = {"label": "probabilities", "output_label": "output_probability"}
@@ -28,7 +30,15 @@ class Member(NamedTuple):
     name: str
     weight: float = 1.0
     classes: Sequence[str] = ()
-    """The labels of its signature, which are in the order of its probabilities."""
+    """In the order of its probabilities."""
+    is_estimator: bool = False
+    """Its integers are classes or clusters, since regressors return floats."""
+
+    @classmethod
+    def of(cls, name: str, weight: float, signature: Signature | None) -> Member:
+        if signature is None:
+            return cls(name, weight)
+        return cls(name, weight, signature.labels or signature.classes, signature.kind in CONTRIBUTION_KINDS)
 
 
 def combine(mode: str, members: Sequence[Member], outputs: Sequence[Sequence[bytes]], part: str = "") -> list[bytes]:
@@ -77,13 +87,20 @@ class _Ensemble:
 
     def mean(self, outputs: Sequence[Any]) -> Any:
         fields = list(map(_classifier_fields, outputs))
+        if any(fields) and not all(fields):
+            first = next(output for output, field in zip(outputs, fields, strict=True) if field)
+            outputs = [_like(first, *own) for own in zip(outputs, self._declared, strict=True)]
+            fields = list(map(_classifier_fields, outputs))
         if all(fields) and self._part in ("", *fields[0]):
             result = dict(zip(fields[0], self._soft_vote(outputs, fields), strict=True))
             return result[self._part] if self._part else result
         values = self._parts(outputs) if self._part else outputs
         if not any(self._declared) or self._part not in ("", *CLASSIFIERS.values()):
             return self._average(values, self._part)
-        if any(len(names) > 1 and type(value) in _NUMBERS for names, value in zip(self._declared, values, strict=True)):
+        if any(
+            len(names) > 1 and type(_unwrapped(value)) in _NUMBERS
+            for names, value in zip(self._declared, values, strict=True)
+        ):
             raise self._no_mean(values)
         # Nothing shows the type of the classes here, and nothing names the result's columns.
         if len({tuple(_numbered(names) or names) for names in self._declared if names}) > 1:
@@ -133,6 +150,10 @@ class _Ensemble:
         if field in CLASSIFIERS or types <= {str, bool}:
             raise self._no_mean(values)
         if types <= _NUMBERS:
+            if int in types and any(
+                one.is_estimator and type(values[at]) is int for at, one in enumerate(self._members)
+            ):
+                raise self._no_mean(values)
             return self._weighted(values) / self._total
         if None in values:
             return None
@@ -159,7 +180,8 @@ class _Ensemble:
 
     def _no_mean(self, values: Sequence[Any]) -> ModelFailed:
         return ModelFailed(
-            f"classes and texts have no mean ({self._each(values)}): use vote, or models that return probabilities"
+            f"classes and texts have no mean ({self._each(values)}): use vote, or models that return probabilities; "
+            "see `idunno docs pipelines`"
         )
 
     def _different(self, what: str, values: Sequence[Any], advice: str) -> ModelFailed:
@@ -174,6 +196,15 @@ def _classifier_fields(output: Any) -> tuple[str, ...]:
         if label in output and probabilities in output:
             return label, probabilities
     return ()
+
+
+def _like(other: Any, output: Any, classes: Sequence[str]) -> Any:
+    """Bare probabilities in the form of another classifier's output, whose label gives the classes
+    their type. Any other output is returned as it is."""
+    fits = type(output) is list and len(output) == len(classes) and _NUMBERS.issuperset(map(type, output))
+    if not fits or abs(sum(output) - 1) > 1e-4 or min(output) < 0:
+        return output
+    return {**other, _classifier_fields(other)[1]: output}
 
 
 def _label(member: Member, output: Any) -> Any:

@@ -98,8 +98,12 @@ class _Line(msgspec.Struct, frozen=True, gc=False):
 
 def column_labels(signature: Signature) -> tuple[str, ...]:
     """The labels that name the columns of an output. With `top_k`, outputs have their labels."""
-    labels = signature.labels
-    return () if signature.top_k or len(labels) > WIDTH_MAX or sum(map(len, labels)) > LABEL_CHARACTERS_MAX else labels
+    return signature.labels if not signature.top_k and are_few(signature.labels) else ()
+
+
+def are_few(labels: Sequence[str]) -> bool:
+    """Whether routes and tasks may carry them."""
+    return len(labels) <= WIDTH_MAX and sum(map(len, labels)) <= LABEL_CHARACTERS_MAX
 
 
 def encode(block: Block) -> bytes:

@@ -181,6 +181,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     categories: tuple[str, ...] = ()  # the pandas categoricals of a LightGBM model, from model.toml
     contributions: bool | None = None  # whether it takes `contributions=true`; None: only its process knows
     why_no_contributions: str = ""
+    classes: tuple[str, ...] = ()  # of a classifier that returns only its class, or only their probabilities
 
     @property
     def image(self) -> ImagePreprocessing | None:

@@ -29,6 +29,7 @@ class Restore(Protocol):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExplainingPredictor(Predictor):
     explainer: Explainer = NO_EXPLAINER
+    classes: Sequence[str] = ()  # as in Signature
 
 
 def explainer_in(predictor: Predictor) -> Explainer:

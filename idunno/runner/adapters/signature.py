@@ -31,7 +31,7 @@ from idunno.models.signature import (
     TensorSpec,
     takes_frame,
 )
-from idunno.runner.adapters.restoring import RestoringPredictor, explainer_in
+from idunno.runner.adapters.restoring import ExplainingPredictor, RestoringPredictor, explainer_in
 from idunno.runner.interface.axes import Length
 from idunno.runner.interface.signature import MODEL, TYPES, signature_of
 
@@ -117,6 +117,7 @@ def with_declared(signature: Signature, predictor: Predictor) -> Signature:
         signature,
         nulls=predictor.form == "frame",
         training=training,
+        classes=tuple(predictor.classes) if isinstance(predictor, ExplainingPredictor) else (),
         stated_version=predictor.stated_version,
         mlflow_version=predictor.mlflow_version,
         parameters=tuple(predictor.parameters),

@@ -146,7 +146,7 @@ class Director:
     ) -> dict[int, bytes]:
         mode, part = self._pipeline.stages[stage - 1]
         named = [(self._pipeline.steps[at], self._request.signatures[at]) for at in steps]
-        members = [Member(step.name, float(step.weight), signature.labels) for step, signature in named]
+        members = [Member.of(step.name, float(step.weight), signature) for step, signature in named]
 
         def of_rows(some: list[int]) -> dict[int, bytes]:
             try:

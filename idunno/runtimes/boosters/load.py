@@ -17,7 +17,7 @@ from idunno.models.kinds.interface import Predictor, Setup
 from idunno.runtimes.common.tables import catboost_loss, class_of, methods_of, predict_of
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.tabular.boosters import Booster, best_rounds
-from idunno.runtimes.tabular.predictor import TablePredictor, of_model, walk_through
+from idunno.runtimes.tabular.predictor import TablePredictor, of_model, walk_through, with_classes
 
 _CLASSIFIER_LOSSES: Final = ("Logloss", "CrossEntropy", "MultiClass", "MultiLogloss", "MultiCrossEntropy", "Focal")
 
@@ -73,7 +73,8 @@ def of_estimator(model: Any, setup: Setup) -> Predictor:
     """For anything with scikit-learn's methods."""
     walk = walk_through(model, setup, may_doubt=False)  # first, because it replaces a booster's methods
     predictor = of_model(model, walk, predict_of(model, setup.api))
-    return accelerate(predictor, model, methods_of(model, setup.api), setup)
+    methods = methods_of(model, setup.api)
+    return accelerate(with_classes(predictor, model, methods), model, methods, setup)
 
 
 def of_booster(booster: Any, setup: Setup, *, as_estimator: bool = False) -> Predictor:

@@ -27,7 +27,14 @@ from idunno.runtimes.common.tables import class_of, lists_targets
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.mlflow.scoring import Scoring
 from idunno.runtimes.tabular.contributions import explainer_of
-from idunno.runtimes.tabular.predictor import as_trained, of_model, walk_through, with_columns, with_explainer
+from idunno.runtimes.tabular.predictor import (
+    as_trained,
+    of_model,
+    walk_through,
+    with_classes,
+    with_columns,
+    with_explainer,
+)
 from idunno.runtimes.tabular.walk import Walk
 
 TYPES: Final = {
@@ -81,6 +88,7 @@ def of_folder(folder: Path, setup: Setup) -> Predictor:
             predictor = with_explainer(
                 predictor, explainer, lambda call: _predictor(model, as_trained(walk, call), setup.signature)
             )
+        predictor = with_classes(predictor, inner, {"": method})
     predictor = replace(
         predictor,
         independent="" if lists_targets(inner, method) else why_independent(inner),

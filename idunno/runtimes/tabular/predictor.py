@@ -14,6 +14,7 @@ from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.models import model_toml, objects
 from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.results import are_few
 from idunno.models.signature import DATETIME, JSON, TEXT, Column, TensorSpec
 from idunno.runner.adapters.restoring import ExplainingPredictor, RestoringPredictor
 from idunno.runner.interface.contributions import Explainer
@@ -118,6 +119,13 @@ def with_explainer(
     if isinstance(predictor, ExplainingPredictor):
         return replace(predictor, explainer=explainer)
     return ExplainingPredictor(**_fields(predictor), explainer=explainer)
+
+
+def with_classes(predictor: Predictor, model: Any, methods: Mapping[str, str]) -> Predictor:
+    """So that an ensemble can tell a class from a number. `methods`: as from `methods_of`."""
+    assert isinstance(predictor, ExplainingPredictor)
+    classes = labels_of(model) if methods.get("") in ("predict", "predict_proba") else []
+    return replace(predictor, classes=classes if are_few(classes) else ())
 
 
 def _fields(predictor: Predictor) -> dict[str, Any]:

@@ -392,7 +392,7 @@ class Run:
         if stage.mode != "join" and sum(sum(map(len, rows)) for rows in outputs) > ENSEMBLE_BYTES_MAX:
             raise TooLarge(f"its models return more than {ENSEMBLE_BYTES_MAX >> 20} MiB: send fewer rows, or run a job")
         members = [
-            ensembles.Member(str(request.state.variant), weight, request.classes())
+            ensembles.Member.of(str(request.state.variant), weight, request.route.signature if request.route else None)
             for request, weight in zip(self._requests, stage.weights, strict=True)
         ]
         return combine(stage.mode, members, outputs, stage.output)
@@ -518,10 +518,6 @@ class _StageRequest(InferenceRequest):
         if route is None and self._routes is not None and (before := self._routes.of(self.served)) is not None:
             return None if before.signature_pending else before
         return route
-
-    def classes(self) -> Sequence[str]:
-        route = self.route
-        return route.signature.labels if route is not None and route.signature is not None else ()
 
     def shadowed(self, outputs: Outputs) -> None:
         self._run.keep(self, outputs, is_shadow=True)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import pickle
 
 import numpy as np
 import pytest
 
+import idunno
 from idunno.base.errors import Conflict, InvalidArgument, ModelFailed
 from idunno.client.serving.stage_notation import read_stage, stage_text
 from idunno.coordinator.state_machine.schema.applications import check_modes
@@ -58,6 +60,9 @@ def test_classes_are_matched_by_value_and_a_null_is_never_left_out():
     outputs, names = [[classified(False, [0.5, 0.5])], [of_onnx]], [("False", "True"), ()]
     assert repr(combined("mean", outputs, names)) == repr([classified(True, [0.25, 0.75])])
     assert combined("vote", outputs, names, [1, 2])[0] is True
+    assert combined("mean", [[[1.0, 0.0]], [classified("a", [0.5, 0.5])]], ["ba", "ab"]) == [
+        classified("b", [0.75, 0.25])
+    ]
     assert combined("mean", [[1.0, 2.0], [None, [4.0]]]) == [None, 3.0]
     assert combined("vote", [["a"], ["a"], [{"label": None}]]) == [None]
 
@@ -73,6 +78,7 @@ def test_classes_are_matched_by_value_and_a_null_is_never_left_out():
         ("mean", [0, 1], ["01", "01"], "have no mean"),
         ("mean", [classified(1, [0.3, 0.7]), 0.7], ["01", ""], "different outputs"),
         ("mean", [classified(1, [0.3, 0.7])] * 2, ["01", ""], "of b are not known"),
+        ("mean", [classified(1, [0.3, 0.7]), [-2.0, 3.0]], ["01", "01"], "different outputs"),
         ("mean", [[0.3, 0.7]] * 2, ["ab", "ba"], "different classes"),
         ("mean", [[1.0, 2.0], [1.0, 2.0, 3.0]], None, "different outputs"),
     ],
@@ -98,3 +104,23 @@ def test_a_wrong_stage_is_refused(text):
 
 def test_the_output_vote_can_still_choose_a_model():
     assert {read_stage(text).mode for text in ("vote:a", "vote:a,mean:b")} == {"choose"}
+
+
+def test_classes_and_clusters_have_no_mean_but_whole_scores_have(tmp_path):
+    from sklearn import cluster, linear_model, tree
+
+    def of_two(mode, model, shift=0):
+        members, outputs = [], []
+        for name, first in (("a", 0), ("b", shift)):
+            (path := tmp_path / f"{name}.pkl").write_bytes(pickle.dumps(model.fit(ROWS, np.sign(ROWS[:, 0]) + first)))
+            loaded = idunno.load(path)
+            members.append(Member.of(name, 1, loaded.signature))
+            outputs.append([json.dumps(loaded.predict([[9, 0, 0]])[0]).encode()])
+        return json.loads(combine(mode, members, outputs)[0])
+
+    for model in (linear_model.RidgeClassifier(), cluster.KMeans(2)):
+        with pytest.raises(ModelFailed, match="have no mean"):
+            of_two("mean", model)
+    with pytest.raises(ModelFailed, match="different classes"):
+        of_two("vote", linear_model.RidgeClassifier(), shift=1)
+    assert of_two("mean", tree.DecisionTreeRegressor(), shift=1) == 1.5
