@@ -139,6 +139,7 @@ class LightGBM(Booster):
         text = self._booster.model_to_string(num_iteration=1)
         features = features_of(text)
         self.has_linear_trees = "\nis_linear=1" in text
+        self.is_forest = "\naverage_output\n" in text
         places = [at for at, name in enumerate(names) if name in map(as_in_lightgbm, named)]
         self.pairing = Pairing(lists, features, places)
         if named and not len(named) == len(places) == len(self.pairing.preferred):

@@ -115,7 +115,10 @@ def _lightgbm(model: Any, columns: Booster, table: Any) -> Any:
     values = booster.predict(table, pred_contrib=True)
     if isinstance(values, list):  # a sparse matrix for each class
         values = np.stack(list(map(_dense, values)), axis=1)
-    return _checked(values, booster.predict(table, raw_score=True))
+    values = _checked(values, booster.predict(table, raw_score=True))
+    if isinstance(columns, LightGBM) and columns.is_forest:  # it predicts the mean of the trees, but explains their sum
+        return values / (booster.best_iteration if booster.best_iteration > 0 else booster.current_iteration())
+    return values
 
 
 def _catboost(model: Any, columns: Booster, table: Any) -> Any:

@@ -129,3 +129,14 @@ def test_other_models_refuse(tmp_path):
         assert loaded.predict([1, 2, 3], {"contributions": "false"}) == loaded.predict([1, 2, 3])
     stored_earlier = replace(loaded.signature, contributions=None)
     assert parameters.for_model(stored_earlier, ON) == ({}, True)  # its process decides
+
+
+@pytest.mark.parametrize("stopping", [0, 1])
+def test_a_forest_of_lightgbm_adds_up_to_its_prediction(tmp_path, stopping):
+    from lightgbm import LGBMRegressor
+
+    model = LGBMRegressor(
+        boosting_type="rf", colsample_bytree=0.5, early_stopping_rounds=stopping, verbose=-1, n_jobs=1
+    )
+    model.fit(NUMBERS[:120], SCORE[:120], eval_X=NUMBERS[120:], eval_y=SCORE[120:])
+    assert_close(explained(pickled(tmp_path, model), NUMBERS)[1].sum(axis=2), model.predict(NUMBERS))
