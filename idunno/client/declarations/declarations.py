@@ -78,6 +78,9 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
     entries, at_first_version, owners, omitted = {}, set(), {}, list[str]()
     for info in await cluster.models():
         stored, place, api = await cluster._call(STORED_MODEL, ByVersion(info.model)), "", ""
+        if models is not None and stored.awaits_example:  # its files would be deployed without the check
+            omitted.append(f"model {info.model}: it has not passed the check on its example")
+            continue
         if models is not None and info.runtime != upstream.KIND:
             folder = Path(models) / f"{check_label('model', info.model)}-{stored.settings.version}"
             await _fetch_model(cluster, stored, folder)

@@ -207,6 +207,7 @@ class StoredModel(msgspec.Struct, frozen=True):
     runtime: str = ""
     other_authors: list[str] | None = None  # the users but the caller who have deployed it or stored a file of it
     history: DeployHistory = DeployHistory()  # of the whole model
+    awaits_example: bool = False  # it has not passed the check on its example
 
 
 class Removal(msgspec.Struct, AsDataclass, frozen=True):

@@ -15,7 +15,7 @@ from idunno.coordinator.state_machine.model_changes import check_undeploy
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import check_modes, variants
 from idunno.coordinator.state_machine.schema.names import tracking_name
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, awaits_example, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.coordinator.state_machine.state.registry_state import reason_of
 from idunno.features.canary.api import SET_RULE, SetCanaryRule
@@ -131,6 +131,7 @@ class ApplicationCalls:
             and call.actor.name != serving.owner
             and not machine.shares.co_owners(MODEL, model, serving.owner),
             runtime=record.runtime,
+            awaits_example=awaits_example(record),
             history=_history(machine, serving),
             other_authors=_other_authors(machine, record, call.actor.name),
         )

@@ -18,7 +18,7 @@ from idunno.client.serving.model_files import put_model
 from idunno.features.notebook.api import CHECK_EXAMPLE, ExampleStep
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
-from idunno.scheduler.api.calls import DEPLOY, DeployModel
+from idunno.scheduler.api.calls import DEPLOY, LOAD, DeployModel, LoadModel
 from tests.cluster.harness import Cluster, until
 from tests.cluster.users import log_in
 
@@ -65,18 +65,29 @@ def call(client, method, request):
     return client._thread.run(client._original._call(method, request))
 
 
-def deploy_without_checking(client, **options):
+def deploy_without_checking(client, name="held", **options):
     async def put():
         found = find_model(example_or_path("example:iris"))
-        return await put_model(client._original, "held", new_request(), found, client._original._deadline(), None)
+        return await put_model(client._original, name, new_request(), found, client._original._deadline(), None)
 
     files = client._thread.run(put())
-    request = DeployModel(model="held", runtime="onnx", files=files, request=new_request(), has_example=True, **options)
-    return waiting_worker(client, call(client, DEPLOY, request).version)
+    request = DeployModel(model=name, runtime="onnx", files=files, request=new_request(), has_example=True, **options)
+    return waiting_worker(client, name, call(client, DEPLOY, request).version)
 
 
-def waiting_worker(client, version):
-    return until(lambda: call(client, CHECK_EXAMPLE, ExampleStep("held", version)).node or None, "a worker that waits")
+def waiting_worker(client, name, version):
+    return until(lambda: call(client, CHECK_EXAMPLE, ExampleStep(name, version)).node or None, "a worker that waits")
+
+
+def test_a_refused_version_is_neither_loaded_nor_exported(cluster, tmp_path):
+    with idunno.connect(cluster.directory) as client:
+        call(client, CHECK_EXAMPLE, ExampleStep("refused", 1, deploy_without_checking(client, "refused"), passed=False))
+        until(lambda: client.model("refused").state == "failed" or None, "the refusal")
+        with pytest.raises(idunno.Conflict, match="deploy the object again"):
+            call(client, LOAD, LoadModel(model="refused", loaded=True, request=new_request()))
+        text = client.export(tmp_path / "cluster.toml", models=tmp_path / "models")
+        assert "[models.refused]" not in text
+        assert "# model refused: it has not passed" in text
 
 
 def test_no_traffic_before_the_verdict_also_under_a_new_leader(cluster):

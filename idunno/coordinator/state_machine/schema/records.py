@@ -234,6 +234,11 @@ class ModelRecord(Record, frozen=True):
     has_example: bool = False  # its deployer must accept its answers first; from state machine version 7 on
 
 
+def awaits_example(record: ModelRecord) -> bool:
+    """Whether it can begin to serve only through its deployer's check."""
+    return record.has_example and record.before == NEVER_SERVED
+
+
 def deployer_of(record: ModelRecord) -> str:
     """Whose code the version runs."""
     return record.deployer or record.owner

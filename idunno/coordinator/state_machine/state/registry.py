@@ -43,6 +43,7 @@ from idunno.coordinator.state_machine.schema.records import (
     ModelRecord,
     PastDeploy,
     WorkerRecord,
+    awaits_example,
     deployer_of,
     not_after,
 )
@@ -376,6 +377,8 @@ class Registry:
         if command.loaded:
             if not record.unloaded_by and record.state != "failed":
                 return Done(changed=False)
+            if awaits_example(record):
+                raise Conflict(f"{command.model} has not passed the check on its example: deploy the object again")
             left = tuple(worker for worker in record.workers if worker.state != "failed")
             workers = left or _assigned(command.assign, now_ms)
             record = msgspec.structs.replace(record, unloaded_by="", reason="", failures=(), workers=workers)

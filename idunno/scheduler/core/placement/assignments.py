@@ -21,7 +21,7 @@ import msgspec
 from blake3 import blake3
 
 from idunno.base.ids import NodeId
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import ModelRecord, awaits_example, deployer_of
 from idunno.scheduler.core.common.messages import Assignment
 
 ASSIGNMENTS_BYTES_MAX: Final = 512 * 1024
@@ -141,7 +141,7 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
         owner=deployer_of(record),
         is_untried=is_untried,
         is_upstream=record.is_upstream,
-        awaits_example=record.has_example and record.before == NEVER_SERVED,
+        awaits_example=awaits_example(record),
     )
     bare = msgspec.structs.replace(assignment, files=[])
     size, bare_size = len(msgspec.msgpack.encode(assignment)), len(msgspec.msgpack.encode(bare))
