@@ -22,7 +22,7 @@ learns of a new reason at most this much later."""
 
 
 class HasId(Protocol):
-    """A Job or an AsyncJob."""
+    """A Job, an AsyncJob or a JobInfo."""
 
     @property
     def id(self) -> str: ...

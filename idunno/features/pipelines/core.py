@@ -28,11 +28,17 @@ def params_by_step(
         parameters.check_declared(dict.fromkeys(name for names in declared for name in names), given)
     except InvalidArgument as error:
         raise InvalidArgument(f"application {pipeline.name}: {error}") from None
-    return [
+    found = [
         {name: given[name] for name in names if name in given}
         | (for_last if step.stage == len(pipeline.stages) else {})
         for step, names in zip(pipeline.steps, declared, strict=True)
     ]
+    for step, signature, params in zip(pipeline.steps, signatures, found, strict=True):
+        try:
+            parameters.for_model(signature, params)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"{pipeline.where(step.stage, step)}: {error}") from None
+    return found
 
 
 def common_labels(signatures: Iterable[Signature | None]) -> tuple[str, ...]:

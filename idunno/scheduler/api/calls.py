@@ -256,6 +256,11 @@ class JobInfo(msgspec.Struct, AsDataclass, frozen=True):
     dataset: DatasetInfo | None = None  # of a dataset job, whose `queries` is an estimate until it ends
     stored_bytes: int | None = None  # one copy of its uploaded input and its results; None: not known
 
+    @property
+    def id(self) -> str:
+        """So that it can be passed wherever a Job can."""
+        return self.job
+
 
 class GetJob(msgspec.Struct, frozen=True):
     """Wait (long poll) until the job has changed since `seen`, at most `wait_s`."""

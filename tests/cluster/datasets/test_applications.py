@@ -53,6 +53,8 @@ def test_row_fails_alone_in_its_stage(client):
     assert [found[at][:14] for at in (2, 3, 5)] == ["stage 1 (half)", "stage 2 (over)", "stage 2 (over)"]
     with pytest.raises(InvalidArgument, match=r"no parameter .*tip"):
         client.infer("app", rows, params={"tip": 8})
+    with pytest.raises(InvalidArgument, match=r"stage 2 \(over\).*no contributions"):
+        client.infer("app", rows, params={"contributions": True})
 
 
 def test_split_does_not_depend_on_tasks(client):
@@ -98,7 +100,7 @@ def test_schedule_is_declared_with_its_application_and_named_by_removals(client,
         f'input = "file://{lake.input}/"\noutput = "file://{lake.output}/"\n'
     )
     client.apply(file)
-    assert client.wait(client.run_schedule("yearly").job).done == 40
+    assert client.wait(client.run_schedule("yearly")).done == 40
     assert client.undeploy("sign", dry_run=True).schedules == ["yearly"]
     assert "\n[schedules.yearly]" in client.export(models=lake.folder / "models")
     client.remove_application("both", told=(told := []).append)
