@@ -15,7 +15,7 @@ PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 DATE: Final = "date"
 """Stands for pandas' type of a column of `datetime.date` objects."""
 
-Container: TypeAlias = Literal["pandas", "polars", "numpy", "list"]
+Container: TypeAlias = Literal["pandas", "polars", "numpy", "scipy", "list"]
 
 
 class ExampleColumn(msgspec.Struct, frozen=True):

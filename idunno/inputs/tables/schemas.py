@@ -209,7 +209,8 @@ def _shown(column: Column) -> object:
 def _described(column: Column) -> str:
     if column.type == DATETIME:
         return f"dates as {column.format}" if "%" in column.format else "dates: write it as 2026-03-04"
-    return {BYTES: "base64", "bool": "booleans", "int32": "32-bit integers"}.get(column.type, "numbers")
+    words = {BYTES: "base64", "bool": "booleans", "int32": "32-bit integers", "int64": "whole numbers"}
+    return words.get(column.type, "numbers")
 
 
 def dtype_of(column: Column) -> str:

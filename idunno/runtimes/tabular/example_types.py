@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from importlib import import_module
 from typing import Any
 
 import numpy as np
@@ -21,9 +22,9 @@ from idunno.runtimes.tabular.walk import Walk
 def is_opaque(walk: Walk, saved: SavedObject) -> bool:
     """Whether the walk has not found all that the model needs of its rows."""
     dates = {column.name for column in saved.columns if column.type == DATETIME}
-    return walk.width is None or any(
-        Use.UNKNOWN in column.use or (name in dates and column.use) for name, column in walk.columns.items()
-    )
+    if walk.width is None or saved.container == "scipy":
+        return True
+    return any(Use.UNKNOWN in column.use or (name in dates and column.use) for name, column in walk.columns.items())
 
 
 def like_example(saved: SavedObject, call: Callable[..., Any]) -> Predictor:
@@ -54,6 +55,8 @@ def _sequence(batch: Any, saved: SavedObject) -> Any:
         import polars
 
         return polars.Series(batch)
+    if saved.container == "scipy":
+        return import_module("scipy.sparse").csr_matrix(batch)
     if saved.container == "numpy":
         return batch if saved.form == "array" else np.array(batch, saved.dtype)
     return batch.tolist() if saved.form == "array" else batch

@@ -66,6 +66,10 @@ class FittedObject:
         saved = msgspec.structs.replace(
             self._saved, columns=columns, transform_output=output, python=objects.PYTHON, code=tuple(code)
         )
+        # XGBoost takes what a sparse matrix leaves out for missing, and not for 0.
+        if hasattr(self.example, "tocsr") and (code or any(name.startswith("xgboost") for name in contents.modules)):
+            saved = msgspec.structs.replace(saved, container="scipy")
+            (folder / model_toml.NAME).write_text("accelerate = false\n")
         (folder / objects.NAME).write_bytes(msgspec.json.encode(saved))
         (folder / requirements.NAME).write_text(packages.requirements({*contents.modules, saved.container, output}))
         if categories := self._lightgbm_categories():
@@ -77,7 +81,9 @@ class FittedObject:
                 "a model's files"
             )
         if names := [str(column.name) for column in columns if column.levels]:
-            found.notes.append(f"the categories of {some_of(names)} are stored, because the model needs their order")
+            found.notes.append(
+                f"the categories of {some_of(names)} are stored, because the model needs them; any other counts as missing"
+            )
         values = f", and the values of {', '.join(sorted(contents.variables))}" if contents.variables else ""
         return found, f"the model's file has the code of {some_of(code)}{values}" if code else ""
 

@@ -25,20 +25,25 @@ def with_levels(column: ExampleColumn, example: Any, outcome: Callable[[Any], li
     if dtype is None or type(dtype).__name__ not in ("CategoricalDtype", "Enum") or not len(dtype.categories):
         return column
     levels, ordered = dtype.categories.to_list(), bool(getattr(dtype, "ordered", True))
-    # Each level is tried, since the example may have only the first. An encoder may reject some.
-    for cells in (
-        levels[:LEVELS_MAX] * max(1, PROBED_ROWS // len(levels)),
-        example[column.name].head(PROBED_ROWS).to_list(),
-    ):
+
+    def differs(cells: Sequence[Any], others: Sequence[Any]) -> bool:
+        """Whether the model takes these cells, and other levels change its outcome."""
         usual, again = (outcome(_rows(example, column.name, cells, levels, ordered=ordered)) for _ in range(2))
-        if usual is not None:
-            rotated = outcome(_rows(example, column.name, cells, levels[1:] + levels[:1], ordered=False))
-            break
-    if usual is None or not _same(usual, again) or _same(usual, rotated):
+        if usual is None or not _same(usual, again):
+            return False
+        return not _same(usual, outcome(_rows(example, column.name, cells, others, ordered=False)))
+
+    rotated = levels[1:] + levels[:1]
+    probes = [
+        (levels[:LEVELS_MAX] * max(1, PROBED_ROWS // len(levels)), rotated),  # the example may have only the first
+        (example[column.name].head(PROBED_ROWS).to_list(), rotated),  # an encoder may reject some
+        *(([level, None], [level]) for level in (levels[0], levels[-1])),  # `fillna` may need one that a request lacks
+    ]
+    if not any(differs(*probe) for probe in probes):
         return column
     if len(levels) > LEVELS_MAX or not all(isinstance(level, str | int | float) for level in levels):
         raise InvalidArgument(
-            f"the model depends on the order of the categories of {column.name}, which can be stored only for "
+            f"the model depends on the list of the categories of {column.name}, which can be stored only for "
             f"{LEVELS_MAX:,} texts or numbers: use an encoder, such as OrdinalEncoder"
         )
     return replace(column, levels=tuple(levels), ordered=ordered)

@@ -122,3 +122,24 @@ def test_pins_are_the_installed_versions():
     assert any(line.startswith("xgboost-cpu==") for line in lines)
     assert are_installed(lines)
     assert not any(are_installed([*lines, other]) for other in ("numpy==1.0", "numpy<1", "absent"))
+
+
+def test_a_missing_category_can_be_filled_with_one_that_the_request_lacks(save, tmp_path):
+    model = pipeline(lambda table: (table["who"].fillna("MARKER0") == "MARKER0").to_frame())
+    save(model)
+    assert idunno.load(tmp_path).predict([{"size": 1, "who": None}]) == pytest.approx(model.predict(X[:1]))
+
+
+def test_a_fraction_in_a_column_of_integers_is_named(save, tmp_path):
+    save(pipeline(lambda table: table[["size"]]), X.astype({"size": int}))
+    with pytest.raises(idunno.InvalidArgument, match="column size, which has whole numbers"):
+        idunno.load(tmp_path).predict([{"size": 1.5, "who": "a"}])
+
+
+def test_xgboost_gets_a_sparse_matrix_if_the_example_is_one(save, tmp_path):
+    from scipy import sparse
+    from xgboost import XGBRegressor
+
+    rows = sparse.random(60, 3, 0.5, "csr", random_state=0)
+    save(model := XGBRegressor(n_estimators=3, n_jobs=1).fit(rows, np.arange(60)), rows)
+    assert idunno.load(tmp_path).predict(rows.toarray().tolist()) == pytest.approx(model.predict(rows))
