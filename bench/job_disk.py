@@ -1,10 +1,10 @@
 """The disk space of a node after thirty jobs on a changing table of 50 MB.
 
-    python bench/job_disk.py [table] [lines]
+    python bench/job_disk.py [table]
 
-`table` is `infer --keep id --output scored.csv`; `lines` keeps no column, and stores JSON Lines.
+`table` is `infer --keep id --output scored.csv`.
 The jobs run without a pause on three nodes. The figures are of the largest node's whole directory,
-with its cache and logs. It needs pandas and xgboost.
+with its cache and logs. It needs pandas and scikit-learn.
 """
 
 from __future__ import annotations
@@ -13,11 +13,12 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+import joblib
 import numpy as np
 import pyarrow as pa
 from job_clusters import cluster_of, run
 from pyarrow import csv
-from xgboost import XGBClassifier
+from sklearn.linear_model import LogisticRegression
 
 RUNS, ROWS, FEATURES = 30, 600_000, 10
 SWEEP_S = 5
@@ -37,16 +38,17 @@ def mebibytes(node: Path) -> float:
     return blocks / 2048
 
 
-def measure(port: int, keep: list[str]) -> None:
+def table(port: int) -> None:
     with cluster_of(3, port) as (cluster, directory):
         rows = new_table(RUNS).drop_columns("id")[:20_000].to_pandas()
-        model = XGBClassifier(n_estimators=50).fit(rows, rows["f0"] + rows["f1"] * rows["f2"] > 0)
-        model.save_model(directory.parent / "churn.ubj")
-        cluster.deploy("churn", directory.parent / "churn.ubj")
+        model = LogisticRegression().fit(rows, rows["f0"] + rows["f1"] * rows["f2"] > 0)
+        joblib.dump(model, directory.parent / "churn.joblib")
+        cluster.deploy("churn", directory.parent / "churn.joblib")
         source, nodes, peak = directory.parent / "customers.csv", list(directory.glob("n?")), 0.0
+        print(f"before the first run: {max(map(mebibytes, nodes)):.0f} MiB a node")
         for seed in range(RUNS):
             csv.write_csv(new_table(seed), source)
-            assert cluster.infer("churn", source, keep=keep).wait().succeeded == ROWS
+            assert cluster.infer("churn", source, keep="id").wait().succeeded == ROWS
             peak = max(peak, *map(mebibytes, nodes))
         time.sleep(SWEEP_S)
         print(
@@ -55,13 +57,5 @@ def measure(port: int, keep: list[str]) -> None:
         )
 
 
-def table(port: int) -> None:
-    measure(port, ["id"])
-
-
-def lines(port: int) -> None:
-    measure(port, [])
-
-
 if __name__ == "__main__":
-    run(__doc__, [table, lines])
+    run(__doc__, [table])
