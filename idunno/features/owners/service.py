@@ -17,6 +17,7 @@ from idunno.coordinator.state_machine.schema.team_commands import (
     APPLICATION,
     JOB,
     MODEL,
+    OBJECTS_MAX,
     SCHEDULE,
     USER,
     Share,
@@ -115,8 +116,9 @@ class OwnerService:
         if user == owner:
             raise InvalidArgument(f"{user} is the owner: name another user, or see `idunno owner transfer --help`")
         was_shared = any(user in shares.of(*pair).users for pair in selection.objects)
-        command = Share(tuple(selection.objects), owner, user, remove)
-        await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
+        for at in range(0, len(selection.objects), OBJECTS_MAX):
+            command = Share(tuple(selection.objects[at : at + OBJECTS_MAX]), owner, user, remove)
+            await self._cluster.propose(command, actor=call.actor, timeout_s=left_s(call))
         if not remove:
             return selection.result(list(self._not_covered(call.request, owner)))
         if call.request.kind == USER:

@@ -103,8 +103,8 @@ def _team_steps(job: str) -> list[tuple[c.Command, Actor]]:
     objects = ("model", "story"), ("file", "models/story"), ("job", job)
     return [
         (c.AddKey(key("k-alice", "alice"), user("alice", i=60)), ADMIN),
-        (team.Share(objects[:1], "alice", "bob@local"), ALICE),
-        (team.Transfer(objects, "alice", "root@local"), ALICE),
+        (team.Share(objects[:1], "alice", "bob@local"), Actor("bob@local", ADMIN.role)),
+        (team.Transfer(objects, "alice", "root@local"), Actor("root@local", ADMIN.role)),
         (team.Transfer(objects[:2], "root@local", "alice"), ADMIN),
         (team.RecordChange("stream.add", job), ADMIN),
         (c.AddKey(key("k-shop", "alice", allow=("jobs",), models=("st*",)), user("alice", i=60)), ADMIN),
