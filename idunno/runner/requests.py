@@ -155,7 +155,7 @@ class BatchRunner:
 
 
 def answer_example(model: BatchedModel, request: Answer) -> Answered:
-    """Answer as a request, but without an observer, which would sample the rows. Raises ModelFailed."""
+    """As a request, but without an observer, which would sample the rows. Raises ModelFailed."""
     message = BodyRequest(0, request.kind, [len(request.rows)], tensors=False, left_s=request.left_s)
     response, parts = BatchRunner(lambda: model).run(message, memoryview(request.rows), time.monotonic())
     if response.refused and response.refused[0].code != TooLarge.code:
