@@ -9,6 +9,7 @@ Rule 3: a row's result depends on no other row, so that requests and jobs agree.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import mul
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -65,11 +66,17 @@ class _Ensemble:
         self._total = self._weighted([1] * len(members))
         self._declared = tuple(tuple(member.classes) for member in members)
         self._typed: dict[object, list[dict[Any, int]]] = {}
+        self._winners: dict[object, Any] = {}  # most rows repeat the votes of an earlier one
 
     def vote(self, outputs: Sequence[Any]) -> Any:
         labels = list(map(_label, self._members, self._parts(outputs) if self._part else outputs))
         if None in labels:
             return None
+        if (key := (*labels, *map(type, labels))) not in self._winners:
+            self._winners[key] = self._winner(labels)
+        return self._winners[key]
+
+    def _winner(self, labels: Sequence[Any]) -> Any:
         # The classes of a signature do not describe the other fields of an output.
         is_class = not self._part or self._part in CLASSIFIERS
         known = next(filter(None, self._classes(labels, self._declared if is_class else ())), None)
@@ -124,8 +131,8 @@ class _Ensemble:
                     f"the classes of the probabilities of {member.name} are not known: list them as `labels` in its "
                     "model.toml, spelled as it predicts them"
                 )
-            aligned.append([values[places[one]] for one in classes[0]])
-        means = self._average(aligned, "")
+            aligned.append(values if places == classes[0] else [values[places[one]] for one in classes[0]])
+        means = [self._average(items, "") for items in zip(*aligned, strict=True)]
         is_whole = _NUMBERS.issuperset(map(type, means))
         winner = max(sorted(classes[0]), key=lambda one: means[classes[0][one]]) if is_whole else None
         return winner, dict(zip(names[0], means, strict=True)) if type(outputs[0][fields[0][1]]) is dict else means
@@ -167,8 +174,8 @@ class _Ensemble:
 
     def _weighted(self, numbers: Sequence[float]) -> float:
         total = 0.0
-        for number, weight in zip(numbers, self._weights, strict=True):
-            total += number * weight
+        for product in map(mul, numbers, self._weights):
+            total += product
         return total
 
     def _parts(self, outputs: Sequence[Any]) -> list[Any]:
@@ -213,7 +220,12 @@ def _label(member: Member, output: Any) -> Any:
     if type(label) is list and label and type(label[0]) is dict and label[0].keys() == {"label", "score"}:
         label = label[0]  # the first of the top labels
     if type(label) is dict:
-        label = next((label[key] for key in CLASSIFIERS if key in label), label)
+        for key in CLASSIFIERS:
+            if key in label:
+                label = label[key]
+                break
+    if type(label) is str or type(label) is int:
+        return label
     label = _unwrapped(label)
     if type(label) in (list, dict) or (type(label) is float and not label.is_integer()):
         raise ModelFailed(
