@@ -89,6 +89,19 @@ def test_job_is_only_for_its_key_but_takes_labels(cluster, model):
     assert re.search(rf"shop .*{first.id}.* job.submit", cluster.look("audit", "--user", "shop"))
 
 
+def test_stored_errors_hide_a_stage_that_was_removed_since(cluster):
+    key = Key(cluster, "--allow jobs --allow predict --model past")
+    cluster.look("app", "set", "past", "price/label")
+    job = key.score("app:past")
+    request = key("POST /models/past", [{"x": "none"}], 202, prefer="respond-async")["job"]
+    until(lambda: "error" in key(f"GET /jobs/{request}"), "the response")
+    cluster.look("app", "rm", "past")
+    for path in (f"/jobs/{request}", f"/api/jobs/{job}/results", f"/api/jobs/{job}/results?format=jsonl"):
+        key(f"GET {path}")
+        assert "stage 1 (*)" in key.text
+        assert "price" not in key.text
+
+
 def test_uploads_and_batches_are_only_for_their_key(cluster):
     first, second = Key(cluster, "--allow jobs --model tiny"), Key(cluster, "--allow jobs --model price")
     line = {"custom_id": "a", "method": "POST", "url": "/v1/embeddings", "body": {"model": "tiny", "input": "text"}}

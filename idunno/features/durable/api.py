@@ -31,6 +31,7 @@ class StoredResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     number: int = 0  # how many durable requests came before it
     error: str = ""
     code: str = ""
+    stages: list[str] = []  # the models that its texts may name, which a limited key must not see
 
 
 SUBMIT_REQUEST: Final = Method("job.submit-request", DurableRequest, JobInfo, Role.USER, known_by="job")

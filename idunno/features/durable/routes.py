@@ -7,12 +7,14 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import uuid
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument, from_code
+from idunno.features.durable.api import StoredResponse
 from idunno.gateway.access.access import Access
 from idunno.gateway.access.clients import Connect, UserClients
 from idunno.gateway.applications.core.runs import SLO_MISSED, ApplicationResponse
@@ -21,8 +23,11 @@ from idunno.gateway.http.router import FOR_CALLERS, HttpRoute
 from idunno.gateway.inference.core.request import Body
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common.predictions import KEY, HttpPrediction, prefers_async
-from idunno.gateway.protocols.common.stage_names import hide_stages
-from idunno.scheduler.api.calls import JOB_ID_CHARS, JobInfo
+from idunno.gateway.protocols.common.stage_names import hide_models
+from idunno.scheduler.api.calls import JOB_ID_CHARS, OUTPUTS, JobInfo, JobRequest
+
+if TYPE_CHECKING:
+    from idunno.client.api import Cluster
 
 WAITING_MAX: Final = 256
 """The limit on clients that wait for a response. Each needs a connection to the node."""
@@ -39,11 +44,26 @@ def job_id(user: str, request: Request) -> str:
     return hashlib.blake2b(b"\0".join((user.encode(), path, key.strip())), digest_size=JOB_ID_CHARS // 2).hexdigest()
 
 
-def shown_to(request: Request, service: InferenceService, info: JobInfo) -> JobInfo:
+async def stage_hider(request: Request, cluster: Cluster, info: JobInfo) -> Callable[[str], str]:
+    """What takes the models that the key does not cover out of the job's texts."""
+    if request.rights.covers_all or info.is_request:
+        return str
+    pipeline = (await cluster._call(OUTPUTS, JobRequest(info.job, first=info.queries, columnar=True))).application
+    return partial(hide_models, request.rights, [step.model for step in pipeline.steps]) if pipeline else str
+
+
+async def _response_for(request: Request, cluster: Cluster, info: JobInfo) -> StoredResponse:
+    from idunno.features.durable.client import stored_response
+
+    found = await stored_response(cluster, info)
+    hide = partial(hide_models, request.rights, found.stages)
+    return msgspec.structs.replace(found, error=hide(found.error), note=hide(found.note), default=hide(found.default))
+
+
+def shown_to(request: Request, hide: Callable[[str], str], info: JobInfo) -> JobInfo:
     """Without the names of other models. The reason why a job waits may name any."""
     if request.rights.covers_all:
         return info
-    hide = partial(hide_stages, service, request.rights, info.model)
     return msgspec.structs.replace(info, reason=hide(info.reason) if info.finished else "", note=hide(info.note))
 
 
@@ -64,7 +84,7 @@ class DurableRoutes:
         self._begin(inference.request, inference=inference)
 
     async def _predict(self, request: Request, inference: HttpPrediction) -> None:
-        from idunno.features.durable.client import stored_response, submit_request
+        from idunno.features.durable.client import submit_request
 
         body, user = inference.content, await self._clients.access.authenticate(request)
         assert isinstance(body, Body)
@@ -76,7 +96,7 @@ class DurableRoutes:
                 return request.respond(msgspec.json.encode(_state(info)), 202, headers=headers)
             try:
                 async with asyncio.timeout(inference.endpoint.deadline_s):
-                    found = await stored_response(cluster, info)
+                    found = await _response_for(request, cluster, info)
             except (TimeoutError, IdunnoError) as error:
                 why = f" ({error})" if str(error) else ""
                 raise DeadlineExceeded(
@@ -92,23 +112,21 @@ class DurableRoutes:
         return inference.done(response)
 
     async def _show(self, request: Request, job: str) -> None:
-        from idunno.features.durable.client import stored_response
-
         async with self._clients.cluster(request) as cluster:
-            info = shown_to(request, self._service, await cluster.job(job))
-            body, hide = _state(info), partial(hide_stages, self._service, request.rights, info.model)
+            info = await cluster.job(job)
+            body = _state(info)
             if info.finished is None or not info.is_request:
-                body["reason"] = info.reason
-            elif (found := await stored_response(cluster, info)).output is None:
-                body |= {"error": hide(found.error), "code": found.code}
+                body["reason"] = shown_to(request, await stage_hider(request, cluster, info), info).reason
+            elif (found := await _response_for(request, cluster, info)).output is None:
+                body |= {"error": found.error, "code": found.code}
             else:
                 body |= {
                     "version": found.version,
                     "outputs": found.output,
                     "variants": request.rights.variants(found.variants),
                 }
-                body |= {"note": hide(found.note)} if found.note else {}
-                body |= {"default": True, "why": hide(found.default)} if found.default else {}
+                body |= {"note": found.note} if found.note else {}
+                body |= {"default": True, "why": found.default} if found.default else {}
         request.respond(msgspec.json.encode(body))
 
 

@@ -20,6 +20,7 @@ from idunno.base.latency import Timing
 from idunno.base.tasks import Tasks
 from idunno.coordinator.applier import Applier
 from idunno.coordinator.ports import Coordination
+from idunno.coordinator.state_machine.schema import applications
 from idunno.coordinator.state_machine.schema.commands import CompleteTask
 from idunno.coordinator.state_machine.schema.effects import JobChanged
 from idunno.coordinator.state_machine.schema.names import output_name
@@ -83,12 +84,18 @@ class DurableRequests:
         while self._cluster.machine.ledger.find(job.job) is job:  # a response or a cancellation replaces the record
             try:
                 if response is None:
+                    before = self._stages(job)
                     response = await self._get_response(job)
+                    if response.error or response.note or response.default:
+                        response = msgspec.structs.replace(response, stages=sorted(before | self._stages(job)))
                 else:
                     await self._store(job, response)
             except IdunnoError as error:
                 log.debug("durable request waits", extra={"job": job.job, "code": error.code})
                 await asyncio.sleep(RETRY_S)
+
+    def _stages(self, job: JobRecord) -> set[str]:
+        return {variant.model for variant in applications.variants(self._cluster.machine.applications.find(job.model))}
 
     async def _get_response(self, job: JobRecord) -> StoredResponse:
         """Raises errors that may be transient."""

@@ -7,20 +7,22 @@ import asyncio
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager, suppress
+from functools import partial
 from typing import IO, TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, TooLarge
+from idunno.base.ids import APPLICATION_PREFIX
 from idunno.base.os_errors import reason
 from idunno.features.dashboard.routes.pages import PRIVATE, query_of, respond_json
 from idunno.features.dashboard.routes.viewers import Viewers
-from idunno.features.durable.routes import shown_to
+from idunno.features.durable.routes import shown_to, stage_hider
 from idunno.gateway.access.clients import UserClients, folder_of
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import FOR_JOBS, HttpRoute
 from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.protocols.common.stage_names import hiding_stages
+from idunno.gateway.protocols.common.stage_names import hide_stages, hiding
 from idunno.models.results import lines as lines_of_block
 from idunno.models.results import of_lines
 from idunno.scheduler.api.calls import JobInfo
@@ -64,11 +66,11 @@ class Tables:
         """Submit the body as a job that keeps the columns in `keep`, or all."""
         user, args = await self._viewers.user(request, Role.USER), query_of(request)
         name, keep = args.get("file", "table.csv"), [one.strip() for one in args.get("keep", "").split(",")]
-        keep = list(filter(None, keep))
+        keep, bare = list(filter(None, keep)), model.removeprefix(APPLICATION_PREFIX)
         if request.rights.is_limited:  # the client's own error for an unknown name lists all models
-            self._service.resolve(model)
+            self._service.resolve(bare)
         async with self._clients.cluster_of(user) as cluster, folder_of({name: request.body}) as folder:
-            with hiding_stages(self._service, request.rights, model):
+            with hiding(partial(hide_stages, self._service, request.rights, bare)):
                 job = await cluster.infer(
                     model, folder / name, keep=keep, keep_all=not keep, column=args.get("column", "")
                 )
@@ -81,11 +83,13 @@ class Tables:
             with suppress(TimeoutError):
                 async with asyncio.timeout(WAIT_S):
                     finished = await cluster.wait(job)
-            body: dict[str, Any] = {"job": shown_to(request, self._service, finished or await cluster.job(job))}
+            info = finished or await cluster.job(job)
+            hide = await stage_hider(request, cluster, info)
+            if finished is not None:
+                info = replace(finished, failures=[replace(one, error=hide(one.error)) for one in finished.failures])
+            body: dict[str, Any] = {"job": shown_to(request, hide, info)}
             if finished is not None and finished.queries and finished.dataset is None:
-                with hiding_stages(self._service, request.rights, finished.model) as hide:
-                    failures = [replace(failure, error=hide(failure.error)) for failure in finished.failures]
-                    body["job"] = replace(body["job"], failures=failures)
+                with hiding(hide):
                     body |= await self._preview(cluster, finished.job, hide)
         respond_json(request, body)
 
@@ -108,7 +112,7 @@ class Tables:
                 with tempfile.TemporaryFile() as file:
                     async with self._building.take(), self._clients.cluster_of(user) as cluster:
                         info = await cluster.job(job)
-                        with hiding_stages(self._service, request.rights, info.model) as hide:
+                        with hiding(hide := await stage_hider(request, cluster, info)):
                             await _write(cluster, info, format, file, hide)
                     await _send(request, file, format)
             except IdunnoError:  # PermissionDenied is an OSError too

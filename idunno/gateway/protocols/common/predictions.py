@@ -101,7 +101,7 @@ class HttpPrediction(ClientRequest):
         return not self.request.is_over
 
     def failed(self, error: IdunnoError) -> None:
-        hide_in_error(self.service, self.request.rights, self.model, error)
+        hide_in_error(partial(hide_stages, self.service, self.request.rights, self.model), error)
         super().failed(error)
 
     def refuse(self, error: IdunnoError) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -19,26 +19,31 @@ def hide_stages(service: InferenceService, rights: Rights, application: str, tex
     plan = service.applications.plans.get(application)
     if plan is None or not text or rights.covers_all:
         return text
-    hidden = {variant.model for variant in plan.application.variants() if not rights.covers(variant.model)}
+    return hide_models(rights, (variant.model for variant in plan.application.variants()), text)
+
+
+def hide_models(rights: Rights, models: Iterable[str], text: str) -> str:
+    """For a stored text, whose application may have other stages by now."""
+    hidden = {model for model in models if not rights.covers(model)}
 
     def shown(word: re.Match[str]) -> str:
         """The model's file, as in a traceback, often has its name too."""
         return "*" if word[0] in hidden or word[0].rpartition(".")[0] in hidden else word[0]
 
-    return _NAME.sub(shown, text)
+    return _NAME.sub(shown, text) if hidden else text
 
 
 @contextmanager
-def hiding_stages(service: InferenceService, rights: Rights, application: str) -> Iterator[Callable[[str], str]]:
-    """Hides them in the block's error, and gives the function that does so in a text."""
+def hiding(hide: Callable[[str], str]) -> Iterator[None]:
+    """Hides them in the block's error."""
     try:
-        yield lambda text: hide_stages(service, rights, application, text)
+        yield
     except IdunnoError as error:
-        hide_in_error(service, rights, application, error)
+        hide_in_error(hide, error)
         raise
 
 
-def hide_in_error(service: InferenceService, rights: Rights, application: str, error: IdunnoError) -> None:
+def hide_in_error(hide: Callable[[str], str], error: IdunnoError) -> None:
     """In place, since protocols tell errors apart by subclasses of their own."""
-    if (text := hide_stages(service, rights, application, str(error))) != str(error):
+    if (text := hide(str(error))) != str(error):
         error.args = (text,)
