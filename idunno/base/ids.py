@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Final, NewType
 
 from idunno.base.errors import InvalidArgument, NotFound
@@ -34,7 +34,7 @@ _REFUSED: Final = (
 )
 
 APPLICATION_PREFIX: Final = "app:"
-"""Before an application's name in statistics and tracking, because a model may have its name."""
+"""Before an application's name wherever a model may have its name too."""
 ENDPOINT: Final = "endpoint."
 """On the Hydro-serving routes, an application with this prefix receives the requests for the rest
 of its name."""
@@ -54,6 +54,14 @@ def check_label(kind: str, label: str) -> str:
             f"{label[:80]!r} cannot name {article} {kind}: use 1 to 63 letters, digits, '.', '_' or '-', a letter or digit first"
         )
     return label
+
+
+def application_named(name: str, models: Container[str], applications: Container[str]) -> str:
+    """The application that jobs and tracking take this name for; empty if they take it for a model.
+    NAME is the model if there is one, and `app:NAME` always the application."""
+    if name.startswith(APPLICATION_PREFIX):
+        return name.removeprefix(APPLICATION_PREFIX)
+    return name if name in applications and name not in models else ""
 
 
 def printable(text: str) -> bool:

@@ -137,7 +137,8 @@ def app_set(
         models, made = {info.model: info for info in await cluster.models()}, await cluster.application(name)
         if name in models:
             note(
-                f"predictions, jobs and schedules of {name} now go to the application; /v2 still uses the model {name}"
+                f"predictions of {name} now go to the application; jobs and /v2 still use the model {name}, and "
+                f"`idunno infer app:{name}` runs the application"
             )
         for model in sorted(awaited.intersection(models, (variant.model for variant in made.variants()))):
             note(f"{name} now calls the {model} of {models[model].owner}, which took the name of an undeployed model")

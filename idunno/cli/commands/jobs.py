@@ -87,7 +87,8 @@ def infer(
     retain: float | None,
     **dataset: Any,
 ) -> None:
-    """Run a batch job that passes INPUT through MODEL, which may be an application. The result of
+    """Run a batch job that passes INPUT through MODEL. That may be an application, written
+    app:NAME if a model has its name too. The result of
     a single row is printed.
 
     INPUT is a table, an array, a folder, an archive, several files that are one row each, or

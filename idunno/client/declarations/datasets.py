@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from idunno.base.errors import NotFound
+from idunno.base.ids import application_named
 from idunno.client import compat
 from idunno.client.connection.base import log
 from idunno.client.declarations.steps import Change, Step, differences
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 
 async def dataset_steps(
-    cluster: Cluster, file: ClusterFile, deployed: Collection[str], *, prune: bool
+    cluster: Cluster, file: ClusterFile, deployed: Collection[str], applications: Collection[str], *, prune: bool
 ) -> tuple[set[str], list[Step]]:
     """The models and applications that schedules will use, and the steps."""
     if file.locations or file.schedules:
@@ -35,7 +36,7 @@ async def dataset_steps(
     steps = list(_location_steps(cluster, file, locations))
     # Removals come first, since a renamed schedule may keep its output.
     steps += [Step(Change("remove", "schedule", name), partial(cluster.remove_schedule, name)) for name in removed]
-    steps += _schedule_steps(cluster, file, schedules, {*deployed, *file.models})
+    steps += _schedule_steps(cluster, file, schedules, {*deployed, *file.models}, {*applications, *file.applications})
     for url in locations.own:
         if prune and url not in file.locations:
             if any(_uses(run, url) for run in runs):
@@ -64,7 +65,9 @@ async def _add_location(cluster: Cluster, location: Location) -> None:
         log.warning("location %s: %s", location.url, warning)
 
 
-def _schedule_steps(cluster: Cluster, file: ClusterFile, listed: ScheduleList, models: set[str]) -> Iterator[Step]:
+def _schedule_steps(
+    cluster: Cluster, file: ClusterFile, listed: ScheduleList, models: set[str], applications: set[str]
+) -> Iterator[Step]:
     there = {info.name: schedule_fields(info) for info in listed.schedules}
     for info in listed.schedules:
         if info.name in file.schedules and info.state == "paused":
@@ -75,7 +78,8 @@ def _schedule_steps(cluster: Cluster, file: ClusterFile, listed: ScheduleList, m
                 log.warning("schedule %s stays paused: %s", info.name, step)
     for name, spec in file.schedules.items():
         if what := differences(there.get(name, {}), schedule_fields(spec)):
-            if spec.dataset.model not in models:
+            application = application_named(spec.dataset.model, models, applications)
+            if application not in applications and spec.dataset.model not in models:
                 raise NotFound(f"schedule {name} uses {spec.dataset.model}, which is neither deployed nor in the file")
             change = Change("change" if name in there else "add", "schedule", name, what)
             yield Step(change, partial(cluster._call, ADD_SCHEDULE, AddSchedule(spec)))

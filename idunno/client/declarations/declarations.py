@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
-from idunno.base.ids import APPLICATION_PREFIX, check_file_name, check_label
+from idunno.base.ids import APPLICATION_PREFIX, application_named, check_file_name, check_label
 from idunno.base.tasks import in_thread
 from idunno.base.text import one_line
 from idunno.client import compat
@@ -76,7 +76,8 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
     listed = await cluster.applications()
     applications, rollouts = ({one.name: one for one in listed if one.trial == trial} for trial in (False, True))
     entries, at_first_version, owners, omitted = {}, set(), {}, list[str]()
-    for info in await cluster.models():
+    deployed = {info.model: info for info in await cluster.models()}
+    for info in deployed.values():
         stored, place, api = await cluster._call(STORED_MODEL, ByVersion(info.model)), "", ""
         if models is not None and stored.awaits_example:  # its files would be deployed without the check
             omitted.append(f"model {info.model}: it has not passed the check on its example")
@@ -128,11 +129,8 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
         renumbered = _take_out(whole, lambda one: _is_renumbered(one, at_first_version))
         broken = _take_out(whole, lambda one: bool(one.awaited or {v.model for v in one.variants()} - {*entries}))
         for schedule in schedules.schedules:
-            # Without its application, it would run a model of the same name.
-            if schedule.dataset.model in {
-                *broken.applications,
-                *renumbered.applications,
-            } or schedule.dataset.model not in {*entries, *whole.applications}:
+            application = application_named(schedule.dataset.model, deployed, whole.applications)
+            if application not in whole.applications and schedule.dataset.model not in entries:
                 broken.schedules[schedule.name] = whole.schedules.pop(schedule.name)
         left_out = omissions.commented_tables(omissions.BROKEN, broken)
         left_out += omissions.commented_tables(omissions.RENUMBERED, renumbered)
@@ -207,14 +205,15 @@ async def _steps(
         if step := await _tracking_step(cluster, APPLICATION_PREFIX + name, file.tracking.get(name), there.get(name)):
             steps.append(step)
     streams, stream_steps = await _stream_steps(cluster, file, {*deployed, *there}, prune=prune)
-    scheduled, schedule_steps = await dataset_steps(cluster, file, {*deployed, *there, *file.applications}, prune=prune)
+    scheduled, schedule_steps = await dataset_steps(cluster, file, deployed, there, prune=prune)
     steps += stream_steps + schedule_steps
     if prune:
         streamed = {one.model for one in streams}
         named |= streamed | scheduled
+        used = streamed | {application_named(name, {*deployed, *file.models}, there) for name in scheduled}
         me = await _own_name(cluster)
         for name in sorted(there.keys() - file.applications.keys()):
-            if there[name].owner == me and name not in streamed | scheduled:
+            if there[name].owner == me and name not in used:
                 steps.append(Step(Change("remove", "application", name), partial(cluster.remove_application, name)))
             else:
                 named |= {variant.model for variant in there[name].variants()}

@@ -69,7 +69,7 @@ class Job:
     def __init__(self, cluster: Jobs, info: JobInfo, index: Any = None, source: Path | Source | None = None) -> None:
         """`index`: of an input from pandas. `source`: where the input came from."""
         self._cluster, self._index, self._source = cluster, index, source
-        self._note = ""  # as far as it was logged
+        self._has_noted = False
         self.id = info.job
         self.model = info.model
         self._info = info
@@ -82,9 +82,9 @@ class Job:
         return f"<Job {self.id[:8]} {on_info.state}{counts}{errors}>"
 
     def _update(self, info: JobInfo) -> JobInfo:
-        if info.note != self._note:  # planning may add to it
-            log.warning("job %s: %s", self.id[:8], info.note.removeprefix(f"{self._note}; "))
-            self._note = info.note
+        if info.note and not self._has_noted:
+            log.warning("job %s: %s", self.id[:8], info.note)
+            self._has_noted = True
         self._info = info
         return info
 
@@ -211,6 +211,8 @@ class Jobs(Base):
     ) -> Job:
         """Upload `data` and submit a batch job that runs a model or application on each row.
 
+        If both have one name, `model` is the model, and "app:NAME" the application.
+
         `data` is a path (a file, or a folder of images), "sdfs:NAME" or "idunno://NAME" for a
         stored file, or an in-memory value: an array or tensor whose first axis is the rows, a
         pandas, polars or pyarrow table, rows as lists or dicts, a dict of arrays by input name, an
@@ -313,7 +315,7 @@ class Jobs(Base):
             method = SUBMIT if chosen == Options(columnar=chosen.columnar) else SUBMIT_WITH_OPTIONS
             request = Submit(
                 job,
-                model,
+                target.pipeline.name if target.pipeline else model,
                 name,
                 version,
                 kind,

@@ -8,6 +8,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from idunno.base.errors import NotFound
+from idunno.base.ids import APPLICATION_PREFIX
 from idunno.client import compat
 from idunno.client.connection.base import Base, Deadline
 from idunno.client.serving.failures import check_deployed
@@ -90,7 +91,7 @@ async def _serving(client: Base, model: str, deadline: Deadline) -> ModelInfo:
     try:
         info = await client._call(GET_MODEL, GetModel(model), deadline)
     except NotFound:
-        if await compat.is_application(client, model):  # on a node that does not know such jobs
+        if await compat.is_application(client, model.removeprefix(APPLICATION_PREFIX)):  # on an older node
             await client._check_upgraded(7, "a job of an application")
         known = sorted(found.model for found in (await client._call(MODELS, ListModels(), deadline)).models)
         names = ", ".join(known[:20]) if known else "none"

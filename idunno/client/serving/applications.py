@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument, NotFound
+from idunno.base.ids import application_named
 from idunno.base.text import some_of
 from idunno.client import compat
 from idunno.client.connection.base import Base, new_request
@@ -27,6 +28,7 @@ from idunno.scheduler.api.applications import (
     PutApplication,
     Stage,
 )
+from idunno.scheduler.api.calls import MODELS, ListModels
 
 log = logging.getLogger("idunno.client")
 
@@ -122,12 +124,13 @@ class Applications(Base):
 
         >>> await cluster.remove_application("reader")
         """
-        scheduled = [info.name for info in (await compat.schedules(self)).schedules if info.dataset.model == name]
+        schedules = (await compat.schedules(self)).schedules
+        models = {info.model for info in (await self._call(MODELS, ListModels())).models} if schedules else ()
+        scheduled = [info.name for info in schedules if application_named(info.dataset.model, models, [name]) == name]
         await self._change_routes(REMOVE_APPLICATION, DeleteApplication(name, new_request()))
         if scheduled:
             (told or log.warning)(
-                f"the schedule{'s' * (len(scheduled) > 1)} {some_of(scheduled)} will now fail, or run the model {name} "
-                "if there is one: see `idunno schedule ls`"
+                f"the schedule{'s' * (len(scheduled) > 1)} {some_of(scheduled)} will now fail: see `idunno schedule ls`"
             )
 
 

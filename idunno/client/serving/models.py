@@ -432,7 +432,8 @@ class Models(Base):
         stored = await self._call(STORED_MODEL, ByVersion(model))
         applications = [one.name for one in await applications_calling(self, model)]
         streams = (await self._call(STREAMS, Empty())).streams
-        return removals.removal_of(stored, applications, streams, (await compat.schedules(self)).schedules)
+        schedules, models = (await compat.schedules(self)).schedules, {info.model for info in await self.models()}
+        return removals.removal_of(stored, applications, streams, schedules, models)
 
     async def models(self, *, own: bool = False) -> list[ModelInfo]:
         """List the models, sorted by name.

@@ -21,6 +21,7 @@ from idunno.base.errors import (
     NotFound,
     TooLarge,
 )
+from idunno.base.ids import APPLICATION_PREFIX
 from idunno.base.structs import AsDataclass
 from idunno.base.text import join_notes, one_line
 from idunno.client.connection.base import Base, Deadline
@@ -325,7 +326,9 @@ async def first_model(client: Base, name: str, deadline: Deadline) -> tuple[Mode
     except NotFound:
         variants = [
             variant
-            for found in await list_applications(client, ListApplications(name=name))
+            for found in await list_applications(
+                client, ListApplications(name=name.removeprefix(APPLICATION_PREFIX) or name)
+            )
             for variant in found.variants()
         ]
         if not variants:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
+from idunno.base.ids import application_named
 from idunno.base.text import some_of
 from idunno.features.schedules.api import ScheduleSpec
 from idunno.features.streams.api import StreamSpec
@@ -15,8 +16,9 @@ def removal_of(
     applications: Sequence[str] = (),
     streams: Iterable[StreamSpec] = (),
     schedules: Iterable[ScheduleSpec] = (),
+    models: Container[str] = (),
 ) -> Removal:
-    """`applications`: those that name the model. `streams` and `schedules`: all."""
+    """`applications`: those that name the model. `streams`, `schedules` and `models`: all."""
     model = stored.settings.model
     parts = {
         "accuracy": stored.is_tracked,
@@ -24,7 +26,12 @@ def removal_of(
         "description": stored.has_description,
     }
     callers = [one.name for one in streams if one.model == model or one.model in applications]
-    scheduled = [schedule.name for schedule in schedules if schedule.dataset.model in (model, *applications)]
+    scheduled = [
+        schedule.name
+        for schedule in schedules
+        if schedule.dataset.model == model
+        or application_named(schedule.dataset.model, models, applications) in applications
+    ]
     also_deleted = [part for part, has in parts.items() if has]
     return Removal(model, stored.versions, also_deleted, list(applications), callers, scheduled)
 

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from idunno.base.ids import APPLICATION_PREFIX, application_named
 from idunno.base.times import age_text, iso_time
 from idunno.coordinator.state_machine.machine_state import Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import can_transfer, owner_of
@@ -150,9 +151,17 @@ def _set_application(command: c.SetApplication, machine: MachineState) -> Iterat
     yield _change(machine, "application.set", command.application.name, "; ".join(stages))
 
 
+def _submit(command: c.SubmitJob, machine: MachineState) -> Iterator[RecordChange]:
+    yield _change(
+        machine, "job.submit", command.job, (APPLICATION_PREFIX if command.application else "") + command.model
+    )
+
+
 def _submit_dataset(command: dataset_commands.SubmitDataset, machine: MachineState) -> Iterator[RecordChange]:
     schedule = command.schedule and f"by schedule {command.schedule}"
-    yield _change(machine, "job.submit", command.job, _listed(command.model, schedule))
+    application = application_named(command.model, machine.registry, machine.applications)
+    target = APPLICATION_PREFIX + application if application else command.model
+    yield _change(machine, "job.submit", command.job, _listed(target, schedule))
 
 
 def _retain_files(command: c.SetRetention, machine: MachineState) -> Iterator[RecordChange]:
@@ -215,7 +224,7 @@ RULES: Final[dict[type[Any], Rule]] = {
     c.SetReference: _plain("model.set-reference", "{c.model}", "version {c.version}"),
     c.SetApplication: _set_application,
     c.RemoveApplication: _plain("application.remove", "{c.name}"),
-    c.SubmitJob: _plain("job.submit", "{c.job}", "{c.model}"),
+    c.SubmitJob: _submit,
     dataset_commands.SubmitDataset: _submit_dataset,
     c.CancelJob: _plain("job.cancel", "{c.job}"),
     c.ForgetJob: _plain("job.forget", "{c.job}"),

@@ -39,8 +39,7 @@ def _submit(machine: MachineState, command: SubmitDataset, caller: Caller) -> Jo
         return JobResult(job, "", changed=False)
     check_label("job", job)
     _check_no_other_writer(machine, command.output)
-    is_application = job_targets.means_application(machine, command.model)
-    model, pipeline = job_targets.resolve(machine, command.model, is_application=is_application)
+    model, pipeline = job_targets.resolve_name(machine, command.model)
     record = JobRecord(
         job=job,
         client=client,

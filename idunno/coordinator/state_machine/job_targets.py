@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from msgspec.structs import replace
-
 from idunno.base.errors import Conflict, NotFound, NotReady
+from idunno.base.ids import APPLICATION_PREFIX, application_named
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
-from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord
 from idunno.features.pipelines.api import Pipeline, Step
 
 PIPELINES_SINCE: Final = 7
@@ -24,10 +23,27 @@ def check_upgraded(machine: MachineState) -> None:
         )
 
 
-def means_application(machine: MachineState, name: str) -> bool:
-    """Whether a new job of that name is one of an application."""
-    hides_models = machine.roster.machine_version >= PIPELINES_SINCE
-    return machine.applications.find(name) is not None and (hides_models or machine.registry.find(name) is None)
+def resolve_name(machine: MachineState, name: str) -> tuple[ModelRecord, Pipeline | None]:
+    """As `resolve`, for a name that a user has given."""
+    application = application_named(name, machine.registry, machine.applications)
+    return resolve(machine, application or name, is_application=bool(application))
+
+
+def note_of(machine: MachineState, job: JobRecord) -> str:
+    """Warns if requests for the job's model get other outputs. Clients show only a job's first
+    note, so it waits for that of the plan."""
+    front = None if job.application or job.digest or job.state == "planning" else machine.applications.find(job.model)
+    if front is None:
+        return ""
+    calls = [
+        (stage.mode, stage.output, variant.model, variant.version or job.model_version)
+        for stage in front.stages
+        for variant in stage.variants
+        if not variant.shadow
+    ]
+    if calls == [("split", "", job.model, job.model_version)]:
+        return ""
+    return f"this job runs the model {job.model}; {APPLICATION_PREFIX}{job.model} runs the application of that name"
 
 
 def resolve(machine: MachineState, name: str, *, is_application: bool) -> tuple[ModelRecord, Pipeline | None]:
@@ -55,11 +71,8 @@ def _pipeline(machine: MachineState, application: ApplicationRecord) -> Pipeline
             steps += _steps(machine, application, stage, number)
         except (NotFound, NotReady) as error:
             raise type(error)(f"stage {number} of application {name}: {error}") from None
-    pipeline = Pipeline(name, tuple((stage.mode, stage.output) for stage in application.stages), tuple(steps))
-    hidden = machine.registry.find(name)
-    if hidden is None or (pipeline.is_plain and steps[0].key == (name, hidden.version)):
-        return pipeline
-    return replace(pipeline, note=f"this job runs the application {name}, not the model of that name")
+    stages = tuple((stage.mode, stage.output) for stage in application.stages)
+    return Pipeline(name, stages, tuple(steps), is_in_front=name in machine.registry)
 
 
 def _steps(machine: MachineState, application: ApplicationRecord, stage: StageRecord, number: int) -> list[Step]:

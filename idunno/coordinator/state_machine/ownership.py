@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from idunno.base.aliases import clipper_model, names_with
 from idunno.base.errors import Conflict, InvalidArgument, NotFound
+from idunno.base.ids import application_named
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState, stored_blocks
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import variants
@@ -79,29 +80,36 @@ def creator(machine: MachineState, command: Deploy | SetApplication, actor: Acto
     return Actor(owner, actor.role) if has_all else actor
 
 
-def code_owners(machine: MachineState, name: str) -> list[str]:
+def code_owners(machine: MachineState, name: str, *, in_job: bool = False) -> list[str]:
     """What a schedule or stream stores when it accepts those who decide which code gets its rows:
     each owner, and FIRST>OWNER for what has come by transfers. Raises NotFound."""
-    lineages = _code_lineages(machine, name)
+    lineages = _code_lineages(machine, name, in_job)
     transfers = {f"{lineage[0]}>{lineage[-1]}" for lineage in lineages if len(lineage) > 1}
     return sorted({lineage[-1] for lineage in lineages} | transfers)
 
 
-def unaccepted_owners(machine: MachineState, name: str, accepted: Collection[str]) -> list[str]:
+def unaccepted_owners(
+    machine: MachineState, name: str, accepted: Collection[str], *, in_job: bool = False
+) -> list[str]:
     """`accepted`: an earlier result of `code_owners`. Trust passes on to later owners, but not back
     to a stranger who gives a model to an accepted user. Raises NotFound."""
     return sorted(
         {
             first
-            for first, *later in _code_lineages(machine, name)
+            for first, *later in _code_lineages(machine, name, in_job)
             if first not in accepted and all(f"{first}>{owner}" not in accepted for owner in later)
         }
     )
 
 
-def _code_lineages(machine: MachineState, name: str) -> list[tuple[str, ...]]:
-    application = machine.applications.find(name)
-    objects = [(APPLICATION, name) if application else (MODEL, machine.registry.get(name).model)]
+def _code_lineages(machine: MachineState, name: str, in_job: bool) -> list[tuple[str, ...]]:
+    """Of two with one name, a request calls the application, and a job runs the model."""
+    if in_job:
+        named = application_named(name, machine.registry, machine.applications)
+        application = machine.applications.get(named) if named else None
+    else:
+        application = machine.applications.find(name)
+    objects = [(APPLICATION, application.name) if application else (MODEL, machine.registry.get(name).model)]
     objects += [(MODEL, variant.model) for variant in variants(application)]
     return [machine.shares.lineage(*pair, owner) for pair in objects if (owner := owner_of(machine, *pair))]
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import Conflict, PermissionDenied
-from idunno.base.ids import APPLICATION_PREFIX, ENDPOINT, NodeId, check_file_name
+from idunno.base.ids import ENDPOINT, NodeId, application_named, check_file_name
 from idunno.coordinator.state_machine.ownership import creator, owner_of
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands
@@ -105,8 +105,8 @@ def present_actor(roster: Roster, owner: str) -> Actor:
 def owns(machine: ClusterStateMachine, actor: Actor, name: str) -> bool:
     """Whether `actor` has the owner's rights to the model of this name, or else the application.
     `app:NAME` is always the application."""
-    kind = MODEL if machine.registry.find(name) is not None else APPLICATION
-    name = name.removeprefix(APPLICATION_PREFIX)
+    application = application_named(name, machine.registry, machine.applications)
+    kind, name = (APPLICATION, application) if application else (MODEL, name)
     owner = owner_of(machine, kind, name)
     return machine.shares.allows(actor, kind, name, owner) if owner else _may_ignore_owner(actor)
 
@@ -363,9 +363,9 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     dataset_commands.CommitDataset: (Role.NODE, None),
     c.CancelJob: (Role.USER, _check_job),
     c.ForgetJob: (Role.USER, _check_job),
-    c.ExpireJob: (Role.NODE, None),
     retention_commands.RetainJobs: (Role.ADMIN, None),
     retention_commands.RetainJob: (Role.USER, _check_job),
+    c.ExpireJob: (Role.NODE, None),
     c.SetRetention: (Role.USER, None),
     c.Expire: (Role.NODE, None),
     c.RestoreTrash: (Role.USER, _check_restore),

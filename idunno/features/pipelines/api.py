@@ -35,7 +35,7 @@ class Pipeline(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     name: str
     stages: tuple[tuple[str, str], ...]  # each one's mode, and the field that it passes on
     steps: tuple[Step, ...]
-    note: str = ""  # for the user
+    is_in_front: bool = False  # a model had its name at submit
 
     @property
     def is_plain(self) -> bool:

@@ -8,7 +8,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, Protocol
 
+from msgspec.structs import replace
+
 from idunno.base.errors import DeadlineExceeded, NotReady, PermissionDenied, Unavailable, from_code
+from idunno.base.ids import APPLICATION_PREFIX
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.ownership import unaccepted_owners
 from idunno.coordinator.state_machine.permissions import owns
@@ -123,6 +126,8 @@ class RpcPredictions:
         request, actor, clock = call.request, call.actor, asyncio.get_running_loop().time
         began_s = clock()
         content = await receive_all(call.receive)
+        if not request.version and (named := request.model.removeprefix(APPLICATION_PREFIX)) != request.model:
+            request = replace(request, model=self._machine.applications.get(named).name)
         application = None if request.version else self._machine.applications.find(request.model)
         is_owner = not application and owns(self._machine, actor, self._machine.registry.get(request.model).model)
         models = [variant.model for variant in variants(application)] or [request.model]

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from idunno.base.errors import Conflict, InvalidArgument, NotLeader, PermissionDenied
-from idunno.base.ids import begun_by
+from idunno.base.ids import application_named, begun_by
 from idunno.coordinator.ports import Cluster, at_leader
 from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -111,9 +111,9 @@ class JobCalls:
 
     async def pipeline(self, call: Call[GetPipeline]) -> FoundPipeline:
         machine, name = await self._cluster.read(left_s(call)), call.request.name
-        if not job_targets.means_application(machine, name):
+        if not application_named(name, machine.registry, machine.applications):
             return FoundPipeline(None)
-        return FoundPipeline(job_targets.resolve(machine, name, is_application=True)[1])
+        return FoundPipeline(job_targets.resolve_name(machine, name)[1])
 
     async def submit(self, call: Call[Submit]) -> JobInfo:
         request = call.request
@@ -242,7 +242,7 @@ class JobCalls:
             found.append(output)
         version, pipeline = _kept_version(machine, record, record.model, record.model_version), record.application
         if pipeline is not None:
-            version = version if pipeline.is_plain and pipeline.name == record.model else 0
+            version = 0
             steps = (replace(step, version=_kept_version(machine, record, *step.key)) for step in pipeline.steps)
             pipeline = replace(pipeline, steps=tuple(steps))
         response = Outputs(self._info(machine, record), found, more, record.options, version)

@@ -14,6 +14,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.base.times import iso_time
+from idunno.coordinator.state_machine import job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
@@ -188,7 +189,7 @@ def job_info(machine: ClusterStateMachine, record: JobRecord, work: Work | None,
         finished=iso_time(record.finished_ms) if finished else None,
         seconds=max(0, (record.finished_ms if finished else now_ms) - record.submitted_ms) / 1000,
         reason=record.reason if finished else job_waits_for(machine, record, work),
-        note="; ".join(filter(None, (record.application.note if record.application else "", record.note))),
+        note="; ".join(filter(None, (job_targets.note_of(machine, record), record.note))),
         is_request=bool(record.digest),
         stored_bytes=machine.namespace.usage.of_job(record.job),
         dataset=None if record.dataset is None else dataset_info(record.dataset),

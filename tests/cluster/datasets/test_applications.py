@@ -85,9 +85,9 @@ def test_plain_wrapper_keeps_the_parts_of_its_model(client, lake):
     lake.put("a.csv", TABLE)
     lake.run("half", keep="id")
     client.set_application("half", ["half"], latency_ms=50)
-    assert lake.run("half", keep="id").unchanged == 1
+    assert lake.run("app:half", keep="id").unchanged == 1
     client.set_application("half", ["half", "over"])
-    assert lake.run("half", keep="id").scored == 1
+    assert lake.run("app:half", keep="id").scored == 1
     assert "runs the application half" in lake.info.note
     assert lake.table()[["id", "output"]].equals(TABLE[["id"]].assign(output=2 / TABLE.x))
     client.remove_application("half")
@@ -106,3 +106,31 @@ def test_schedule_is_declared_with_its_application_and_named_by_removals(client,
     client.remove_application("both", told=(told := []).append)
     assert "schedule yearly will now fail" in told[0]
     client.remove_schedule("yearly")
+
+
+def test_job_of_a_shared_name_runs_the_model(client):
+    client.set_application("half", ["half"], latency_ms=500)
+    assert "app:half" not in client.infer("half", TABLE).wait().note
+    client.set_application("half", ["half", "over"])
+    for name, expected in (("half", TABLE.x / 2), ("app:half", 2 / TABLE.x)):
+        client.track(name, "regression")
+        job = client.infer(name, TABLE, keep="id").wait()
+        assert (job.model, outputs(job), "app:half" in job.note) == (name, list(expected), name == "half")
+        assert client.feedback(name, TABLE[["id"]].assign(label=1.0)).matched == 40
+    with pytest.raises(InvalidArgument, match="ran the application app:half"):
+        client.feedback("half", TABLE[["id"]].assign(label=1.0), job=job)
+    assert client.predict("app:half", TABLE).outputs == client.predict("half", TABLE).outputs == outputs(job)
+    client.remove_application("half")
+
+
+def test_schedules_of_a_shared_name_are_told_apart(client, lake):
+    client.set_application("half", ["half", "over"])
+    for name, model in (("bare", "half"), ("front", "app:half")):
+        client.add_schedule(name, model, f"sdfs:{name}/in/", output=f"sdfs:{name}/out/", cron="0 2 29 2 *")
+    assert client.undeploy("over", dry_run=True).schedules == ["front"]
+    assert "\n[schedules.front]" in client.export(file := lake.folder / "cluster.toml", models=lake.folder / "models")
+    client.remove_application("half", told=(told := []).append)
+    assert "schedule front will now fail" in told[0]
+    client.remove_schedule("front")
+    assert "front" in [change.name for change in client.apply(file, dry_run=True)]
+    client.remove_schedule("bare")

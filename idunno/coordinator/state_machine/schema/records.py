@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from idunno.base.errors import Incompatible
-from idunno.base.ids import BlockId, NodeId
+from idunno.base.ids import APPLICATION_PREFIX, BlockId, NodeId
 from idunno.features.pipelines.api import Pipeline
 
 STATE_MACHINE_VERSION_MIN: Final = 4
@@ -362,8 +362,10 @@ class JobRecord(Record, frozen=True):
 
 
 def target_of(job: JobRecord) -> str:
-    """The model or application that the job's client has named."""
-    return job.model if job.application is None else job.application.name
+    """The job's model or application, by the shortest name that meant it at submit."""
+    if job.application is None:
+        return job.model
+    return (APPLICATION_PREFIX if job.application.is_in_front else "") + job.application.name
 
 
 def versions_of(job: JobRecord) -> tuple[tuple[str, int], ...]:

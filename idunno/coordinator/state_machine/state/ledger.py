@@ -43,7 +43,6 @@ from idunno.coordinator.state_machine.schema.records import (
     TaskRecord,
     VersionRecord,
     not_after,
-    target_of,
     versions_of,
 )
 from idunno.coordinator.state_machine.schema.results import Done, JobResult, TaskResult
@@ -269,7 +268,8 @@ class Ledger:
         old = self.find(command.job)
         if old is None:
             return None
-        same = (old.client, target_of(old), old.input_name, old.input_version, old.options)
+        name = old.application.name if old.application else old.model
+        same = (old.client, name, old.input_name, old.input_version, old.options)
         if same != (client, command.model, command.input_name, command.input_version, command.options):
             raise Conflict(f"there is another job {command.job} already; a new job needs a new id")
         return JobResult(old.job, old.state, changed=False)

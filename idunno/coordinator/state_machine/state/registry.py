@@ -99,6 +99,9 @@ class Registry:
 
     # -- reading -----------------------------------------------------------------------------------
 
+    def __contains__(self, model: object) -> bool:
+        return model in self._models
+
     def find(self, model: str) -> ModelRecord | None:
         entry = self._models.get(model)
         return entry.record if entry is not None else None

@@ -171,23 +171,17 @@ class Labels(Base):
         job: str | HasId,
         deadline: Deadline,
     ) -> tuple[str, JobMatches]:
-        found, kept = await self._job_with_keys(
-            model.removeprefix(APPLICATION_PREFIX),
-            id_of(job),
-            columns,
-            column,
-            keys,
-            deadline,
-            of_all=segments.is_blind,
-        )
-        info, version = found.job, _version_of(found, is_application=segments.is_application)
+        found, kept = await self._job_with_keys(model, segments, id_of(job), columns, column, keys, deadline)
+        info, version = found.job, found.model_version
+        if not version and found.application is None:
+            raise InvalidArgument(f"the version that ran job {info.job} has been removed: label a newer job")
         if info.state not in FINISHED:
             raise InvalidArgument(f"job {info.job} is still {info.state}: wait for it to finish")
         labels = await to_thread(tables.labels_in, columns, list(kept.values()), column)
         matches = await to_thread(
             JobMatches, {name: columns[own] for name, own in kept.items()}, labels, segments.tracking, segments.is_blind
         )
-        if not version and found.application is not None:
+        if found.application is not None:
             steps = found.application.labelling if found.application.stages[-1][1] in CLASS_PARTS else ()
             matches.classes[0] = await self._common_classes((step.key for step in steps), deadline)
         await self._learn_classes(model, matches, [version], deadline)
@@ -197,17 +191,31 @@ class Labels(Base):
         return info.job, matches
 
     async def _job_with_keys(
-        self, model: str, job: str, columns: Columns, column: str, keys: list[str], deadline: Deadline, *, of_all: bool
+        self,
+        model: str,
+        segments: Segments,
+        job: str,
+        columns: Columns,
+        column: str,
+        keys: list[str],
+        deadline: Deadline,
     ) -> tuple[Outputs, dict[str, str]]:
-        """The job, and the table's name for each column of its key. `of_all`: of any user."""
+        """The job, and the table's name for each column of its key."""
+        of_all, name = segments.is_blind, model.removeprefix(APPLICATION_PREFIX)
         jobs = [await self._call(GET_JOB, GetJob(job))] if job else (await self._call(JOBS, ListJobs(of_all))).jobs
         if job and jobs[0].dataset is not None:
             raise InvalidArgument(
                 f"job {jobs[0].job[:8]} is a dataset job, which takes no labels: name a job on one file"
             )
         fitting = []
-        for info in reversed([one for one in jobs if one.model == model and not (one.is_request or one.dataset)]):
+        named = [one for one in jobs if one.model.removeprefix(APPLICATION_PREFIX) == name]
+        for info in reversed([one for one in named if not (one.is_request or one.dataset)]):
             found = await self._call(OUTPUTS, JobRequest(info.job, columnar=True), deadline)
+            if bool(found.application) != segments.is_application:
+                if job:
+                    ran = f"the application {APPLICATION_PREFIX}{name}" if found.application else f"the model {name}"
+                    raise InvalidArgument(f"job {info.job[:8]} ran {ran}: label that, or name another job")
+                continue
             names = await self._kept_names(found, deadline)
             if kept := tables.key_columns(names, columns, keys, column):
                 fitting.append((found, kept))
@@ -232,20 +240,3 @@ class Labels(Base):
             return list(options.decode(found.options).keep)
         with await fetch_part(self, part, deadline) as file:
             return await in_thread(tables.kept_names, blocks_of(part, file))
-
-
-def _version_of(found: Outputs, *, is_application: bool) -> int:
-    """The version for which the labels of a job count. Raises InvalidArgument."""
-    job, name, pipeline = found.job.job, found.job.model, found.application
-    if is_application:
-        if pipeline is None:
-            raise InvalidArgument(f"job {job} ran the model {name}, not the application: name another, with --job")
-        return 0
-    if pipeline is None:
-        if not found.model_version:
-            raise InvalidArgument(f"the version that ran job {job} has been removed: label a newer job")
-        return found.model_version
-    (mode, part), last = pipeline.stages[-1], pipeline.labelling
-    if mode != "split" or part not in CLASS_PARTS or [step.model for step in last] != [name]:
-        raise InvalidArgument(f"job {job} has the outputs of the application {name}: track and label app:{name}")
-    return last[0].version

@@ -5,7 +5,7 @@ The rest of this feature calls both `model`. An application's predictions have t
 
 from __future__ import annotations
 
-from idunno.base.ids import APPLICATION_PREFIX
+from idunno.base.ids import APPLICATION_PREFIX, application_named
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import ModelRecord
@@ -14,9 +14,8 @@ from idunno.formats.ensembles import CLASS_PARTS, MODES
 
 def subject_of(machine: ClusterStateMachine, name: str) -> str:
     """For a name that a user has given: the model, or else the application. Raises NotFound."""
-    bare = name.removeprefix(APPLICATION_PREFIX)
-    if bare != name or (machine.registry.find(name) is None and machine.applications.find(name) is not None):
-        return APPLICATION_PREFIX + machine.applications.get(bare).name
+    if application := application_named(name, machine.registry, machine.applications):
+        return APPLICATION_PREFIX + machine.applications.get(application).name
     return machine.registry.get(name).model
 
 

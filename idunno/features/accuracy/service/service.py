@@ -28,7 +28,6 @@ from idunno.coordinator.state_machine.schema.effects import (
     VersionMade,
 )
 from idunno.coordinator.state_machine.schema.names import ACCURACY, tracking_name
-from idunno.coordinator.state_machine.schema.records import target_of
 from idunno.features.accuracy import api
 from idunno.features.accuracy.api import Accuracy, AccuracyDay, Scored, Segments
 from idunno.features.accuracy.core import sheets, subjects
@@ -220,7 +219,7 @@ class AccuracyService:
         unanswered = request.unanswered if machine.roster.machine_version >= 7 else {}
         if request.job:
             job = machine.ledger.find(request.job)
-            if job is None or target_of(job) != model.removeprefix(APPLICATION_PREFIX):
+            if job is None or model != (APPLICATION_PREFIX + job.application.name if job.application else job.model):
                 raise NotFound(f"model {model} has no job {request.job[:80]}: see `idunno jobs`")
             keys = chain(*request.errors.values(), *request.unanswered.values())
             part = min(keys, default=0) // JOB_ROWS

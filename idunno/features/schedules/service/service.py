@@ -259,7 +259,7 @@ class ScheduleService:
             raise PermissionDenied(f"schedule {schedule.name} belongs to {owner}: use another name, or ask an admin")
 
     def _model_owners(self, spec: ScheduleSpec) -> list[str]:
-        return code_owners(self._machine, spec.dataset.model)
+        return code_owners(self._machine, spec.dataset.model, in_job=True)
 
 
 def _check_spec(spec: ScheduleSpec, now_ms: int) -> None:

@@ -30,7 +30,7 @@ def why_paused(machine: ClusterStateMachine, settings: Settings) -> str:
     if settings.cluster != machine.roster.cluster:
         return f"the cluster was restored or recovered: if the old one runs it no more, {resume}"
     with suppress(NotFound):  # the run fails, and says so
-        if others := ", ".join(unaccepted_owners(machine, spec.dataset.model, settings.model_owners)):
+        if others := ", ".join(unaccepted_owners(machine, spec.dataset.model, settings.model_owners, in_job=True)):
             return f"{spec.dataset.model} now has code of {others}: if it may read the input, {resume}"
     try:
         next_due_ms(spec.cron, spec.time_zone, settings.after_ms)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from idunno.base.errors import Conflict, NotFound
+from idunno.coordinator.state_machine.job_targets import resolve_name
+from idunno.coordinator.state_machine.ownership import unaccepted_owners
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import versions_of
@@ -32,8 +34,8 @@ def with_split(version=7):
     return world
 
 
-def submit(world, application=True):
-    return world.do(c.SubmitJob("job", "a", FILES[0].name, FILES[0].version, "csv", application=application), ALICE)
+def submit(world):
+    return world.do(c.SubmitJob("job", "a", FILES[0].name, FILES[0].version, "csv", application=True), ALICE)
 
 
 def test_job_keeps_its_versions_until_it_ends():
@@ -60,9 +62,22 @@ def test_awaited_model_refuses_the_job():
         submit(world)
 
 
-def test_earlier_client_gets_the_model():
-    submit(world := with_split(), application=False)
-    assert versions_of(world.machine.ledger.job("job")) == (("a", 1),)
+def test_bare_name_is_the_model_if_there_is_one():
+    machine = (world := with_split()).machine
+    world.do(c.SetApplication(ApplicationRecord("only", (StageRecord((VariantRecord("b"),)),))), ALICE)
+    pipelines = [resolve_name(machine, name)[1] for name in ("a", "app:a", "only", "app:only")]
+    assert [pipeline and pipeline.name for pipeline in pipelines] == [None, "a", "only", "only"]
+    with pytest.raises(NotFound, match="application"):
+        resolve_name(machine, "app:b")
+
+
+def test_schedules_and_streams_judge_the_code_that_they_run():
+    machine = (world := with_split()).machine
+    world.do(c.Undeploy("b"), ALICE)
+    deploy(world, "b", BOB)
+    assert unaccepted_owners(machine, "a", ["alice"], in_job=True) == []
+    assert unaccepted_owners(machine, "app:a", ["alice"], in_job=True) == ["bob"]
+    assert unaccepted_owners(machine, "a", ["alice"]) == ["bob"]
 
 
 def test_application_needs_the_upgrade():
