@@ -90,7 +90,7 @@ from idunno.scheduler.api.calls import (
 from idunno.wire.calls import Empty
 
 FAILURE_CHARS: Final = 900
-"""The most of a failed deploy's reason, which ends with the last lines of a model or an installer."""
+"""The most of a failed deploy's reason, which ends with the last lines of a process."""
 
 
 log = logging.getLogger("idunno.client")
