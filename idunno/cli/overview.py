@@ -14,10 +14,7 @@ NAME_WIDTH: Final = 14
 CELL_WIDTH: Final = 38
 INDENT: Final = 2
 """In characters. Two commands then take 78, which is the width that click uses of a terminal."""
-COMMON: Final = (
-    "Every command takes --json, --cluster WHERE, --timeout SECONDS and --help, which describes it "
-    "in full. `idunno --version` shows the version."
-)
+COMMON: Final = "Options: --json, --cluster WHERE, --timeout SECONDS, --help, --version."
 GUESSES: Final = {
     "serve load create add register": ("deploy",),
     "pull": ("deploy", "get"),

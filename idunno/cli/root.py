@@ -77,13 +77,12 @@ for _module in (
     jobs,
     locations,
     schedules,
-    owners,
-    audit,
     trainings,
     applications,
     drift,
     streams,
     accuracy,
+    owners,
     local_nodes,
     members,
     top,
@@ -97,6 +96,7 @@ for _module in (
     upkeep,
     logs,
     trace,
+    audit,
     docs,
 ):
     for _command in _module.COMMANDS:

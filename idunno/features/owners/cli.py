@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from idunno.features.owners.api import OwnerChange
 
 
-@group("owner", section=Section.CLUSTER, brief="hand over or share", example="idunno owner share churn --with bea")
+@group("owner", section=Section.MODELS, brief="hand over or share", example="idunno owner share churn --with bea")
 def owner() -> None:
     """List, hand over and share models, applications and schedules."""
 
