@@ -41,20 +41,22 @@ class TablePredictor(RestoringPredictor):
 
 def walk_through(model: Any, setup: Setup, *, may_doubt: bool = True) -> Walk:
     """Also adapts the model's boosters. A booster whose categories are in doubt takes only a table
-    that has its categoricals; without `may_doubt` it is refused. Raises IdunnoError."""
+    that has its categoricals; without `may_doubt` or an example with them, it is refused.
+    Raises IdunnoError."""
     named = model_toml.of_folder(setup.folder).categories
     walk = Walk(model, named)
     if named and not any(isinstance(booster, LightGBM) for booster in walk.boosters.values()):
         raise InvalidArgument(f"{model_toml.NAME}: categories is only for LightGBM; other models record theirs")
     booster = walk.boosters.get(id(steps_of(model)[0]))
-    if booster is not None and booster.doubt and not may_doubt:
+    walk.saved = objects.of_folder(setup.folder)
+    gets_categoricals = walk.saved is not None and any(column.dtype == "category" for column in walk.saved.columns)
+    if booster is not None and booster.doubt and not (may_doubt or gets_categoricals):
         if setup.signature is None or not booster.categories:
             raise ModelFailed(booster.doubt)
         booster.doubt = ""  # an earlier release has deployed it with the preferred pairing, and it keeps that
         walk.columns = dict(zip(walk.columns, booster.columns(), strict=True))
     for booster in walk.boosters.values():
         booster.adapt(setup.threads)
-    walk.saved = objects.of_folder(setup.folder)
     if walk.saved is not None:
         _mark_float32(walk, walk.saved)
     return walk

@@ -143,3 +143,13 @@ def test_xgboost_gets_a_sparse_matrix_if_the_example_is_one(save, tmp_path):
     rows = sparse.random(60, 3, 0.5, "csr", random_state=0)
     save(model := XGBRegressor(n_estimators=3, n_jobs=1).fit(rows, np.arange(60)), rows)
     assert idunno.load(tmp_path).predict(rows.toarray().tolist()) == pytest.approx(model.predict(rows))
+
+
+def test_the_example_supplies_the_categories_that_xgboost_stores_damaged(save, tmp_path):
+    from xgboost import XGBRegressor
+
+    rows = pd.DataFrame({"city": pd.Categorical(["Köln", "München", "Ulm", None] * 5)})
+    save(model := XGBRegressor(n_estimators=3, enable_categorical=True, n_jobs=1).fit(rows, np.arange(20) % 4), rows)
+    loaded = idunno.load(tmp_path)
+    alone = [loaded.predict([{"city": city}])[0] for city in ("Köln", "München", "Ulm", None)]
+    assert alone == pytest.approx(model.predict(rows[:4]))
