@@ -129,8 +129,8 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
         renumbered = _take_out(whole, lambda one: _is_renumbered(one, at_first_version))
         broken = _take_out(whole, lambda one: bool(one.awaited or {v.model for v in one.variants()} - {*entries}))
         for schedule in schedules.schedules:
-            application = application_named(schedule.dataset.model, deployed, whole.applications)
-            if application not in whole.applications and schedule.dataset.model not in entries:
+            named = application_named(schedule.dataset.model, deployed, whole.applications)
+            if named not in whole.applications and schedule.dataset.model not in entries:
                 broken.schedules[schedule.name] = whole.schedules.pop(schedule.name)
         left_out = omissions.commented_tables(omissions.BROKEN, broken)
         left_out += omissions.commented_tables(omissions.RENUMBERED, renumbered)

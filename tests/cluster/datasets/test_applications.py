@@ -88,7 +88,7 @@ def test_plain_wrapper_keeps_the_parts_of_its_model(client, lake):
     assert lake.run("app:half", keep="id").unchanged == 1
     client.set_application("half", ["half", "over"])
     assert lake.run("app:half", keep="id").scored == 1
-    assert "runs the application half" in lake.info.note
+    assert lake.info.model == "app:half"
     assert lake.table()[["id", "output"]].equals(TABLE[["id"]].assign(output=2 / TABLE.x))
     client.remove_application("half")
 
