@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
 from idunno.cli.common.running import agree, can_ask, note, work
-
-if TYPE_CHECKING:
-    pass
 
 KEEP_OWNER: Final[Callable[[Any], Any]] = click.option(
     "--keep-owner", is_flag=True, help="As an admin, leave another user's model to its owner."
