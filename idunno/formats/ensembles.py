@@ -1,5 +1,5 @@
 """Combines the outputs of several models for the same rows, as scikit-learn's VotingClassifier and
-VotingRegressor do (docs/guides/pipelines.md).
+VotingRegressor do.
 
 Rule 1: no member is left out. If one has no value, which is null in JSON, the result has none.
 Rule 2: floats are added one by one in the members' order, as in NumPy, since rounding decides ties.

@@ -97,16 +97,20 @@ def check_rights(allow: Sequence[str], models: Sequence[str]) -> None:
         if action not in ACTIONS or allow.count(action) > 1:
             raise InvalidArgument(f"a key cannot allow {action[:40]!r}: choose from {', '.join(ACTIONS)}, each once")
     if allow and not models:
-        raise InvalidArgument(f"a key with actions needs models: add --model NAME, or --model '{ALL_MODELS}' for all")
+        raise InvalidArgument(
+            f"a key with actions needs models: name them, or give '{ALL_MODELS}' for all, as in `--model churn`"
+        )
     if models and not allow:
-        raise InvalidArgument(f"a key with models needs actions: add --allow with one of {', '.join(ACTIONS)}")
+        raise InvalidArgument(
+            f"a key with models needs actions: allow one of {', '.join(ACTIONS)}, as in `--allow predict`"
+        )
     if len(models) > MODELS_MAX:
         raise InvalidArgument(f"a key names at most {MODELS_MAX} models: use a pattern, such as 'shop-*'")
     for model in models:
         if not _is_pattern(model):
             raise InvalidArgument(
                 f"{model[:80]!r} is not the name of a model or application, or a pattern with * and ?: give one "
-                "name for each --model, without a version"
+                "name for each model, without a version"
             )
 
 

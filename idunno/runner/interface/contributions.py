@@ -1,4 +1,4 @@
-"""Each feature's contribution to a score, as further outputs (docs/guides/contributions.md)."""
+"""Each feature's contribution to a score, as further outputs."""
 
 from __future__ import annotations
 

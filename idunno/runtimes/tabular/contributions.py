@@ -1,4 +1,4 @@
-"""Computes the contributions of boosters and linear models (docs/guides/contributions.md).
+"""Computes the contributions of boosters and linear models.
 
 Rule 1: they are those of the last step, for the features that it gets.
 Rule 2: a booster's values are its library's. Each call checks that they add up to the raw score,

@@ -90,6 +90,7 @@ def test_looking_at_files(idunno: Terminal, tmp_path: Path) -> None:
         "size": 2,
         "created": CREATED,
         "replicas": ["n1", "n2"],
+        "owner": "",
     }
     where = idunno.ok("where", "a", "--json").json
     assert where["copies"] == {"wanted": 4, "found": 2}
@@ -105,7 +106,7 @@ def test_tables_are_plain_aligned_text_when_nobody_watches(idunno: Terminal) -> 
     idunno.fake.world.put("a", b"1")
     idunno.fake.world.put("longer/name", b"1" * 12)
     assert idunno.ok("ls").out.splitlines() == [
-        "name         version  size  created",
+        "name         version  size  created                   owner",
         f"a                  1     1  {CREATED}",
         f"longer/name        1    12  {CREATED}",
     ]

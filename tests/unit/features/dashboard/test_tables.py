@@ -17,10 +17,10 @@ async def test_results_above_the_limit_are_refused_and_failed_rows_count(monkeyp
     monkeypatch.setattr(JobResults, "runs", runs)
     cluster, half = Base(None, None, None), OutputInfo(0, 0, 10, "part", BYTES_MAX // 2)
     parts = [half, half]
-    assert (await _bounded_results(cluster, "job")).job == "job"
+    assert (await _bounded_results(cluster, "job", str)).job == "job"
     for parts in ([half, half, half], [OutputInfo(0, 0, 10**8, error="failed")]):  # noqa: B007
         with pytest.raises(TooLarge):
-            await _bounded_results(cluster, "job")
+            await _bounded_results(cluster, "job", str)
 
 
 async def test_a_turn_is_refused_while_all_are_taken_and_is_free_again_after_an_error():
