@@ -136,11 +136,14 @@ async def test_a_second_process_is_started_only_into_free_memory_else_the_task_w
 async def test_a_task_that_is_dropped_while_its_model_is_loaded_does_not_disturb_the_others(tmp_path: Path) -> None:
     processes = Processes()
     async with full_world(tmp_path, processes, "ab", room_for=1) as w:
-        leases: list[Lease] = [w.lease(task, model="b") for task in range(2)]
+        leases: list[Lease] = [w.lease(task, model="a") for task in range(2)]
         processes.automatic = False
+        processes.may_load.clear()
         w.scheduler.lend(*leases)
-        await until(lambda: len(held_tasks(w.agent)) == 2)
+        await until(lambda: len(held_tasks(w.agent)) == 2 and processes.loads[-1] == "a")
         w.scheduler.void(held_tasks(w.agent)[0])
+        await until(lambda: len(held_tasks(w.agent)) == 1)
+        processes.may_load.set()
         await until(lambda: processes.running == [(10, 20)])
         processes.finish(processes.runners[-1], 10)
         await until(lambda: len(w.scheduler.done) >= 1)
