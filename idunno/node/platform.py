@@ -22,6 +22,7 @@ from idunno.base.garbage import lasting
 from idunno.base.open_files import shortage
 from idunno.coordinator.api import Succession
 from idunno.features.doctor.core.findings import Facts
+from idunno.features.gpus.core.devices import Gpu
 from idunno.features.locations.core.store import External
 from idunno.features.locations.service.transfers import TransferProcess
 from idunno.features.streams.service.processes import Processes, RealProcesses
@@ -107,6 +108,8 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     socket_path: str | None
     """The path of the local Unix socket. None: there is no socket."""
     cores: int
+    gpus: tuple[Gpu, ...] = ()
+    """Those that models may use."""
     memory_bytes: int = 1 << 62
     """The memory that the processes of this node may use together."""
     available_memory: Callable[[], int] = lambda: 1 << 62
