@@ -59,4 +59,4 @@ def test_the_examples_print_what_the_readme_shows(source, tmp_path):
                 assert any(matches(shown, line) for line in done.stdout.splitlines()), done.stdout
     finally:
         subprocess.run(["idunno", "down"], check=False, **user)
-    assert len((home / "again.csv").read_text().splitlines()) == 200_001
+    assert len((home / "again.csv").read_text().splitlines()) == 500_001
