@@ -61,6 +61,7 @@ class FoundModel:
     notes: list[str] = field(default_factory=list)
     """Warnings to show the user at deploy."""
     conversion: Conversion | None = None
+    machine_version: int = 0
 
     @property
     def local(self) -> list[ModelFile]:
@@ -219,7 +220,9 @@ def assemble(
     origin = msgspec.to_builtins(Origin(of.name, source, choices or Choices(), digest))
     entry = {"entry": "", "api": "", "settings": dict(selection.settings), **origin}
     named[ENTRY] = made_file(ENTRY, json.dumps(entry).encode())
-    return FoundModel(of.name, list(named.values()), list(selection.notes), selection.conversion)
+    return FoundModel(
+        of.name, list(named.values()), list(selection.notes), selection.conversion, selection.machine_version
+    )
 
 
 def origin_of(entry: bytes) -> Origin:

@@ -9,12 +9,13 @@ from idunno.models.kinds.repositories import CONFIG, Choices, Repository
 BY_CODE: Final = "put a model.py with load(folder) and predict(batch) beside it, and deploy the folder"
 _WEIGHTS: Final = f"it holds weights but no model code: {BY_CODE}"
 _HUGGING_FACE: Final = f"deploy the whole folder that save_pretrained has written, with its {CONFIG}; or {BY_CODE}"
-_OWN_CODE: Final = "serve it with a model.py that loads it (`idunno docs python-models`)"
+_OWN_CODE: Final = "serve it with a model.py that loads it (`idunno docs hub-recipes`)"
 TASKS: Final = (
     *("feature-extraction", "text-ranking", "text-classification", "token-classification"),
     *("zero-shot-classification", "image-classification", "text-generation", "automatic-speech-recognition"),
+    *("question-answering", "image-feature-extraction"),
 )
-_OWN_SERVER: Final = "run it in a server of your own, such as vLLM (`idunno docs own-servers`)"
+_OWN_SERVER: Final = "run it in a server of your own, such as vLLM or `transformers serve` (`idunno docs hub-recipes`)"
 _LANGUAGE_MODELS: Final = ("ForCausalLM", "LMHeadModel")
 WORKAROUNDS: Final = {
     ".py": "a model's module is called model.py, and has a function predict(batch)",

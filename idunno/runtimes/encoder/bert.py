@@ -66,6 +66,8 @@ def write(bert: Bert, tensors: Mapping[str, Stored], head: str, *, is_int8: bool
         output = writer.linear(graph.op(activation, writer.linear(output, first)), last)
     elif head == "token":
         output = writer.linear(output, "classifier")
+    elif head == "span":
+        output = writer.linear(output, "qa_outputs")
     return graph.model(INPUTS, output)
 
 

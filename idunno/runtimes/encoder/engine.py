@@ -52,7 +52,8 @@ class Engine:
         self.tokenizer = TextTokenizer(setup.folder, settings.tokenization)
         self._session, self._pad_id = _session(setup, settings), settings.tokenization.pad_id
         self._inputs = [one.name for one in self._session.get_inputs()]
-        self._output = self._session.get_outputs()[0].name
+        # Other exporters give the starts and the ends of answers an output each.
+        self._outputs = [one.name for one in self._session.get_outputs()[: 2 if HEADS[settings.task] == "span" else 1]]
         self._is_by_token = HEADS[settings.task] != "sequence"
         if unknown := [name for name in self._inputs if name not in bert.INPUTS]:
             raise ModelFailed(
@@ -60,7 +61,7 @@ class Engine:
             )
         probes = finish(self.tokenizer.encode(_PROBES))
         with setup.watchdog():
-            alone, together = self._run(probes[:1])[0], self._run(probes)[0]
+            alone, together = self.run(probes[:1])[0], self.run(probes)[0]
         if alone.ndim != 1 + self._is_by_token or (settings.labels and alone.shape[-1] != len(settings.labels)):
             raise ModelFailed(f"the model's output has the shape {alone.shape}, which does not fit {settings.task}")
         self.width: int = alone.shape[-1]
@@ -91,7 +92,7 @@ class Engine:
         for run in runs([len(one.ids) for one in tokens], self._run_tokens):
             if outputs:
                 yield
-            outputs.update(zip(run, map(reduce, self._run([tokens[at] for at in run])), strict=True))
+            outputs.update(zip(run, map(reduce, self.run([tokens[at] for at in run])), strict=True))
         return Encoded([outputs[at] for at in range(len(rows))], sum(len(one.ids) for one in tokens), truncated)
 
     def truncation(self, rows_of: Callable[..., Sequence[Row]]) -> Truncation:
@@ -103,14 +104,15 @@ class Engine:
 
         return Truncation(count, self.tokenizer.tokens_max)
 
-    def _run(self, rows: Sequence[Tokens]) -> list[Array]:
+    def run(self, rows: Sequence[Tokens]) -> list[Array]:
+        """The graph's output for each row, without padding."""
         ids, mask, types = np.zeros((3, len(rows), max(1, *(len(row.ids) for row in rows))), np.int64)
         ids[:] = self._pad_id
         for at, row in enumerate(rows):
             ids[at, : len(row.ids)], mask[at, : len(row.ids)], types[at, : len(row.ids)] = row.ids, 1, row.types
         feeds = dict(zip(bert.INPUTS, (ids, mask, types), strict=True))
-        (output,) = self._session.run([self._output], {name: feeds[name] for name in self._inputs})
-        output = output.astype(np.float32, copy=False)
+        outputs = self._session.run(self._outputs, {name: feeds[name] for name in self._inputs})
+        output = (np.stack(outputs, -1) if outputs[1:] else outputs[0]).astype(np.float32, copy=False)
         return [
             one[: max(1, len(row.ids))] if self._is_by_token else one for one, row in zip(output, rows, strict=True)
         ]

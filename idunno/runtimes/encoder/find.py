@@ -20,16 +20,19 @@ from idunno.models.requirements import NO_DEPS
 from idunno.models.timeouts import CALL_S
 from idunno.runtimes.encoder import modules, transformer
 from idunno.runtimes.encoder.settings import (
+    ANSWERS,
     CLASSIFICATION,
     EMBEDDINGS,
     ENTITIES,
     HEADS,
+    OWN_POOLING,
     RANKING,
     ZERO_SHOT,
     Count,
     Embedding,
     Layer,
     Settings,
+    Tokenization,
     checked,
     read,
 )
@@ -48,8 +51,14 @@ ALIASES: Final = {
 }
 ONNX_FILES: Final = ("onnx/model.onnx", "model.onnx")
 """Quantised files have other names."""
+WINDOW_TOKENS: Final = 384
+"""Question answering reads so many at a time, as the pipeline of transformers does."""
 _OPTIONS: Final = {EMBEDDINGS: ("pooling", "normalize"), CLASSIFICATION: ("pairs",)}
-_CLASSES: Final = {"sequence": "ForSequenceClassification", "token": "ForTokenClassification"}
+_CLASSES: Final = {
+    "sequence": "ForSequenceClassification",
+    "token": "ForTokenClassification",
+    "span": "ForQuestionAnswering",
+}
 _GENERATORS: Final = ("ForCausalLM", "LMHeadModel", "ForConditionalGeneration")
 _MEDIA: Final = re.compile("speech|audio|image|video")
 _TOKENIZER_FILES: Final = ("tokenizer.json", "tokenizer_config.json", "vocab.txt", "vocab.json", "spiece.model")
@@ -65,6 +74,8 @@ class _Options(msgspec.Struct):
 
 def select(repository: Repository, choices: Choices) -> Selection | None:
     task = ALIASES.get(choices.task, choices.task)
+    if task == EMBEDDINGS and (config := read(repository, "config.json", Config)).model_type in plans.TWO_SIDED:
+        return _text_side(repository, config, choices)
     if (task and task not in HEADS) or not _is_text_model(repository):
         return None
     stack = modules.modules_of(repository)
@@ -76,12 +87,11 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
     task = task or (EMBEDDINGS if "pooling" in choices.options else _task(repository, config, model, notes))
     if task == EMBEDDINGS and not (stack or choices.task or _is_encoder(repository, config, choices)):
         return None
-    choices.check_options("max_length", "export", *_OPTIONS.get(task, ()))
-    options = checked(choices.options, _Options, "--option")
-    if options.max_length and options.max_length > (most := min(config.positions or 1 << 30, transformer.TOKENS_MAX)):
-        raise InvalidArgument(f"max_length can be at most {most:,} for {repository.name}")
+    options = _options(repository, config, choices, "export", *_OPTIONS.get(task, ()))
     stated = modules.transformer_of(repository, folder)
     tokenization = transformer.tokenization_of(repository, folder, config, options.max_length or stated.max_seq_length)
+    if task == ANSWERS and not options.max_length:
+        tokenization = replace(tokenization, tokens_max=min(tokenization.tokens_max, WINDOW_TOKENS))
     prompts = {name: text or "" for name, text in model.prompts.items()}
     settings = Settings(
         task,
@@ -103,6 +113,29 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
         _check_head(repository, task, config, stack)
         settings = replace(settings, labels=config.labels, activation=_activation(repository, task, config, model))
     return _with_weights(repository, folder, settings, choices.quantize, options.export, notes)
+
+
+def _options(repository: Repository, config: Config, choices: Choices, *known: str) -> _Options:
+    choices.check_options("max_length", *known)
+    options = checked(choices.options, _Options, "--option")
+    if options.max_length and options.max_length > (most := min(config.positions or 1 << 30, transformer.TOKENS_MAX)):
+        raise InvalidArgument(f"max_length can be at most {most:,} for {repository.name}")
+    return options
+
+
+def _text_side(repository: Repository, whole: Config, choices: Choices) -> Selection:
+    """Of a model such as CLIP."""
+    stated = checked(repository.json("config.json").get("text_config") or {}, Config, "text_config of config.json")
+    config = Config(max_position_embeddings=stated.positions or plans.TWO_SIDED[whole.model_type])
+    options = _options(repository, config, choices, "normalize")
+    if choices.quantize:
+        raise InvalidArgument(f"{repository.name} is served only in float32: omit `--quantize`")
+    tokenization = Tokenization(plans.TOKENIZER, options.max_length or config.positions)
+    embedding = Embedding((OWN_POOLING,), layers=(Layer(),) if options.normalize else ())
+    settings = Settings(EMBEDDINGS, tokenization, (plans.GRAPH,), embedding=embedding)
+    files, conversion = plans.text_side_export(repository)
+    note = "it embeds texts. For images in the same space, deploy it under another name without `--task`"
+    return Selection(files, msgspec.to_builtins(settings), REQUIREMENTS, [note], conversion, machine_version=7)
 
 
 def _is_text_model(repository: Repository) -> bool:
@@ -133,6 +166,8 @@ def _task(repository: Repository, config: Config, model: modules.Model, notes: l
         return EMBEDDINGS
     if config.is_for(_CLASSES["token"]):
         return ENTITIES
+    if config.is_for(_CLASSES["span"]):
+        return ANSWERS
     if model.model_type == "CrossEncoder" or config.is_for(_CLASSES["sequence"]):
         if any(label.lower().startswith("entail") for label in config.labels):
             return ZERO_SHOT
@@ -224,7 +259,8 @@ def _with_weights(
     if quantize and settings.bert is None:
         raise InvalidArgument(f"int8 is for the safetensors of {', '.join(transformer.BERTS)}: omit --quantize")
     files += [layer.weights for layer in settings.embedding.layers if layer.weights]
-    return Selection(files, msgspec.to_builtins(settings), REQUIREMENTS, notes, conversion)
+    since = 7 if settings.task == ANSWERS else 0
+    return Selection(files, msgspec.to_builtins(settings), REQUIREMENTS, notes, conversion, since)
 
 
 KIND: Final = Kind("encoder", lambda path, api: None, "idunno.runtimes.encoder.load:load", select=select)

@@ -9,6 +9,7 @@ import numpy as np
 
 from idunno.inputs.common.rows import Array
 from idunno.runtimes.compiled.parts import softmax
+from idunno.runtimes.encoder.settings import OWN_POOLING
 
 
 def sigmoid(values: Array) -> Array:
@@ -37,5 +38,6 @@ POOLINGS: Final[dict[str, Callable[[Array, int], Array]]] = {
         tokens[first:], 0, np.arange(first, len(tokens), dtype=np.float32) + 1
     ),
     "lasttoken": lambda tokens, first: tokens[-1],
+    OWN_POOLING: lambda tokens, first: tokens[0],
 }
 """Each takes the vectors of a text's tokens, and the position of the first one that counts."""

@@ -8,16 +8,17 @@ from typing import Final
 import msgspec
 
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.runtimes.encoder import classifiers
+from idunno.runtimes.encoder import answers, classifiers
 from idunno.runtimes.encoder.embeddings import Embedder
 from idunno.runtimes.encoder.engine import Engine
 from idunno.runtimes.encoder.ranking import Reranker
-from idunno.runtimes.encoder.settings import CLASSIFICATION, EMBEDDINGS, ENTITIES, RANKING, ZERO_SHOT, Settings
+from idunno.runtimes.encoder.settings import ANSWERS, CLASSIFICATION, EMBEDDINGS, ENTITIES, RANKING, ZERO_SHOT, Settings
 
-_CLASSIFIERS: Final = {
+_PREDICTORS: Final = {
     CLASSIFICATION: classifiers.classifier,
     ZERO_SHOT: classifiers.zero_shot,
     ENTITIES: classifiers.entities,
+    ANSWERS: answers.answerer,
 }
 
 
@@ -30,7 +31,7 @@ def load(setup: Setup) -> Predictor:
     elif settings.task == RANKING:
         predictor = Reranker(engine, settings).predictor()
     else:
-        predictor = _CLASSIFIERS[settings.task](engine, settings)
+        predictor = _PREDICTORS[settings.task](engine, settings)
     return dataclasses.replace(
         predictor,
         yields=True,
@@ -45,4 +46,5 @@ def _described(settings: Settings) -> str:
     steps = [f"{'+'.join(embedding.pooling)} pooling"] if embedding.pooling else []
     steps += ["dense layer" if layer.weights else "normalised" for layer in embedding.layers]
     engine = "onnxruntime with int8" if settings.is_int8 else "onnxruntime"
-    return ", ".join([engine, f"up to {settings.tokenization.tokens_max:,} tokens", *steps])
+    reads = "windows of" if settings.task == ANSWERS else "up to"
+    return ", ".join([engine, f"{reads} {settings.tokenization.tokens_max:,} tokens", *steps])

@@ -23,7 +23,7 @@ POOLINGS: Final = {
 }
 """Each with its flag in older files. Several are concatenated in this order."""
 ACTIVATIONS: Final = ("Identity", "Tanh", "Sigmoid", "ReLU", "GELU")
-BY_CODE: Final = "serve it with a model.py, see `idunno docs text-encoders`"
+BY_CODE: Final = "serve it with a model.py, see `idunno docs hub-recipes`"
 _HARMLESS_ARGUMENTS: Final = {"dtype", "torch_dtype", "attn_implementation", "trust_remote_code"}
 _TRANSFORMER_FILES: Final = ("bert", "roberta", "distilbert", "camembert", "albert", "xlm-roberta", "xlnet")
 _SENTENCE: Final = "sentence_embedding"

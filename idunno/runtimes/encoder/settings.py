@@ -15,14 +15,19 @@ RANKING: Final = "text-ranking"
 CLASSIFICATION: Final = "text-classification"
 ZERO_SHOT: Final = "zero-shot-classification"
 ENTITIES: Final = "token-classification"
+ANSWERS: Final = "question-answering"
 HEADS: Final = {
     EMBEDDINGS: "hidden",
     RANKING: "sequence",
     CLASSIFICATION: "sequence",
     ZERO_SHOT: "sequence",
     ENTITIES: "token",
+    ANSWERS: "span",
 }
-"""What the graph returns for each task: the last hidden state, or logits for each text or token."""
+"""What the graph returns for each task: the last hidden state, logits for each text or token, or
+each token's logits as the start and as the end of an answer."""
+OWN_POOLING: Final = "its own"
+"""The graph pools, and returns the text's vector as that of a single token."""
 
 T = TypeVar("T")
 Count = Annotated[int, msgspec.Meta(ge=1)]

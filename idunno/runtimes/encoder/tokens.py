@@ -12,8 +12,10 @@ from collections.abc import Generator, Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
+import numpy as np
 from tokenizers import AddedToken, Tokenizer, decoders, models, normalizers, pre_tokenizers, processors
 
+from idunno.inputs.common.rows import Array
 from idunno.runtimes.encoder.settings import Tokenization
 from idunno.runtimes.encoder.transformer import SPECIAL_TOKENS, WORD_PIECES
 
@@ -49,6 +51,14 @@ class Piece(NamedTuple):
     end: int
 
 
+class Located(NamedTuple):
+    """For each token of a text: its id, the number of its word, and its start and end."""
+
+    ids: Array
+    words: Array
+    offsets: Array
+
+
 class _Part(NamedTuple):
     """Of the template of a row: a text by its number, or special tokens."""
 
@@ -79,36 +89,46 @@ class TextTokenizer:
 
     def may_truncate(self, row: Row) -> bool:
         """ASCII has at most a token for each character, and one for a space before the first."""
-        return sum(len(text) + 1 for text in row) > self._room(len(row)) or not all(map(str.isascii, row))
+        return sum(len(text) + 1 for text in row) > self.room(len(row)) or not all(map(str.isascii, row))
 
     def prompt_length(self, prompt: str) -> int:
         """The number of tokens before those of the text that follows it."""
         ids = self._tokenizer.encode(self._clip(prompt), add_special_tokens=False).ids
-        return self._first_position + len(ids) if prompt else 0
+        return self._specials_before_last(1) + len(ids) if prompt else 0
 
     def pieces(self, text: str) -> list[Piece]:
         """The tokens that `encode` keeps of this text. An unknown one is its characters."""
         clipped = self._clip(text)
         found = self._tokenizer.encode(clipped, add_special_tokens=False)
         unknown = getattr(self._tokenizer.model, "unk_token", None) or "<unk>"
-        kept = self._cut(list(zip(found.tokens, found.offsets, strict=True)), self._room(1))
+        kept = self._cut(list(zip(found.tokens, found.offsets, strict=True)), self.room(1))
         skipped = len(text) - len(clipped) if self._settings.keeps_end else 0
         return [
             Piece(position, clipped[start:end] if token == unknown else token, skipped + start, skipped + end)
-            for position, (token, (start, end)) in enumerate(kept, self._first_position)
+            for position, (token, (start, end)) in enumerate(kept, self._specials_before_last(1))
         ]
+
+    def locate(self, text: str) -> Located:
+        """All tokens, so the caller must bound the text."""
+        found = self._tokenizer.encode(_SURROGATE.sub("\ufffd", text), add_special_tokens=False)
+        return Located(*(np.array(values, np.int32) for values in (found.ids, found.word_ids, found.offsets)))
+
+    def pair(self, first: list[int], second: list[int]) -> tuple[Tokens, int]:
+        """The row of two texts that fit, and the position of the second."""
+        return self._join(("", ""), [first, second], False), self._specials_before_last(2) + len(first)
 
     def word(self, pieces: Iterable[Piece]) -> str:
         tokens, decoder = [piece.token for piece in pieces], self._tokenizer.decoder
         return " ".join(tokens) if decoder is None else str(decoder.decode(tokens))
 
-    @property
-    def _first_position(self) -> int:
-        template = self._templates[1]
-        return sum(len(part.ids) for part in template[: [part.text for part in template].index(0)])
-
-    def _room(self, count: int) -> int:
+    def room(self, count: int) -> int:
+        """For the tokens of `count` texts in one row."""
         return max(count, self.tokens_max - sum(len(part.ids) for part in self._templates[count]))
+
+    def _specials_before_last(self, count: int) -> int:
+        """The number of special tokens before the last text, in a row of `count` texts."""
+        template = self._templates[count]
+        return sum(len(part.ids) for part in template[: [part.text for part in template].index(count - 1)])
 
     def _clip(self, text: str) -> str:
         text = text[-self._characters_max :] if self._settings.keeps_end else text[: self._characters_max]
@@ -119,7 +139,7 @@ class TextTokenizer:
 
     def _join(self, row: Row, texts: list[list[int]], keeps_second: bool) -> Tokens:
         lengths = [len(one) for one in texts]
-        kept = _shares(lengths, self._room(len(row)), keeps_second)
+        kept = _shares(lengths, self.room(len(row)), keeps_second)
         ids, types = list[int](), list[int]()
         for part in self._templates[len(row)]:
             some = part.ids if part.text is None else self._cut(texts[part.text], kept[part.text])

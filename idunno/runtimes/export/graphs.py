@@ -39,6 +39,15 @@ class Case(NamedTuple):
     """PyTorch's output for each row, without the positions of padding."""
 
 
+class MissingWeights(ModelFailed):
+    def __init__(self, model_class: str, names: list[str]) -> None:
+        super().__init__(
+            f"its weights lack {listed(names)}, so {model_class} would give random outputs: deploy a model that was "
+            "trained for this task"
+        )
+        self.names = names
+
+
 def load_model(model_class: Any, folder: Path, config: Any, unused: str = "") -> Any:
     """`unused`: the name of a layer whose weights may be missing. Raises ModelFailed."""
     transformers.logging.set_verbosity_error()
@@ -59,10 +68,7 @@ def load_model(model_class: Any, folder: Path, config: Any, unused: str = "") ->
             raise ModelFailed("its .bin file is damaged, or holds more than weights: save it as safetensors") from error
         raise ModelFailed(f"its weights cannot be loaded: {type(error).__name__}: {error}") from error
     if missing := sorted(name for name in loading["missing_keys"] if unused not in name.split(".")):
-        raise ModelFailed(
-            f"its weights lack {listed(missing)}, so {type(model).__name__} would give random outputs: deploy a "
-            "model that was trained for this task"
-        )
+        raise MissingWeights(type(model).__name__, missing)
     return model.eval().requires_grad_(False)
 
 

@@ -23,6 +23,7 @@ CLASSES: Final = {
     "hidden": "AutoModel",
     "sequence": "AutoModelForSequenceClassification",
     "token": "AutoModelForTokenClassification",
+    "span": "AutoModelForQuestionAnswering",
 }
 INPUTS: Final = ("input_ids", "attention_mask", "token_type_ids")
 CHECKED_TOKENS_MAX: Final = 2_048
@@ -51,8 +52,8 @@ def _convert(head: str, given: Path, made: Path, settings: Mapping[str, Any]) ->
         return {name: encoded[name] for name in names}
 
     def case(rows: Sequence[Mapping[str, list[int]]], pad: int) -> graphs.Case:
-        alone = [model(**{name: torch.tensor([one[name]]) for name in names})[0][0].numpy() for one in rows]
-        return graphs.Case(_padded(rows, pad), alone)
+        alone = [_values(model(**{name: torch.tensor([one[name]]) for name in names}))[0].numpy() for one in rows]
+        return graphs.Case(padded(rows, pad), alone)
 
     pad, longest = tokenizer.pad_token_id or 0, _longest(model, tokenizer)
     cases = [
@@ -64,14 +65,14 @@ def _convert(head: str, given: Path, made: Path, settings: Mapping[str, Any]) ->
     by_token = {0: "batch", 1: "tokens"}
     output = "last_hidden_state" if head == "hidden" else "logits"
     axes = dict.fromkeys(names, by_token) | {output: {0: "batch"} if head == "sequence" else by_token}
-    graphs.export(model, _first_output, _padded([row(12), row(8)], pad), axes, made / GRAPH)
+    graphs.export(model, _first_output, padded([row(12), row(8)], pad), axes, made / GRAPH)
     model = None  # onnxruntime needs as much memory again
     gc.collect()
     graphs.check(made / GRAPH, cases)
     (made / TOKENIZER).write_text(saved, encoding="utf-8")
 
 
-hidden, sequence, token = (partial(_convert, head) for head in CLASSES)
+hidden, sequence, token, span = (partial(_convert, head) for head in CLASSES)
 
 
 def _first_output(model: Any, **inputs: Any) -> Any:
@@ -83,7 +84,11 @@ def _first_output(model: Any, **inputs: Any) -> Any:
         return model.classification_head(model.model(**inputs)[0][torch.arange(tokens.shape[0]), last])
     if model.config.model_type == "mobilebert":  # each token sees the next one's embedding, even of padding
         inputs["inputs_embeds"] = model.get_input_embeddings()(inputs.pop("input_ids")) * mask[..., None]
-    return model(**inputs)[0]
+    return _values(model(**inputs))
+
+
+def _values(outputs: Any) -> Any:
+    return torch.stack([outputs.start_logits, outputs.end_logits], -1) if "start_logits" in outputs else outputs[0]
 
 
 def _transformer_folder(given: Path) -> Path:
@@ -103,7 +108,7 @@ def _longest(model: Any, tokenizer: Any) -> int:
     return int(min(positions, tokenizer.model_max_length, CHECKED_TOKENS_MAX))
 
 
-def _padded(rows: Sequence[Mapping[str, list[int]]], pad: int) -> dict[str, Any]:
+def padded(rows: Sequence[Mapping[str, list[int]]], pad: int) -> dict[str, Any]:
     width = max(len(row["input_ids"]) for row in rows)
 
     def filled(values: list[int], name: str) -> list[int]:

@@ -14,7 +14,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models import configs, model_toml
 from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.interface import Found, Kind, ModelFile
-from idunno.runtimes.export.plans import image_classifier
+from idunno.runtimes.export import image_plans
 from idunno.runtimes.onnx.files import data_files, map_file
 
 
@@ -94,5 +94,10 @@ def _with_what_it_names(model: Path, toml: Path) -> list[ModelFile]:
 
 
 KIND: Final = Kind(
-    "onnx", find, "idunno.runtimes.onnx.load:load", runs_code=False, select=image_classifier, libraries=("onnxruntime",)
+    "onnx",
+    find,
+    "idunno.runtimes.onnx.load:load",
+    runs_code=False,
+    select=image_plans.select,
+    libraries=("onnxruntime",),
 )

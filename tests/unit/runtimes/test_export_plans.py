@@ -13,6 +13,7 @@ from idunno.runtimes.export.plans import text_export
 TEXT = {"config.json": {"model_type": "mpnet"}, "tokenizer.json": {}, "vocab.txt": None, "model.safetensors": None}
 VIT = {"model_type": "vit", "architectures": ["ViTForImageClassification"]}
 IMAGES = {"config.json": VIT, "preprocessor_config.json": {"size": 224}, "model.safetensors": None}
+CLIP = {"model_type": "clip", "architectures": ["CLIPModel"]}
 TIMM = {"architecture": "resnet18", "num_classes": 10, "pretrained_cfg": {}}
 
 
@@ -72,7 +73,12 @@ def test_an_image_classifier_is_served_as_onnx_without_packages(files, has_timm)
     [
         ({"config.json": VIT | {"model_type": "perceiver"}}, {}, "unsupported architecture 'perceiver'"),
         ({"config.json": TIMM | {"architecture": "hf-hub:other/model"}}, {}, "unsupported architecture"),
-        ({"config.json": TIMM | {"num_classes": 0}}, {}, "no head"),
+        ({"config.json": TIMM | {"num_classes": 0}}, {"task": "image-classification"}, "no head"),
+        ({"config.json": CLIP}, {"options": {"pooling": "mean"}}, "no option"),
+        ({"config.json": CLIP}, {"task": "embeddings", "options": {"max_length": "78"}}, "at most 77"),
+        ({"config.json": CLIP}, {"task": "zero-shot-image-classification"}, "omit --task"),
+        ({"config.json": {"model_type": "resnet"}}, {"options": {"pooling": "cls"}}, "pooling is mean for"),
+        ({}, {"task": "embeddings", "options": {"normalize": "l2"}}, "true or false"),
         ({"config.json": {"model_type": "dinov2"}}, {"task": "image-classification"}, "no head"),
         ({"preprocessor_config.json": {"size": 224, "do_blur": True}}, {}, "specifies do_blur = True: export"),
         ({"preprocessor_config.json": {"size": {"shortest_edge": 224}}}, {}, "one size"),
@@ -85,3 +91,31 @@ def test_an_image_classifier_is_served_as_onnx_without_packages(files, has_timm)
 def test_an_image_model_that_cannot_be_served_as_it_is_stated_is_refused(changed, choices, told):
     with pytest.raises(InvalidArgument, match=told):
         select(repository(IMAGES | changed), Choices(**choices))
+
+
+@pytest.mark.parametrize(
+    ("config", "task"),
+    [
+        ({"model_type": "dinov2", "architectures": ["Dinov2Model"]}, ""),
+        ({"model_type": "dinov2"}, "feature-extraction"),
+        (TIMM | {"num_classes": 0}, ""),
+        (VIT, "image-feature-extraction"),
+        (CLIP, ""),
+    ],
+)
+def test_image_embeddings_are_served_as_onnx_by_upgraded_clusters(config, task):
+    kind, selection = select(repository(IMAGES | {"config.json": config}), Choices(task))
+    assert (kind.name, selection.settings["task"], selection.machine_version) == ("onnx", "image-feature-extraction", 7)
+
+
+def test_a_model_with_another_head_is_not_taken_for_image_embeddings():
+    config = {"model_type": "segformer", "architectures": ["SegformerForSemanticSegmentation"]}
+    assert select(repository(IMAGES | {"config.json": config}), Choices()) is None
+
+
+def test_each_side_of_clip_names_the_other():
+    clip = repository(TEXT | IMAGES | {"config.json": CLIP})
+    assert "`--task feature-extraction`" in select(clip, Choices())[1].notes[0]
+    kind, selection = select(clip, Choices("feature-extraction"))
+    assert (kind.name, selection.settings["tokenization"]["tokens_max"]) == ("encoder", 77)
+    assert "without `--task`" in selection.notes[0]

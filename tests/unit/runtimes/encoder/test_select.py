@@ -102,7 +102,7 @@ def test_models_of_other_kinds_are_left_to_them(given):
         ({"files": {"config.json": []}}, "config.json of hf:a/b is not valid"),
         (head("a", "b", task="rerank"), "has one score"),
         (head("a", "b", task="zero-shot"), "the label entailment"),
-        ({"architectures": ["BertForQuestionAnswering"]}, "the tasks of text encoders are"),
+        ({"architectures": ["BertForMultipleChoice"]}, "the tasks of text encoders are"),
     ],
 )
 def test_what_cannot_be_served_exactly_is_refused(given, message):
