@@ -6,11 +6,15 @@ Poll, and sends no Progress.
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
+from idunno.base.errors import IdunnoError
 from idunno.gateway.inference.core.request import InferenceRequest, StreamStep
 from idunno.ipc.calls import Ending, Progress, decode_poll
 from idunno.ipc.inference import BatchResponse, StreamRequest
+from idunno.models.openai import PREFILL, ApiError
 from idunno.models.signature import Signature
 
 
@@ -37,3 +41,14 @@ def may_lack_parameters(signature: Signature) -> bool:
 def is_mlflow_by_kind(signature: Signature) -> bool:
     """For a signature that was stored before signatures had `mlflow_version`."""
     return signature.kind == "mlflow" or (signature.kind == "mlserver" and signature.inputs[0].meaning != "request")
+
+
+def guard_prefill(chat: dict[str, Any]) -> dict[str, Any]:
+    """A GGUF worker of 0.3.0 would ignore PREFILL. Only such a worker refuses this value."""
+    return chat | {"function_call": "auto"} if PREFILL in chat else chat
+
+
+def explain_prefill(error: IdunnoError) -> IdunnoError:
+    if isinstance(error, ApiError) and error.param == "function_call":
+        return ApiError("assistant prefill needs this release on the model's workers: see `idunno upgrade`")
+    return error

@@ -12,7 +12,7 @@ from idunno.features.accuracy.routes import AccuracyRoutes
 from idunno.features.batches.routes.routes import UPLOAD_PATH, BatchRoutes
 from idunno.features.dashboard.routes.data import Dashboard
 from idunno.features.durable.routes import DurableRoutes
-from idunno.gateway.access.access import Access, OwnUser
+from idunno.gateway.access.access import Access, OwnUser, with_api_keys
 from idunno.gateway.access.clients import Connect, UserClients, no_node
 from idunno.gateway.access.connection_user import own_user
 from idunno.gateway.access.core.keys import Keys
@@ -23,6 +23,8 @@ from idunno.gateway.http.router import FOR_METRICS, HttpRoute, Router
 from idunno.gateway.http.server import Server
 from idunno.gateway.inference.core.request import Backend
 from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.protocols.chat_apis import errors as chat_errors
+from idunno.gateway.protocols.chat_apis import routes as chat_apis
 from idunno.gateway.protocols.common.interface import load_protocol
 from idunno.gateway.protocols.common.starting import until_caught_up
 from idunno.gateway.protocols.mlflow import routes as mlflow
@@ -103,7 +105,7 @@ class HttpServer(Server):
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 10
         super().__init__(
-            cors.with_preflights(origins, router),
+            cors.with_preflights(origins, with_api_keys(router)),
             wall_time,
             connections_max=max(1, (descriptors - OTHER_DESCRIPTORS) // share),
             # However many addresses there are, each has room for the largest body.
@@ -112,7 +114,7 @@ class HttpServer(Server):
         self._site.refusal, self._site.needs_key = refusal, needs_key
         self._site.origins = origins
         if refusal is request.refusal:
-            self._site.below = openai_errors.PREFIX, openai_errors.refusal
+            self._site.below = openai_errors.PREFIX, chat_errors.refusal
             self._site.upload_path = UPLOAD_PATH.encode()
         self._site.store_durable = None if connect is no_node else durable.submit
         if address.protocol == GRPC:
@@ -137,5 +139,6 @@ def own_routes(
     oip = OipRoutes(service, read_large)
     routes = [*NativeRoutes(service).routes(), *oip.routes(), *Repository(clients, oip.reply).routes(), durable.route()]
     routes += AccuracyRoutes(clients).routes()
-    routes += [*mlflow.routes(service), *openai.routes(service), *batches.routes(), *docs.routes()]
+    routes += [*mlflow.routes(service), *openai.routes(service), *chat_apis.routes(service)]
+    routes += [*batches.routes(), *docs.routes()]
     return with_document(routes, service)

@@ -33,6 +33,15 @@ ENDPOINTS: Final = (EMBEDDINGS, RERANK, CHAT, COMPLETIONS, TRANSCRIPTIONS)
 """Their paths below /v1/."""
 GENERATING: Final = (CHAT, COMPLETIONS)
 """Such a request may take minutes, and several run faster together than one after another."""
+RESPONSES: Final = "responses"
+MESSAGES: Final = "messages"
+COUNT_TOKENS: Final = "messages/count_tokens"
+TRANSLATED: Final = (RESPONSES, MESSAGES, COUNT_TOKENS)
+"""The gateway turns these into CHAT."""
+PREFILL: Final = "idunno_prefill"
+"""A field that it adds for a GGUF model: continue the last message."""
+COUNT_ONLY: Final = "idunno_count_only"
+"""Another one: only the prompt's usage is needed."""
 PREDICT: Final = "predict"
 """In place of an endpoint: an ordinary request to a stepwise model, which runs like theirs."""
 STREAM: Final = "stream"

@@ -32,6 +32,19 @@ OwnUser: TypeAlias = Callable[[tuple[str, int], tuple[str, int]], Actor | None]
 """Takes a connection's client and server address: connection_user.own_user."""
 
 
+def with_api_keys(router: Router) -> Router:
+    """Anthropic's clients send their key as `x-api-key`. All later checks read `Authorization`.
+    Another value there is a placeholder, or the key of a proxy."""
+
+    def route(request: Request) -> Handler:
+        headers = request.headers
+        if (key := headers.get(b"x-api-key")) and has_key(key) and not has_key(headers.get(b"authorization", b"")):
+            headers[b"authorization"] = b"Bearer " + key
+        return router(request)
+
+    return route
+
+
 class Access:
     """`clock`: the loop's time. `check_caught_up` raises NotReady until the node has sent its
     keys."""

@@ -59,7 +59,7 @@ class Site:
         self.connections_max = 0
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
         # A prefix of paths with errors of their own, which have further headers.
-        self.below: tuple[bytes, Callable[[IdunnoError], tuple[int, bytes, bytes, bytes]]] | None = None
+        self.below: tuple[bytes, Callable[[Request, IdunnoError], tuple[int, bytes, bytes, bytes]]] | None = None
         self.upload_path: bytes | None = None  # its handler reads a large POST while it arrives, and limits it
         self.store_durable: Callable[[Any], None] | None = None  # stores a prediction as a durable request
         self.origins: frozenset[bytes] = frozenset()  # whose pages may read responses

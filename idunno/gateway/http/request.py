@@ -119,7 +119,7 @@ class Request:
         if not self.is_over:
             site, headers = self.connection.site, b""
             if site.below is not None and self.target.startswith(site.below[0]):
-                status, body, kind, headers = site.below[1](error)
+                status, body, kind, headers = site.below[1](self, error)
             else:
                 status, body, kind = self.connection.refusal(error)
             self.respond(body, status, kind, headers + error_headers(error))

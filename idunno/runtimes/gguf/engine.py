@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import ModelFailed
-from idunno.models.openai import WAIT, ApiError, Call, Wait
+from idunno.models.openai import COUNT_ONLY, WAIT, ApiError, Call, Wait
 from idunno.runtimes.gguf.sizes import Sizes
 from idunno.runtimes.gguf.slots import Slots, Work
 
@@ -93,6 +93,8 @@ class Engine:
                 chunk = msgspec.json.decode(next_one)
                 if "error" in chunk:
                     raise _error(chunk["error"], "messages" if "messages" in body else "prompt")
+                if "prompt_progress" in chunk and call.body.get(COUNT_ONLY):  # the first comes before any work
+                    chunk = _counted(chunk["prompt_progress"])
                 if "prompt_progress" not in chunk:
                     yield chunk
                 if "usage" in chunk:
@@ -100,6 +102,11 @@ class Engine:
         finally:
             is_open = False
             self._slots.withdraw(work)
+
+
+def _counted(progress: dict[str, int]) -> dict[str, Any]:
+    usage = {"prompt_tokens": progress["total"], "completion_tokens": 0, "prompt_tokens_details": {"cached_tokens": 0}}
+    return {"choices": [], "usage": usage}
 
 
 def _error(found: dict[str, Any], param: str) -> ApiError:

@@ -16,7 +16,7 @@ from msgspec import Meta, Struct
 from idunno.base.text import join_notes
 from idunno.models import request_fields
 from idunno.models.columns import listed
-from idunno.models.openai import ApiError, Call
+from idunno.models.openai import PREFILL, ApiError, Call
 from idunno.runtimes.gguf import schemas
 from idunno.runtimes.gguf.header import Header
 
@@ -178,6 +178,10 @@ def chat(call: Call, header: Header) -> Generation:
     notes.append(_schema_note("the parameters of tools", ignored))
     if "tools" in body and "response_format" in body:
         raise ApiError("a request may have tools or a response_format, but not both", param="response_format")
+    if call.body.get(PREFILL):
+        if "response_format" in body:
+            raise ApiError("a request may have a prefill or a response_format, but not both", param="response_format")
+        body |= {"continue_final_message": True, "add_generation_prompt": False}
     variables = dict(asked.chat_template_kwargs)
     if asked.reasoning_effort is not None:
         if "reasoning_effort" not in header.template:

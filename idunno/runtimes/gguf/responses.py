@@ -49,7 +49,8 @@ def respond(generation: Generation, chunks: Callable[[Json], Chunks]) -> Steps:
             cached += chunk["usage"]["prompt_tokens_details"]["cached_tokens"]
         if parts:
             whole = {"message": _message(parts)} if is_chat else {"text": "".join(part["text"] for part in parts)}
-            choices.append({"index": index, **whole, "logprobs": None, "finish_reason": parts[-1]["finish_reason"]})
+            ending = {name: parts[-1][name] for name in ("finish_reason", "stop_reason") if name in parts[-1]}
+            choices.append({"index": index, **whole, "logprobs": None, **ending})
     usage: Json = {"prompt_tokens": read, "completion_tokens": written, "total_tokens": read + written}
     usage["prompt_tokens_details"] = {"cached_tokens": cached}
     if asked.stream and asked.stream_options.include_usage:

@@ -42,6 +42,9 @@ OPENAI: Final[dict[str, dict[str, Any]]] = {
     openai.EMBEDDINGS: {"input": [SENTENCE]},
     openai.RERANK: {"query": "a greeting", "documents": [SENTENCE, "The invoice is overdue."]},
     openai.CHAT: {"messages": [{"role": "user", "content": SENTENCE}], "max_tokens": TOKENS},
+    openai.RESPONSES: {"input": SENTENCE, "max_output_tokens": TOKENS},
+    openai.MESSAGES: {"messages": [{"role": "user", "content": SENTENCE}], "max_tokens": TOKENS},
+    openai.COUNT_TOKENS: {"messages": [{"role": "user", "content": SENTENCE}]},
     openai.COMPLETIONS: {"prompt": "Once upon a time", "max_tokens": TOKENS},
 }
 """The body for each endpoint that takes JSON, without the model's name."""

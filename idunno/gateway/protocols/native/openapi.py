@@ -18,7 +18,18 @@ from idunno.gateway.http.router import FOR_CALLERS, HttpRoute
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common.predictions import wait_for_signature
 from idunno.gateway.protocols.native import examples
-from idunno.models.openai import CHAT, COMPLETIONS, EMBEDDINGS, GENERATING, RERANK, TRANSCRIPTIONS
+from idunno.models.openai import (
+    CHAT,
+    COMPLETIONS,
+    COUNT_TOKENS,
+    EMBEDDINGS,
+    GENERATING,
+    MESSAGES,
+    RERANK,
+    RESPONSES,
+    TRANSCRIPTIONS,
+    TRANSLATED,
+)
 from idunno.models.parameters import CONTRIBUTIONS
 from idunno.models.signature import IMAGE, Parameter, Signature
 from idunno.wire.calls import Role
@@ -50,6 +61,9 @@ SUMMARIES: Final = {
     "POST /v1/rerank": "Sort documents by their relevance to a query, as in Cohere's and Jina's APIs",
     "POST /v2/rerank": "The same as /v1/rerank",
     "POST /v1/chat/completions": "Continue a conversation, as in the OpenAI API",
+    "POST /v1/responses": "Continue a conversation, as in OpenAI's Responses API, without stored state",
+    "POST /v1/messages": "Continue a conversation, as in Anthropic's Messages API",
+    "POST /v1/messages/count_tokens": "Count the input tokens of such a request",
     "POST /v1/completions": "Continue a text, as in the OpenAI API",
     "POST /v1/audio/transcriptions": "Transcribe a recording, as in the OpenAI API",
     "POST /v1/files": "Upload the requests of a batch, as in the OpenAI API",
@@ -186,10 +200,14 @@ MLFLOW_ERROR: Final = {
 }
 TEXTS: Final = {"anyOf": [STRING, {"type": "array", "items": STRING}]}
 SAMPLING: Final = {"max_tokens": {"type": "integer"}, "temperature": {"type": "number"}, "stream": {"type": "boolean"}}
+OBJECTS: Final = {"type": "array", "items": {"type": "object"}}
 OPENAI_FIELDS: Final[dict[str, dict[str, Any]]] = {
     EMBEDDINGS: {"model": STRING, "input": TEXTS},
     RERANK: {"model": STRING, "query": STRING, "documents": {"type": "array", "items": {}}},
-    CHAT: {"model": STRING, "messages": {"type": "array", "items": {"type": "object"}}},
+    CHAT: {"model": STRING, "messages": OBJECTS},
+    RESPONSES: {"model": STRING, "input": {"anyOf": [STRING, OBJECTS]}},
+    MESSAGES: {"model": STRING, "messages": OBJECTS, "max_tokens": {"type": "integer"}},
+    COUNT_TOKENS: {"model": STRING, "messages": OBJECTS},
     COMPLETIONS: {"model": STRING, "prompt": TEXTS},
     TRANSCRIPTIONS: {"model": STRING, "file": FILE},
     "files": {"purpose": {"type": "string", "enum": ["batch"]}, "file": FILE},
@@ -199,6 +217,10 @@ OPENAI_FIELDS: Final[dict[str, dict[str, Any]]] = {
 OPENAI_ERROR: Final = {
     "type": "object",
     "properties": {"error": {"type": "object", "required": ["message", "type", "param", "code"]}},
+}
+ANTHROPIC_ERROR: Final = {
+    "type": "object",
+    "properties": {"error": {"type": "object", "required": ["message", "type"]}},
 }
 INFERRED: Final[dict[str, Any]] = {
     "type": "object",
@@ -283,6 +305,8 @@ def _operation(route: HttpRoute, served: Mapping[str, Served]) -> dict[str, Any]
     path, key = route.path, f"{route.method} {route.path.replace('/versions/{version}', '')}"
     parameters: list[Any] = [{"name": name, "in": "path", "required": True, "schema": STRING} for name in _names(path)]
     error = MLFLOW_ERROR if path.endswith(MLFLOW_PATHS) else OPENAI_ERROR if path.startswith("/v1/") else ERROR
+    if path.startswith(f"/v1/{MESSAGES}"):
+        error = ANTHROPIC_ERROR
     content: dict[str, Any] = {NOT_JSON.get(key, "application/json"): {"schema": STRING if key in NOT_JSON else {}}}
     body, responses, endpoint = None, _responses(content, error), path[len("/v1/") :]
     if key == "POST /models/{model}":
@@ -297,8 +321,9 @@ def _operation(route: HttpRoute, served: Mapping[str, Served]) -> dict[str, Any]
         body, content["application/json"] = {"application/json": {"schema": INFER}}, {"schema": INFERRED}
         parameters.append(QUERY)
     elif route.method == "POST" and endpoint in OPENAI_FIELDS:
-        body = _openai_body(endpoint, [name for name, one in served.items() if endpoint in one.endpoints])
-        content |= {"text/event-stream": {"schema": STRING}} if endpoint in GENERATING else {}
+        needed = CHAT if endpoint in TRANSLATED else endpoint
+        body = _openai_body(endpoint, [name for name, one in served.items() if needed in one.endpoints])
+        content |= {"text/event-stream": {"schema": STRING}} if endpoint in (*GENERATING, RESPONSES, MESSAGES) else {}
     return {
         "summary": SUMMARIES[key],
         "tags": [_tag(path)],

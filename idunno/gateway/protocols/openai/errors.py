@@ -10,6 +10,8 @@ from idunno.gateway.http.request import JSON
 from idunno.models.openai import error_body, status_of
 
 PREFIX: Final = b"/v1/"
+ANTHROPIC: Final = b"anthropic-version"
+"""The header by which Anthropic's clients are known."""
 RETRIED: Final = (429, 502, 503)
 """The clients would also repeat 408, 409 and each 5xx, where that only doubles the work."""
 

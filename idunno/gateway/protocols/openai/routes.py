@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
@@ -21,12 +22,14 @@ from idunno.gateway.inference.core.calls import Answered
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.protocols.common.predictions import HttpPrediction, wait_for_signature
+from idunno.gateway.protocols.openai.errors import ANTHROPIC
 from idunno.ipc.calls import Opening, encode
 from idunno.models import options
-from idunno.models.openai import ENDPOINTS, RERANK, TRANSCRIPTIONS, ApiError, error_body, model_not_found
+from idunno.models.openai import CHAT, ENDPOINTS, RERANK, TRANSCRIPTIONS, ApiError, error_body, model_not_found
 from idunno.wire.calls import Role
 from idunno.wire.http_keys import Rights
 
+BOM: Final = b"\xef\xbb\xbf"
 _OPTIONS: Final = {api: options.encode(options.Options(api=api)) for api in ENDPOINTS}
 _HALF_PAIR: Final = re.compile(rb"\\u[dD][89abAB]\w\w(?!\\u[dD][c-fC-F])")
 
@@ -89,8 +92,15 @@ def _list(request: Request, service: InferenceService) -> None:
     routes = [route for route in _visible(service, request.rights) if route.state == "deployed"]
     if any(route.signature_pending for route in routes):
         return wait_for_signature(request, partial(_list, service=service))
-    found = [_described(route) for route in routes if route.signature is not None and route.signature.endpoints]
-    return request.respond(msgspec.json.encode({"object": "list", "data": found}))
+    found = [
+        _described(route, request) for route in routes if route.signature is not None and route.signature.endpoints
+    ]
+    page: dict[str, Any] = {"object": "list", "data": found}
+    if ANTHROPIC in request.headers:
+        chats = [model for model in found if f"/v1/{CHAT}" in model["endpoints"]]
+        names = [model["id"] for model in chats] or [None]
+        page = {"data": chats, "has_more": False, "first_id": names[0], "last_id": names[-1]}
+    return request.respond(msgspec.json.encode(page))
 
 
 def _show(request: Request, service: InferenceService, model: str) -> None:
@@ -99,13 +109,13 @@ def _show(request: Request, service: InferenceService, model: str) -> None:
         return wait_for_signature(request, partial(_show, service=service, model=model))
     if route.signature is None or not route.signature.endpoints:
         raise model_not_found(NotFound(f"model {route.model} is not served below /v1: see /models/{route.model}"))
-    return request.respond(msgspec.json.encode(_described(route)))
+    return request.respond(msgspec.json.encode(_described(route, request)))
 
 
-def _described(route: ModelRoute) -> dict[str, Any]:
+def _described(route: ModelRoute, request: Request) -> dict[str, Any]:
     signature = route.signature
     assert signature is not None
-    return {
+    described = {
         "id": route.model,
         "object": "model",
         "created": signature.created_s,
@@ -115,26 +125,31 @@ def _described(route: ModelRoute) -> dict[str, Any]:
         "source": signature.source,
         "endpoints": [f"/v1/{api}" for api in signature.endpoints],
     }
+    if ANTHROPIC in request.headers:
+        created = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(signature.created_s))
+        described |= {"type": "model", "display_name": route.model, "created_at": created, "lifecycle": "active"}
+    return described
 
 
 def serve(request: Request, service: InferenceService, api: str) -> None:
-    opening = _form(request) if api == TRANSCRIPTIONS else Opening(request.body.removeprefix(b"\xef\xbb\xbf"))
-    try:
-        name = _read_name(opening.body).model
-    except msgspec.ValidationError as error:
-        raise ApiError(f"the request must name a model: {error}", param="model") from error
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        is_cut = _HALF_PAIR.search(opening.body)  # the parser's message does not say so
-        why = "a string has half of a surrogate pair, as after cutting a text inside an emoji" if is_cut else error
-        raise ApiError(f"the body is not valid JSON: {why}") from error
+    opening = _form(request) if api == TRANSCRIPTIONS else Opening(request.body.removeprefix(BOM))
+    name = model_in(opening.body)
     endpoint = resolve(service, name, request.user, request.rights)
     if endpoint.route.signature_pending:
         return wait_for_signature(request, partial(serve, service=service, api=api))
-    call = _Call(service, request, endpoint, Body(encode(opening), "", _OPTIONS[api]))
-    call.is_streaming, request.on_disconnect, request.on_drain = False, call.cancel, call.resume
-    if "/" in name and any(_repository(other) != name.lower() for other in endpoint.route.others):
-        call.version = endpoint.route.version  # a canary from another repository is not what was asked for
-    return service.call(call, api)
+    return ApiCall(service, request, endpoint, opening, api).start(name)
+
+
+def model_in(body: bytes) -> str:
+    """Raises ApiError."""
+    try:
+        return _read_name(body).model
+    except msgspec.ValidationError as error:
+        raise ApiError(f"the request must name a model: {error}", param="model") from error
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        is_cut = _HALF_PAIR.search(body)  # the parser's message does not say so
+        why = "a string has half of a surrogate pair, as after cutting a text inside an emoji" if is_cut else error
+        raise ApiError(f"the body is not valid JSON: {why}") from error
 
 
 def _form(request: Request) -> Opening:
@@ -162,14 +177,32 @@ def _note_in(event: bytes) -> str:
         return ""
 
 
-class _Call(HttpPrediction):
-    __slots__ = ("is_streaming",)
-    is_streaming: bool
+class ApiCall(HttpPrediction):
+    __slots__ = ("api", "is_streaming")
+
+    def __init__(
+        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, opening: Opening, api: str
+    ) -> None:
+        super().__init__(service, request, endpoint, Body(encode(opening), "", _OPTIONS[api]))
+        self.api = api
+        self.is_streaming = False
+
+    def start(self, name: str) -> None:
+        """`name`: the model, as the client has named it."""
+        route = self.endpoint.route
+        self.request.on_disconnect, self.request.on_drain = self.cancel, self.resume
+        if "/" in name and any(_repository(other) != name.lower() for other in route.others):
+            self.version = route.version  # a canary from another repository is not what was asked for
+        self.service.call(self, self.api)
+
+    def begin(self, first_event: bytes) -> bool:
+        """Returns whether the client is still there."""
+        self.is_streaming = self.begin_events(_note_in(first_event))
+        return self.is_streaming
 
     def send_chunk(self, value: bytes) -> bool:
-        if not self.is_streaming and not self.begin_events(_note_in(value)):
+        if not self.is_streaming and not self.begin(value):
             return False
-        self.is_streaming = True
         return self.request.stream(b"data: %b\n\n" % value)
 
     def write(self, outputs: Outputs) -> None:
