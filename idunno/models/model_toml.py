@@ -18,6 +18,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.toml_writer import toml_value
+from idunno.features.machines.api import CPU, GPU, StatedNeeds
 from idunno.models.batching import Mode
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import (
@@ -46,6 +47,7 @@ TYPES: Final = (
     *(f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)),
 )
 CHOICES: Final[dict[str, tuple[str, ...]]] = {
+    "device": (CPU, GPU),
     "type": TYPES,
     "meaning": MEANINGS,
     "channels": ("RGB", "BGR", "L"),
@@ -69,6 +71,8 @@ EXPECTED: Final = {
     ),
     "timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long one call may take (default {CALL_S:g})",
     "load_timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long loading may take (default {LOAD_S:g})",
+    "require": 'a list of strings: the labels that its nodes must have, as in require = ["ssd", "rack=a"]',
+    "device": "what it runs on; a GPU is experimental, and only for admins",
     "labels": 'a list of strings, or the name of a text file in the model\'s folder, such as "labels.txt"',
     "example": 'an input file in the model\'s folder, such as "rows.csv", on which a new version must succeed',
     "top_k": "an integer from 0: return only this many labels; 0 returns all values",
@@ -119,6 +123,9 @@ SYNONYMS: Final = {
     "response_timeout": "timeout",
     "startup_timeout": "load_timeout",
     "params": "parameters",
+    "node_labels": "require",
+    "node_selector": "require",
+    "gpu": "device",
     "parse_dates": "dates",
     "categorical_feature": "categories",
 }
@@ -138,6 +145,8 @@ _TOP_KEYS: Final = (
     "categories",
     "timeout",
     "load_timeout",
+    "require",
+    "device",
     "labels",
     "top_k",
     "example",
@@ -198,6 +207,7 @@ def read(content: bytes) -> Parts:
         integers=_read_value(table, "integers", tuple[str, ...], "") or (),
         categories=_read_value(table, "categories", tuple[str, ...], "") or (),
         accelerate=_read_value(table, "accelerate", bool, "") is not False,
+        needs=_read_needs(table),
     )
 
 
@@ -276,6 +286,14 @@ def write(signature: Signature) -> str:
 
 
 # -- reading ---------------------------------------------------------------------------------------
+
+
+def _read_needs(table: Mapping[str, Any]) -> StatedNeeds:
+    require, device = _read_value(table, "require", tuple[str, ...], ""), _read_value(table, "device", str, "")
+    try:
+        return StatedNeeds.of(require, device or "")
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{NAME}: require: {error}") from None
 
 
 def _with_standard_keys(table: dict[str, Any], key: str, where: str) -> dict[str, Any]:

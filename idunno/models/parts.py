@@ -7,6 +7,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from idunno.features.machines.api import StatedNeeds
+
 
 class TensorSpecParts(msgspec.Struct, frozen=True, omit_defaults=True):
     """A source's settings for an input or an output."""
@@ -39,3 +41,4 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     integers: tuple[str, ...] = ()  # the inputs of a Spark ML pipeline that were integer columns
     accelerate: bool = True
     categories: tuple[str, ...] = ()  # the columns of a LightGBM model that were pandas categoricals
+    needs: StatedNeeds = StatedNeeds()  # read at deploy; workers obey only the version's record

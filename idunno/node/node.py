@@ -356,8 +356,6 @@ class Node(Parts):
         config = self.config
         command = UpdateNode(self.me, config.address, self.boot, self._cores.slots, config.zone, VERSION)
         try:
-            await introduce(command, self.coordinator)
+            await introduce(command, self.resources, self.coordinator, self.applier, self._caught_up)
         except REFUSALS as error:
             self.fail(error)
-        else:
-            self._caught_up()

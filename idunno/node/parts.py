@@ -38,6 +38,7 @@ from idunno.features.datasets.service.source import Inspectors
 from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
 from idunno.features.locations.service.service import LocationService
+from idunno.features.machines.api import Resources, checked_labels
 from idunno.features.notebook.service import ExampleService
 from idunno.features.owners.service import OwnerService
 from idunno.features.pipelines.service.stages import Directors
@@ -244,6 +245,10 @@ class Parts:
             ResultConverter(self.coordinator, stored, platform.offload),
         )
         self._cores = cores_of(config.cores or platform.cores, config.slots, config.threads)
+        devices = tuple(gpu.device for gpu in platform.gpus)
+        self.resources = Resources(
+            checked_labels(config.labels), config.cores or platform.cores, platform.memory_bytes, devices
+        )
         self.user_code = UserCode(
             me,
             self.boot,

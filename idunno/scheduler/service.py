@@ -123,6 +123,7 @@ class SchedulerService:
                     # This node does not lead then. A ModelChanged comes for each old and new model.
                     self._waiters.close()
                 case RosterChanged():
+                    self._waiters.notify("roster")
                     if leading is not None:
                         leading.roster_changed()
                 case _:

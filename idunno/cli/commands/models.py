@@ -52,6 +52,18 @@ def _options(ctx: click.Context, param: click.Parameter, given: tuple[str, ...])
 )
 @click.option("--min-workers", type=Count(min=0), default=0, metavar="N", help="Keep it loaded on at least N workers.")
 @click.option("--max-workers", type=Count(min=1), metavar="N", help="Use at most N workers.")
+@click.option(
+    "--require",
+    type=TEXT,
+    multiple=True,
+    metavar="LABEL",
+    help="Use only nodes with this label. May be repeated; `none` lifts it. [default: model.toml, or as before]",
+)
+@click.option(
+    "--device",
+    type=click.Choice(["cpu", "gpu"]),
+    help="What it runs on. A GPU is experimental, and only for admins. [default: model.toml, or as before]",
+)
 @click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
 @click.option("--task", type=TEXT, metavar="TASK", help="What a Hugging Face model does, if its files do not say.")
 @click.option("--quantize", type=TEXT, metavar="TYPE", help="Smaller weights for it, such as int8 or Q4_K_M.")
@@ -102,6 +114,8 @@ def deploy(
     weight: float,
     min_workers: int,
     max_workers: int | None,
+    require: tuple[str, ...],
+    device: str | None,
     api: str,
     task: str | None,
     quantize: str | None,
@@ -188,6 +202,8 @@ def deploy(
                 reference=reference,
                 reference_exclude=reference_exclude,
                 keep_owner=keep_owner,
+                require=None if not require else () if require == ("none",) else ",".join(require).split(","),
+                device=device or "",
                 downloaded=bar.phase(f"{name}: downloading") if bar else None,
                 sent=bar.phase(f"{name}: sending") if bar else None,
                 progress=progress,
@@ -385,6 +401,8 @@ def _model_json(info: ModelInfo) -> dict[str, Any]:
         "loading": info.loading,
         "source": info.source,
         "owner": info.owner,
+        "require": info.require,
+        "device": info.device,
     }
 
 

@@ -39,10 +39,12 @@ from idunno.client.serving.signatures import (
     vectors_notice,
 )
 from idunno.client.sources import models as sources
-from idunno.client.sources.provenance import Resolved
+from idunno.client.sources.provenance import Resolved, fingerprint_with
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.features.canary.core import rules
+from idunno.features.machines import client as needs
+from idunno.features.machines.api import StatedNeeds
 from idunno.features.notebook.client import save_object
 from idunno.features.replay.core import in_words
 from idunno.features.streams.api import STREAMS
@@ -119,6 +121,8 @@ class Models(Base):
         reference: Any = None,
         reference_exclude: Sequence[str] = (),
         keep_owner: bool = False,
+        require: Sequence[str] | None = None,
+        device: str = "",
         downloaded: Callable[[int, int], None] | None = None,
         sent: Callable[[int, int], None] | None = None,
         progress: Callable[[ModelInfo], None] | None = None,
@@ -155,6 +159,10 @@ class Models(Base):
         cluster does by a `rule` (see `set_rule`). Drift is measured against the table `reference`,
         without the columns in `reference_exclude` (see `set_reference`).
 
+        It runs only on nodes that have all labels in `require`, and with `device="gpu"` on a GPU
+        (experimental, and only for admins). Both default to the model.toml, and then to the serving
+        version; `[]` and "cpu" lift them. Raises Conflict if no node fits.
+
         A new version first answers recent rows of the serving one; `replay` of the response has the
         result. With `strict`, it is refused if it fails any, if its inputs differ, or if the rows
         cannot be tried.
@@ -181,6 +189,8 @@ class Models(Base):
         choices = Choices.of(task, quantize, options or {})
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
+        given = StatedNeeds.of(require, device)
+        await needs.check(self, model, given)
         report = told or log.warning
         check = None
         resolved, source, fingerprint = Resolved(""), "", ""
@@ -196,6 +206,7 @@ class Models(Base):
                 else:
                     found = await self._find(resolved.path, api, choices, report, downloaded)
                 source, fingerprint = await sources.provenance(resolved, found, api, choices)
+            stated = await needs.of_model(self, model, given, found, inherit=resolved.inherits_needs)
             deadline = self._deadline(DEPLOY_S)
             for text in found.notes:
                 report(text)
@@ -225,9 +236,10 @@ class Models(Base):
                     rule=rule,
                     keep_owner=keep_owner,
                     source=source,
-                    fingerprint=fingerprint,
+                    fingerprint=fingerprint_with(fingerprint, given),
                     followed=resolved.followed,
                     has_example=check is not None,
+                    needs=stated,
                 ),
                 deadline,
             )
@@ -236,6 +248,8 @@ class Models(Base):
             if why := compat.lacks_kind(str(error), found.runtime):
                 raise Incompatible(f"{model} is not deployed, because the scheduler {why}") from None
             raise
+        if text := needs.notice(info, given, stated):
+            (told or log.info)(text)
         async with reporting_setup(self.session, model, info.version, deadline, told or log.info):
             deployed = self._deployed(info, deadline, progress)
             info = await (deployed if check is None else check.during(deployed, info, deadline))

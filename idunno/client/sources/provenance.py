@@ -9,6 +9,7 @@ from pathlib import Path
 
 from blake3 import blake3
 
+from idunno.features.machines.api import StatedNeeds
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.repositories import Choices
@@ -25,6 +26,8 @@ class Resolved:
     """Stands for the content. "": only the files tell."""
     followed: str = ""
     """As in PastDeploy."""
+    inherits_needs: bool = True
+    """From the serving version, unless they are stated."""
 
 
 def fingerprint_of_identity(identity: str, api: str, choices: Choices) -> str:
@@ -34,6 +37,13 @@ def fingerprint_of_identity(identity: str, api: str, choices: Choices) -> str:
 def fingerprint_of_files(found: FoundModel) -> str:
     """Raises OSError."""
     return _hash({file.name: _content_hash(file) for file in found.files})
+
+
+def fingerprint_with(fingerprint: str, given: StatedNeeds) -> str:
+    """The same model on other nodes is another deploy."""
+    if not fingerprint or given == StatedNeeds():
+        return fingerprint
+    return _hash({"model": fingerprint, "require": given.require, "device": given.device})
 
 
 def _hash(fields: Mapping[str, object]) -> str:

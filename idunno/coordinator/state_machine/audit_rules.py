@@ -111,11 +111,12 @@ def _purge(command: c.Purge, machine: MachineState) -> Iterator[RecordChange]:
 
 def _deploy(command: c.Deploy, machine: MachineState) -> Iterator[RecordChange]:
     rollout = "" if command.trial is None else f"canary {command.trial}%" if command.trial else "shadow"
+    needs = f"requires {command.needs}" if command.needs else ""
     yield _change(
         machine,
         "model.deploy",
         command.model,
-        _listed(command.runtime, rollout, command.source and f"from {command.source}"),
+        _listed(command.runtime, rollout, command.source and f"from {command.source}", needs),
     )
 
 

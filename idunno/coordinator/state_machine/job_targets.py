@@ -6,6 +6,7 @@ from typing import Final
 
 from idunno.base.errors import Conflict, NotFound, NotReady
 from idunno.base.ids import APPLICATION_PREFIX, application_named
+from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine_state import MachineState
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord
@@ -54,11 +55,14 @@ def resolve(machine: MachineState, name: str, *, is_application: bool) -> tuple[
     check_upgraded(machine)
     pipeline = _pipeline(machine, machine.applications.get(name))
     models = [record for key in pipeline.versions if (record := machine.registry.version(*key))]
-    return min(models, key=_workers_max), pipeline
+    if not pipeline.is_plain and (why := fitting.why_not_together(machine.roster, models, now=False)):
+        raise Conflict(f"application {name}: {why}")
+    return min(models, key=lambda record: _workers_max(machine, record)), pipeline
 
 
-def _workers_max(record: ModelRecord) -> int:
-    return min(filter(None, (record.workers_wanted, record.workers_max)), default=1 << 62)
+def _workers_max(machine: MachineState, record: ModelRecord) -> int:
+    fit = len(fitting.nodes_for(machine.roster, record.needs, record.files)) if record.needs else 0
+    return min(filter(None, (record.workers_wanted, record.workers_max, fit)), default=1 << 62)
 
 
 def _pipeline(machine: MachineState, application: ApplicationRecord) -> Pipeline:

@@ -9,13 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+import msgspec
+
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, team_commands
 from idunno.coordinator.state_machine.schema.names import check_request
+from idunno.features.machines.api import StatedNeeds, checked_labels
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
+DEVICES_BYTES_MAX: Final = 64 * 1024
 JOB_BYTES_MAX: Final = 32 * 1024
 REPLAY_BYTES_MAX: Final = 4 * 1024
 VERSION_BYTES_MAX: Final = 256
@@ -41,6 +45,7 @@ def _deploy(command: c.Deploy) -> None:
         # The same check as in the workers, which store the file under this path.
         check_file_name(file.path)
     _rule(command)
+    StatedNeeds.of(command.needs.labels, command.needs.device)
     _check_size("the source of a model", len(command.source), SOURCE_BYTES_MAX)
     _check_size("the alias of a model", len(command.fingerprint + command.followed), SOURCE_BYTES_MAX)
 
@@ -106,6 +111,11 @@ def _node(command: c.BeginPut | c.CompleteTask | c.FailAttempt) -> None:
         check_request("node", command.node)
 
 
+def _resources(command: c.UpdateNode) -> None:
+    checked_labels(command.resources.labels)
+    _check_size("the list of a node's devices", len(msgspec.json.encode(command.resources.devices)), DEVICES_BYTES_MAX)
+
+
 def _newcomer(command: c.AddNode | c.AddUser | c.AddKey) -> None:
     record = command.node if isinstance(command, c.AddNode) else command.user
     if len(record.key) > KEY_BYTES_MAX or len(record.certificate) > CERTIFICATE_BYTES_MAX:
@@ -130,6 +140,7 @@ _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     c.SetRule: _rule,
     c.SubmitJob: _job,
     c.SubmitRequest: _job,
+    c.UpdateNode: _resources,
     dataset_commands.SubmitDataset: _dataset,
     dataset_commands.PlanDataset: _dataset_plan,
     dataset_commands.CompleteSplit: _split,

@@ -8,7 +8,7 @@
 #         tool that could complete a task could also lose one.
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from idunno.base.errors import Conflict, PermissionDenied
@@ -26,7 +26,7 @@ from idunno.coordinator.state_machine.schema.names import (
     job_of,
     model_of,
 )
-from idunno.coordinator.state_machine.schema.records import UPSTREAM
+from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile
 from idunno.coordinator.state_machine.schema.team_commands import (
     APPLICATION,
     FILE,
@@ -237,6 +237,18 @@ def _check_model(
     _check_no_servers(command.model, actor, machine)
     if isinstance(command, c.Deploy) and command.runtime == UPSTREAM and machine.roster.machine_version >= 6:
         _check_addresses(command, actor, machine)
+    if isinstance(command, c.Deploy) and command.needs.gpu:
+        check_gpu(command.files, actor, machine)
+
+
+def check_gpu(files: Iterable[ModelFile], actor: Actor, machine: ClusterStateMachine) -> None:
+    """A model on a GPU reaches the driver's kernel code, so none of it may come from a user."""
+    if not actor.may(Role.ADMIN):
+        raise PermissionDenied("only admins may deploy a version for a GPU: ask one, or deploy it with `--device cpu`")
+    for file in files:
+        owner = machine.namespace.version(file.name, file.version).owner
+        if owner != actor.name and not present_actor(machine.roster, owner).may(Role.ADMIN):
+            raise PermissionDenied(f"{file.name} would run on a GPU, but {owner} has stored it: deploy the model again")
 
 
 def _check_addresses(command: c.Deploy, actor: Actor, machine: ClusterStateMachine) -> None:

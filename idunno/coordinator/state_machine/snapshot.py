@@ -31,6 +31,7 @@ from idunno.coordinator.state_machine.schema.applications import ApplicationReco
 from idunno.coordinator.state_machine.schema.records import (
     STATE_MACHINE_VERSION,
     NodeRecord,
+    NodeResources,
     OpenPut,
     Record,
     TokenRecord,
@@ -83,6 +84,7 @@ KINDS: Final[dict[str, type[Any]]] = {
     # Without the records that have rows of their own; the same holds for the other parts.
     "roster": RosterState,
     "node": NodeRecord,
+    "resources": NodeResources,
     "user": UserRecord,
     "token": TokenRecord,
     "namespace": NamespaceState,
@@ -250,6 +252,7 @@ class Reader:
             nodes=tuple(rows["node"]),
             users=tuple(rows["user"]),
             tokens=tuple(rows["token"]),
+            resources=tuple(rows["resources"]),
         )
 
     def namespace(self) -> NamespaceState:

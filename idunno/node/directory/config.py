@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.toml_writer import toml_value
+from idunno.features.machines.api import checked_labels
 from idunno.gateway.control.messages import GRPC, MLFLOW
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.protocols.registry import check_protocol
@@ -47,6 +48,9 @@ class NodeConfig:
     zone: str = ""
     """The node's failure domain, such as a room or rack. Copies of a block are placed in different
     zones where possible."""
+    labels: str = ""
+    """What [models may require](../guides/unequal-machines.md) of this node, comma-separated or as
+    a list, such as ["ssd", "rack=a"]."""
     scheduler_works: str = "auto"
     """Whether this node also runs tasks while it is the scheduler: "always", "never", or "auto"
     (only in clusters of fewer than five nodes)."""
@@ -167,6 +171,10 @@ class NodeConfig:
             raise InvalidArgument(f"log_level={self.log_level!r} must be debug, info, warning or error")
         if not 0 <= self.gateway_port < 65536:
             raise InvalidArgument(f"gateway_port={self.gateway_port} in {CONFIG_FILE} must be 0 to 65535")
+        try:
+            checked_labels(self.labels)
+        except InvalidArgument as error:
+            raise InvalidArgument(f"labels in {CONFIG_FILE}: {error}") from None
         http_addresses(self.http)
         parse_origins(self.http_origins)
         if bool(self.http_certificate) != bool(self.http_key):
@@ -261,7 +269,11 @@ def load_config(directory: Path) -> NodeConfig:
     for key, value in raw.items():
         if key not in known:
             raise InvalidArgument(f"{path}: unknown field {key!r}; the known fields are {', '.join(known)}")
-        if key in ("http", "http_names") and isinstance(value, list) and all(isinstance(one, str) for one in value):
+        if (
+            key in ("labels", "http", "http_names")
+            and isinstance(value, list)
+            and all(isinstance(one, str) for one in value)
+        ):
             raw[key] = value = ", ".join(value) or ("off" if key == "http" else "")
         if type(value).__name__ != known[key]:
             raise InvalidArgument(f"{path}: {key} must be {known[key]}, not {value!r}")
@@ -311,5 +323,7 @@ def save_config(directory: Path, config: NodeConfig) -> None:
     settings = asdict(config)
     if not config.http_require_keys:  # after a downgrade, release 0.3.0 would refuse the file
         del settings["http_require_keys"]
+    if not config.labels:  # earlier releases refuse it
+        del settings["labels"]
     lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(str(directory / CONFIG_FILE), "".join(lines).encode())

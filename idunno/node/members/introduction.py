@@ -4,12 +4,18 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from collections.abc import Callable
 from typing import Final
+
+import msgspec
 
 from idunno.base.errors import Conflict, IdunnoError, Incompatible, InvalidArgument, NotFound, PermissionDenied
 from idunno.consensus.driver import RaftDriver
+from idunno.coordinator.applier import Applier
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.state_machine.schema.commands import UpdateNode
+from idunno.coordinator.state_machine.schema.effects import RosterChanged
+from idunno.features.machines.api import NEEDS_SINCE, Resources
 from idunno.wire.attempts import Attempts
 from idunno.wire.calls import Actor, Role
 
@@ -38,8 +44,31 @@ async def catch_up(driver: RaftDriver, coordinator: Coordinator) -> None:
         await asyncio.sleep(0.5)  # an error may come without any delay
 
 
-async def introduce(command: UpdateNode, coordinator: Coordinator) -> None:
-    """Register this process in the roster, with retries. Raises one of REFUSALS."""
+async def introduce(
+    command: UpdateNode, resources: Resources, coordinator: Coordinator, applier: Applier, on_known: Callable[[], None]
+) -> None:
+    """Register this process in the roster. If that cannot hold `resources` yet, they follow after
+    the cluster's upgrade. Raises one of REFUSALS."""
+    upgraded = asyncio.Event()
+
+    def check_version(*_: object) -> None:
+        if coordinator.machine.roster.machine_version >= NEEDS_SINCE:
+            upgraded.set()
+
+    check_version()
+    complete = msgspec.structs.replace(command, resources=resources)
+    if upgraded.is_set():
+        await _register(complete, coordinator)
+        on_known()
+        return
+    applier.subscribe(check_version, RosterChanged)
+    await _register(command, coordinator)
+    on_known()
+    await upgraded.wait()
+    await _register(complete, coordinator)
+
+
+async def _register(command: UpdateNode, coordinator: Coordinator) -> None:
     attempts = Attempts("the introduction", lambda: math.inf, changes=False)
     async for _ in attempts:
         try:

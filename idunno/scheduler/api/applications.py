@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.structs import AsDataclass
+from idunno.features.machines.api import ANY_NODE, Needs
 from idunno.scheduler.api.calls import ByModel, FileVersion, ModelInfo
 from idunno.wire.calls import Empty, Method, Role
 
@@ -208,6 +209,7 @@ class StoredModel(msgspec.Struct, frozen=True):
     other_authors: list[str] | None = None  # the users but the caller who have deployed it or stored a file of it
     history: DeployHistory = DeployHistory()  # of the whole model
     awaits_example: bool = False  # it has not passed the check on its example
+    needs: Needs = ANY_NODE
 
 
 class Removal(msgspec.Struct, AsDataclass, frozen=True):

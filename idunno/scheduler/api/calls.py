@@ -9,6 +9,7 @@ import msgspec
 from idunno.base.structs import AsDataclass
 from idunno.features.canary.api import CanaryRule
 from idunno.features.datasets.api import DatasetInfo
+from idunno.features.machines.api import CPU, StatedNeeds
 from idunno.features.pipelines.api import Pipeline
 from idunno.features.replay.api import Replay
 from idunno.wire.calls import Empty, Method, Role
@@ -45,10 +46,18 @@ class DeployModel(msgspec.Struct, frozen=True):
     fingerprint: str = ""
     followed: str = ""
     has_example: bool = False  # it serves only after CHECK_EXAMPLE; needs state machine version 7
+    needs: StatedNeeds = StatedNeeds()  # the serving version supplies the rest; needs state machine version 7
 
     @property
     def is_guarded(self) -> bool:
         return self.strict or self.rule is not None
+
+
+class CheckNeeds(msgspec.Struct, frozen=True):
+    """Raises what a deploy with these needs would, before any file is sent."""
+
+    model: str
+    needs: StatedNeeds
 
 
 class ModelWorker(msgspec.Struct, AsDataclass, frozen=True):
@@ -75,6 +84,8 @@ class ModelInfo(msgspec.Struct, AsDataclass, frozen=True):
     loading: bool = False  # workers are loading it; `state` is "undeployed" until they finish
     replay: Replay | None = None  # how it did on recent rows of the version before; None: it had no replay
     source: str = ""  # where it came from, such as "models:/churn/3"; "": from local files
+    require: list[str] = []  # the labels that its nodes must have
+    device: str = CPU  # cpu | gpu
 
 
 def outage_in_words(seconds: float) -> str:
@@ -133,6 +144,8 @@ class Deployment(msgspec.Struct, AsDataclass, frozen=True):
     deployer: str
     time: str  # ISO 8601, in UTC
     source: str = ""  # in a registry or the file store
+    require: list[str] = []  # these two as in ModelInfo
+    device: str = CPU
 
 
 class Versions(msgspec.Struct, frozen=True):
@@ -198,6 +211,7 @@ class Prediction(msgspec.Struct, frozen=True):
 DEPLOY: Final = Method("model.deploy", DeployModel, ModelInfo, Role.USER, known_by="request")
 DEPLOY_GUARDED: Final = Method("model.deploy-guarded", DeployModel, ModelInfo, Role.USER, known_by="request")
 """The same call. A node that would ignore `strict` and `rule` does not know this name."""
+CHECK_NEEDS: Final = Method("model.check-needs", CheckNeeds, Empty, Role.READER)
 GET_MODEL: Final = Method("model.get", GetModel, ModelInfo, Role.READER)
 MODELS: Final = Method("model.ls", ListModels, Models, Role.READER)
 UNDEPLOY: Final = Method("model.undeploy", UndeployModel, Empty, Role.USER, known_by="request")

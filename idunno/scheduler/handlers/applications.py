@@ -132,6 +132,7 @@ class ApplicationCalls:
             and not machine.shares.co_owners(MODEL, model, serving.owner),
             runtime=record.runtime,
             awaits_example=awaits_example(record),
+            needs=record.needs,
             history=_history(machine, serving),
             other_authors=_other_authors(machine, record, call.actor.name),
         )

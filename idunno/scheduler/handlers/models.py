@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -14,7 +14,9 @@ from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument
 from idunno.base.ids import NodeId, check_label
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Cluster, at_leader
+from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.state_machine.permissions import check_gpu
 from idunno.coordinator.state_machine.schema.commands import (
     SINCE,
     Deploy,
@@ -24,11 +26,14 @@ from idunno.coordinator.state_machine.schema.commands import (
     SetLoaded,
     Undeploy,
 )
-from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, UPSTREAM, ModelFile, ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.canary.core import rules
+from idunno.features.gpus.core.devices import why_not_on_gpu
+from idunno.features.machines.api import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
+    CHECK_NEEDS,
     DEPLOY,
     DEPLOY_GUARDED,
     GET_MODEL,
@@ -39,6 +44,7 @@ from idunno.scheduler.api.calls import (
     VERSIONS,
     BatchSize,
     ByModel,
+    CheckNeeds,
     Deployment,
     DeployModel,
     GetModel,
@@ -63,6 +69,11 @@ from idunno.wire.calls import HEADER_BYTES_MAX, Actor, Call, Empty, Registrar, R
 WEIGHT_MIN: Final = 0.001
 WEIGHT_MAX: Final = 1000.0
 WORKERS_MAX: Final = 10_000
+INTRODUCTION_S: Final = 1.5
+"""How long a deploy waits for a node that fits: one that has just started reports its labels
+within that time."""
+LATER_FIELDS: Final = ("loading", "replay", "source", "require", "device")
+"""Of ModelInfo. Clients of earlier releases do not send them back."""
 MODELS_MAX: Final = 5_000
 """The limit for deployed models: a worker receives the names of all its models in one response,
 about 105 bytes each."""
@@ -94,6 +105,7 @@ class ModelCalls:
     def register(self, registrar: Registrar) -> None:
         registrar.register(DEPLOY, self.deploy)
         registrar.register(DEPLOY_GUARDED, self.deploy)
+        registrar.register(CHECK_NEEDS, self.check_needs)
         registrar.register(GET_MODEL, self.get)
         registrar.register(MODELS, self.models)
         registrar.register(UNDEPLOY, self.undeploy)
@@ -130,6 +142,11 @@ class ModelCalls:
             raise Conflict(f"state machine version {version} cannot check an example: run `idunno upgrade`")
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
+        needs = self._granted_needs(request.model, request.needs, actor)
+        if needs.gpu and (why := why_not_on_gpu(request.runtime)):
+            raise InvalidArgument(why)
+        if not machine.registry.earlier_result(request.model, request.request):
+            await self._check_fit(f"{request.model} is not deployed", needs, files, timeout_s)
         command = Deploy(
             model=request.model,
             runtime=request.runtime,
@@ -144,10 +161,10 @@ class ModelCalls:
             rule=rules.encode(request.rule),
             keep_owner=request.keep_owner,
             has_example=request.has_example,
-            assign=self._first_workers(
-                request.model, request.workers, request.workers_min, request.workers_max, actor.name, request.runtime
-            ),
+            needs=needs,
+            assign=(),
         )
+        command = msgspec.structs.replace(command, assign=self._first_workers(command, actor.name))
         if machine.roster.machine_version >= 7:
             command = msgspec.structs.replace(
                 command, source=request.source, fingerprint=request.fingerprint, followed=request.followed
@@ -155,18 +172,42 @@ class ModelCalls:
         done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
         return awaited_info(machine, request.model, done.version)
 
-    def _first_workers(
-        self, model: str, workers: int, workers_min: int, workers_max: int, owner: str, kind: str
-    ) -> tuple[NodeId, ...]:
+    async def check_needs(self, call: Call[CheckNeeds]) -> Empty:
+        await self._cluster.read(left_s(call))
+        model = check_label("model", call.request.model)
+        needs = self._granted_needs(model, call.request.needs, call.actor)
+        await self._check_fit(f"{model} is not deployed", needs, (), left_s(call))
+        return Empty()
+
+    def _granted_needs(self, model: str, stated: StatedNeeds, actor: Actor) -> Needs:
+        """Those of a new version. Raises InvalidArgument, Conflict, PermissionDenied."""
         machine = self._cluster.machine
+        serving = machine.registry.find(model)
+        inherited = ANY_NODE if serving is None or serving.before == NEVER_SERVED else serving.needs
+        needs = StatedNeeds.of(stated.require, stated.device).resolved(inherited)
+        if needs and (version := machine.roster.machine_version) < NEEDS_SINCE:
+            raise Conflict(f"state machine version {version} cannot require {needs}: run `idunno upgrade`")
+        if needs.gpu:
+            check_gpu((), actor, machine)  # the state machine checks again, with the files
+        return needs
+
+    async def _check_fit(self, refusal: str, needs: Needs, files: Sequence[ModelFile], timeout_s: float) -> None:
+        """Raises Conflict if no present node fits."""
+        clock = asyncio.get_running_loop().time
+        end_s = clock() + min(INTRODUCTION_S, timeout_s / 2)
+        while why := fitting.why_none(self._cluster.machine.roster, needs, files):
+            if not await self._waiters.wait("roster", end_s - clock()):
+                raise Conflict(f"{refusal}, because {why}")
+
+    def _first_workers(self, version: ModelRecord | Deploy, deployer: str) -> tuple[NodeId, ...]:
+        """Raises NotLeader."""
         leading = self._leading()
-        paused = leading.dispatch.paused if leading is not None else frozenset()
-        nodes = holders.eligible(machine.roster.nodes(), self._me, self._config.scheduler_works)
-        if leading is not None:
-            nodes = leading.holders.unconfined.candidates(nodes, machine.roster, owner, kind)
-        nodes = [node for node in nodes if node not in paused]
-        wanted = holders.workers_wanted(workers, workers_min, workers_max, len(nodes))
-        load = holders.model_load(record for record in machine.registry.all_versions() if record.model != model)
+        if leading is None:
+            raise NotLeader("this node is not the scheduler")
+        nodes = [node for node in leading.holders.candidates(version, deployer) if node not in leading.dispatch.paused]
+        wanted = holders.workers_wanted(version.workers_wanted, version.workers_min, version.workers_max, len(nodes))
+        records = self._cluster.machine.registry.all_versions()
+        load = holders.model_load(record for record in records if record.model != version.model)
         return holders.first_workers(wanted, nodes, load)
 
     async def rollback(self, call: Call[RollbackModel]) -> ModelInfo:
@@ -181,16 +222,12 @@ class ModelCalls:
                 raise Conflict(
                     f"the cluster's state machine version {version} keeps no earlier models: run `idunno upgrade`"
                 )
-            target = machine.registry.version(request.model, request.to or serving.before) or serving
-            workers = self._first_workers(
-                request.model,
-                target.workers_wanted,
-                target.workers_min,
-                target.workers_max,
-                deployer_of(target),
-                target.runtime,
-            )
-            command = Rollback(request.model, request.to, workers)
+            to = request.to or machine.registry.rollback_target(request.model)
+            target = machine.registry.version(request.model, to) or serving
+            if target is not serving and not machine.registry.earlier_result(request.model, request.request):
+                refusal = f"{request.model} cannot go back to version {to}"
+                await self._check_fit(refusal, target.needs, target.files, timeout_s)
+            command = Rollback(request.model, request.to, self._first_workers(target, deployer_of(target)))
             done, _ = await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
             return awaited_info(machine, request.model, done.version)
 
@@ -208,8 +245,8 @@ class ModelCalls:
                 )
             assign: tuple[NodeId, ...] = ()
             if request.loaded:
-                wanted = record.workers_wanted, record.workers_min, record.workers_max
-                assign = self._first_workers(request.model, *wanted, deployer_of(record), record.runtime)
+                await self._check_fit(f"{request.model} is not loaded", record.needs, record.files, timeout_s)
+                assign = self._first_workers(record, deployer_of(record))
             command = SetLoaded(request.model, request.loaded, assign)
             await self._cluster.propose(command, actor=actor, request=request.request, timeout_s=timeout_s)
             return model_info(machine, machine.registry.get(request.model))
@@ -220,7 +257,14 @@ class ModelCalls:
         machine = await self._cluster.read(left_s(call))
         model = machine.registry.get(call.request.model).model
         deployments = [
-            Deployment(record.version, deployer_of(record), iso_time(record.created_ms), record.source)
+            Deployment(
+                record.version,
+                deployer_of(record),
+                iso_time(record.created_ms),
+                record.source,
+                list(record.needs.labels),
+                record.needs.device,
+            )
             for record in sorted(machine.registry.versions(model), key=lambda record: record.version)
         ]
         co_owners = machine.shares.co_owners(MODEL, model, machine.registry.get(model).owner)
@@ -236,11 +280,9 @@ class ModelCalls:
             else:
                 info = awaited_info(machine, request.model, request.seen.version)
             left = end_s - asyncio.get_running_loop().time()
-            # Clients of earlier releases do not send these back.
             seen = request.seen
-            changed = (
-                seen is None
-                or msgspec.structs.replace(info, loading=seen.loading, replay=seen.replay, source=seen.source) != seen
+            changed = seen is None or seen != msgspec.structs.replace(
+                info, **{field: getattr(seen, field) for field in LATER_FIELDS}
             )
             if changed or not await self._waiters.wait(f"model {request.model}", left):
                 return info

@@ -6,7 +6,7 @@ from typing import Final
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.schema.records import ModelRecord
+from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE
 from idunno.scheduler.core.placement.demand import Key, RecentDemand, Use
@@ -74,11 +74,11 @@ class Autoscaler:
         # While a model is on its way to a worker, that one still looks idle, and the old one
         # shared.
         is_moving = any(one.state == "assigned" for record in records.values() if record for one in record.workers)
-        eligible = [] if is_moving else [node for node in self._holders.eligible() if node in workers]
+        targets = set() if is_moving else set(workers)
         versions = []
         for key, record in records.items():
             if record is not None and self._holders.gets_requests(record):
-                versions.append(self._version(record, workers, eligible, uses.get(key, {}), kept.get(key, {})))
+                versions.append(self._version(record, workers, targets, uses.get(key, {}), kept.get(key, {})))
             elif key in kept:
                 versions.append(Version(key=key, holders=frozenset(), need=0, kept=kept[key]))
         return State(workers, versions, self._began_ms)
@@ -87,7 +87,7 @@ class Autoscaler:
         self,
         record: ModelRecord,
         workers: Mapping[NodeId, Worker],
-        eligible: list[NodeId],
+        targets: set[NodeId],
         use: Mapping[NodeId, Use],
         kept: Mapping[NodeId, int],
     ) -> Version:
@@ -107,7 +107,7 @@ class Autoscaler:
             kept=kept,
             changed_ms=self._changed_ms.get(key),
             yielded_ms=self._gave_way_ms.get(key, {}),
-            move_targets=set(self._holders.candidates(record, eligible)) - tried,
+            move_targets=targets.intersection(self._holders.candidates(record, deployer_of(record))) - tried,
         )
 
     def _apply(self, change: Change, now_ms: int) -> None:

@@ -14,7 +14,8 @@ from typing import Final
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
-from idunno.coordinator.state_machine.schema.commands import Assign, Unassign
+from idunno.coordinator.state_machine import fitting
+from idunno.coordinator.state_machine.schema.commands import Assign, Deploy, Unassign
 from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, deployer_of
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
@@ -96,12 +97,12 @@ class ModelHolders:
         self._moves_from[move.key] = move.source
         self._propose(Assign(*move.key, move.node, move.why))
 
-    def eligible(self) -> list[NodeId]:
-        return holders.eligible(self._cluster.machine.roster.nodes(), self._me, self._config.scheduler_works)
-
-    def candidates(self, record: ModelRecord, eligible: list[NodeId]) -> list[NodeId]:
-        """Those of the eligible nodes that may hold this version."""
-        return self.unconfined.candidates(eligible, self._cluster.machine.roster, deployer_of(record), record.runtime)
+    def candidates(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
+        """The present nodes that may hold this version."""
+        roster = self._cluster.machine.roster
+        choose = holders.eligible_among if version.needs else holders.eligible
+        nodes = choose(fitting.nodes_for(roster, version.needs, version.files), self._me, self._config.scheduler_works)
+        return self.unconfined.candidates(nodes, roster, deployer, version.runtime)
 
     def gets_requests(self, record: ModelRecord) -> bool:
         """Whether requests go to this version."""
@@ -115,14 +116,14 @@ class ModelHolders:
             return
         machine = self._cluster.machine
         present = set(machine.roster.present_nodes())
-        eligible, load = self.eligible(), self._assigned.load()
+        load = self._assigned.load()
         busy = {subject[1] for subject in self._proposals.in_flight if subject[0] == "deploy"}
         for model in list(islice(self.due, MODELS_PER_TURN)):
             del self.due[model]
             if model in busy:
                 continue  # decide again when the proposal that is in flight has ended
             for record in machine.registry.versions(model):
-                for command in self._changes(record, self.candidates(record, eligible), present, load):
+                for command in self._changes(record, present, load):
                     self._propose(command)
         if self.due:
             self._schedule()
@@ -130,10 +131,13 @@ class ModelHolders:
     # -- inside ------------------------------------------------------------------------------------
 
     def _changes(
-        self, record: ModelRecord, able: list[NodeId], present: set[NodeId], load: Mapping[NodeId, int]
+        self, record: ModelRecord, present: set[NodeId], load: Mapping[NodeId, int]
     ) -> list[Assign | Unassign]:
         """What to change now about the workers that hold this version."""
+        if record.needs and (unfit := holders.drop_unfit(record, self._fit(record))):
+            return unfit
         model, version = record.model, record.version
+        able = self.candidates(record, deployer_of(record))
         machine, paused = self._cluster.machine, self._dispatch.paused
         pending, retried = machine.registry.pending(model), self._may_retry.pop((model, version), set())
         if not self.gets_requests(record) and (pending is None or version != pending.version):
@@ -152,10 +156,16 @@ class ModelHolders:
     def _holding(self, version: tuple[str, int]) -> Holding:
         record = self._cluster.machine.registry.version(*version)
         if record is None:
-            return Holding(set(), set(), set())
+            return Holding(set(), set(), set(), set())
         failed = {worker.node for worker in record.workers if worker.state == "failed"}
-        able = set(self.candidates(record, self.eligible())) - self._dispatch.paused
-        return Holding({worker.node for worker in record.workers} - failed, failed, able)
+        roster, deployer = self._cluster.machine.roster, deployer_of(record)
+        fit = sorted(self._fit(record).intersection(roster.present_nodes()))
+        able = set(self.unconfined.candidates(fit, roster, deployer, record.runtime)) - self._dispatch.paused
+        workers = {worker.node for worker in record.workers} - failed
+        return Holding(workers, failed, able, set(self.candidates(record, deployer)))
+
+    def _fit(self, record: ModelRecord) -> set[NodeId]:
+        return {node.node for node in fitting.nodes_for(self._cluster.machine.roster, record.needs, record.files)}
 
     def _propose(self, command: Assign | Unassign) -> None:
         subject = "deploy", command.model, command.version, command.node

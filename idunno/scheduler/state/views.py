@@ -14,7 +14,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.base.times import iso_time
-from idunno.coordinator.state_machine import job_targets
+from idunno.coordinator.state_machine import fitting, job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import (
     NEVER_SERVED,
@@ -73,6 +73,8 @@ def model_info(machine: ClusterStateMachine, record: ModelRecord) -> ModelInfo:
         weight=record.weight / 1000,
         runtime=record.runtime,
         source=record.source,
+        require=list(record.needs.labels),
+        device=record.needs.device,
         reason="; ".join(reason for reason in reasons if reason),
         failures=list(record.failures),
         outage_s=record.outage_ms / 1000 if record.state != "undeployed" else 0.0,
@@ -129,6 +131,8 @@ def describe_next(machine: ClusterStateMachine, serving: ModelRecord) -> str:
     pending = registry.version(serving.model, rollout.version) if rollout else registry.pending(serving.model)
     if pending is None or pending.version == serving.version:
         return ""
+    if why := _no_fit(machine, pending):
+        return f"version {pending.version} cannot run, because {why}"
     if rollout is not None and pending.state == "deployed":
         how = f"with {rollout.percent} % of the requests" if rollout.percent else "as a shadow"
         how += " under a rule: see `idunno models" if rollout.rule else ": see `idunno app show"
@@ -138,8 +142,14 @@ def describe_next(machine: ClusterStateMachine, serving: ModelRecord) -> str:
     return f"version {pending.version} is being set up: {pending.reason}"
 
 
+def _no_fit(machine: ClusterStateMachine, record: ModelRecord) -> str:
+    return "" if record.state == "failed" else fitting.why_none(machine.roster, record.needs, record.files)
+
+
 def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
     """The state machine's reason. For a failed model: the workers' errors, each once."""
+    if not record.unloaded_by and (why := _no_fit(machine, record)):
+        return why
     if record.state != "failed" or not record.failures:
         needs_workers = record.state == "undeployed" and not record.workers
         paused_names = [
@@ -242,7 +252,7 @@ def job_waits_for(machine: ClusterStateMachine, record: JobRecord, work: Work | 
     ready = dispatch.queues.ready_of_job(record.job)
     if dispatch.recovering and ready:
         return f"recovering: the new scheduler is waiting for {work.awaited()} to report their tasks"
-    if not leased and (why := _models_wait_for(record, work)):
+    if not leased and (why := _models_wait_for(machine, record, work)):
         return why
     if not ready and leased:
         return "; ".join(work.slow().get(record.job, [])[:SLOW_SHOWN])
@@ -258,10 +268,13 @@ def job_waits_for(machine: ClusterStateMachine, record: JobRecord, work: Work | 
     return "planning: the input's rows are counted next" if record.state == "planning" else ""
 
 
-def _models_wait_for(record: JobRecord, work: Work) -> str:
+def _models_wait_for(machine: ClusterStateMachine, record: JobRecord, work: Work) -> str:
     versions = versions_of(record)
     why = next(filter(None, (work.model_waits_for(*key) for key in versions)), "")
     if why or len(versions) == 1 or any(worker.has_ready(versions) for worker in work.dispatch.workers.values()):
+        return why
+    records = [found for key in versions if (found := machine.registry.version(*key))]
+    if why := fitting.why_not_together(machine.roster, records, now=True):
         return why
     return f"no worker has all of {_join_names(list(dict(versions)))} ready: see `idunno models`"
 
@@ -302,6 +315,8 @@ def _version_waits_for(machine: ClusterStateMachine, model: str, version: int, d
 
 def model_waits_for(machine: ClusterStateMachine, record: ModelRecord, dispatch: Dispatch | None) -> str:
     """Why this version of the model does not run now; "" when it does."""
+    if why := _no_fit(machine, record):
+        return f"model {record.model} cannot run, because {why}"
     workers = sorted(record.workers, key=lambda w: machine.roster.name(w.node))
     ready = sum(1 for w in workers if w.state == "ready")
     if record.state != "deployed" and not (record.unloaded_by and ready):

@@ -39,6 +39,7 @@ from idunno.coordinator.state_machine.schema.roster_commands import SetPresence 
 from idunno.coordinator.state_machine.schema.roster_commands import SetTimeBack as SetTimeBack
 from idunno.coordinator.state_machine.schema.roster_commands import TakeDigest as TakeDigest
 from idunno.coordinator.state_machine.schema.roster_commands import UpdateNode as UpdateNode
+from idunno.features.machines.api import ANY_NODE, Needs
 
 FORMAT: Final = 1
 
@@ -139,7 +140,8 @@ class Deploy(Record, frozen=True, tag="deploy"):
     source: str = ""  # as in ModelRecord; these three only from state machine version 7 on
     fingerprint: str = ""  # these two as in PastDeploy
     followed: str = ""
-    has_example: bool = False  # as in ModelRecord
+    has_example: bool = False  # these two as in ModelRecord
+    needs: Needs = ANY_NODE
 
 
 class Promote(Record, frozen=True, tag="promote"):

@@ -14,6 +14,7 @@ import msgspec
 
 from idunno.base.errors import Incompatible
 from idunno.base.ids import APPLICATION_PREFIX, BlockId, NodeId
+from idunno.features.machines.api import ANY_NODE, Needs, Resources
 from idunno.features.pipelines.api import Pipeline
 
 STATE_MACHINE_VERSION_MIN: Final = 4
@@ -89,6 +90,14 @@ class NodeRecord(Record, frozen=True):
     key: bytes = b""
     certificate: bytes = b""  # PEM; returned again to the same key
     pause: Pause | None = None  # the last one, which may be over; from state machine version 5 on
+
+
+class NodeResources(Record, frozen=True):
+    """Written from state machine version 7 on. NodeRecord cannot hold them: with a 16th field, even
+    an omitted one, msgspec encodes it differently, and the digests of releases would differ."""
+
+    node: NodeId
+    resources: Resources
 
 
 def may_work(node: NodeRecord, now_ms: int) -> bool:
@@ -232,6 +241,7 @@ class ModelRecord(Record, frozen=True):
     deployer: str = ""  # if that is not the owner; written from state machine version 7 on
     source: str = ""  # where the client got it, such as "models:/churn/3"; written from state machine version 7 on
     has_example: bool = False  # its deployer must accept its answers first; from state machine version 7 on
+    needs: Needs = ANY_NODE  # a GPU only if an admin has deployed it; written from state machine version 7 on
 
 
 def awaits_example(record: ModelRecord) -> bool:

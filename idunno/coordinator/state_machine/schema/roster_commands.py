@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import NodeRecord, Record, TokenRecord, UserRecord
+from idunno.features.machines.api import UNREPORTED, Resources
 
 
 class Genesis(Record, frozen=True, tag="genesis"):
@@ -31,6 +32,7 @@ class UpdateNode(Record, frozen=True, tag="update-node"):
     slots: int
     zone: str
     software: str
+    resources: Resources = UNREPORTED  # only from state machine version 7 on
 
 
 class SetPresence(Record, frozen=True, tag="set-presence"):

@@ -212,7 +212,7 @@ class Registry:
         is_needed: IsNeeded,
     ) -> ModelResult:
         """Deploy a new version. `name_of`: returns a node's name for display."""
-        if (earlier := self._earlier_result(command.model, request)) is not None:
+        if (earlier := self.earlier_result(command.model, request)) is not None:
             return earlier
         entry = self._models.get(command.model)
         check_label("model", command.model)
@@ -247,6 +247,7 @@ class Registry:
                 before=NEVER_SERVED if machine_version >= 5 else 0,
                 strict=command.strict,
                 has_example=command.has_example,
+                needs=command.needs,
                 source=command.source,
                 is_upstream=command.runtime == UPSTREAM and machine_version >= 6,
                 deployer="" if deployer == owner else deployer,
@@ -274,11 +275,10 @@ class Registry:
     ) -> ModelResult:
         """Switch to an earlier version. If a new version is loading or in a rollout, abandon it
         instead, and keep the serving version."""
-        if (earlier := self._earlier_result(command.model, request)) is not None:
+        if (earlier := self.earlier_result(command.model, request)) is not None:
             return earlier
-        record, pending = self.get(command.model), self.pending(command.model)
-        is_new = pending is not None and pending.before == NEVER_SERVED and pending.state != "failed"
-        to = command.to or (record.version if is_new or self.rollout(command.model) else record.before)
+        record = self.get(command.model)
+        to = command.to or self.rollback_target(command.model)
         target = self.version(command.model, to) if to > 0 else None
         if target is None or target.before == NEVER_SERVED:
             served = sorted(one.version for one in self.versions(command.model) if one.before != NEVER_SERVED)
@@ -289,7 +289,7 @@ class Registry:
             raise NotFound(f"{what}: the versions that can serve are {kept or 'none'}")
         entry = self._models[command.model]
         _remember_request(entry, request, to)
-        for left in (record, pending if is_new else None, entry.rollout):
+        for left in (record, self._loading(command.model), entry.rollout):
             if left is not None and left.version > to:
                 entry.reject(left.version, "rollback")
         entry.reject(to, "")
@@ -303,6 +303,16 @@ class Registry:
             )
             entry.put(with_derived_state(target, name_of))
         return ModelResult(command.model, to, target.state)
+
+    def rollback_target(self, model: str) -> int:
+        """The version that serves after a rollback which names none."""
+        serving = self.get(model)
+        return serving.version if self._loading(model) or self.rollout(model) else serving.before
+
+    def _loading(self, model: str) -> ModelRecord | None:
+        """The new version that is being set up."""
+        pending = self.pending(model)
+        return pending if pending is not None and pending.before == NEVER_SERVED and pending.state != "failed" else None
 
     def _rollout(self, model: str) -> Rollout:
         """Raises NotFound."""
@@ -350,7 +360,7 @@ class Registry:
             raise Conflict(f"version {command.version} of {model} has stopped serving since it was judged")
         entry.decision = Decision(command.version, command.promote, now_ms, command.report)
 
-    def _earlier_result(self, model: str, request: str) -> ModelResult | None:
+    def earlier_result(self, model: str, request: str) -> ModelResult | None:
         """The result of an earlier deploy or rollback with the same request id."""
         entry = self._models.get(model)
         version = next((one.version for one in entry.deploys if one.request == request), 0) if entry is not None else 0

@@ -20,6 +20,7 @@ from idunno.coordinator.state_machine.schema.records import (
     COPIES_WANTED,
     KEY_ROLE,
     NodeRecord,
+    NodeResources,
     Pause,
     Record,
     TokenRecord,
@@ -31,6 +32,7 @@ from idunno.coordinator.state_machine.schema.records import (
 from idunno.coordinator.state_machine.schema.results import Done, NodeAdded, UserAdded
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.coordinator.state_machine.state.leaps import Leaps
+from idunno.features.machines.api import UNREPORTED, Resources
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.http_keys import GRANTS, check_rights
 
@@ -81,6 +83,7 @@ class RosterState(Record, frozen=True):
     users: tuple[UserRecord, ...] = ()
     tokens: tuple[TokenRecord, ...] = ()
     key_is_stale: bool = False  # a removed node knows the cluster's key
+    resources: tuple[NodeResources, ...] = ()
 
 
 class Roster:
@@ -94,6 +97,7 @@ class Roster:
         self.key_is_stale = state.key_is_stale
         self.present = 0  # how many nodes count as present
         self._nodes: dict[NodeId, NodeRecord] = {}
+        self._resources = {row.node: row.resources for row in state.resources}
         self._users: dict[str, UserRecord] = {}
         self._tokens: dict[str, TokenRecord] = {token.token: token for token in state.tokens}
         self._by_name: dict[str, NodeId] = {}
@@ -112,6 +116,7 @@ class Roster:
             tuple(self._users.values()),
             tuple(self._tokens.values()),
             self.key_is_stale,
+            tuple(NodeResources(*row) for row in self._resources.items()),
         )
 
     def capture(self) -> Iterator[Row]:
@@ -129,6 +134,9 @@ class Roster:
         if record is None:
             raise NotFound(f"there is no node {node[:80]} in the cluster; see `idunno members`")
         return record
+
+    def resources(self, node: NodeId) -> Resources:
+        return self._resources.get(node, UNREPORTED)
 
     def resolve(self, name_or_id: str) -> NodeRecord:
         """The node with that name, or else with that id. Raises NotFound."""
@@ -229,7 +237,10 @@ class Roster:
         )
         if command.boot > old.boot and old.presence != "present":
             new = msgspec.structs.replace(new, presence="present", since_ms=now_ms, reason="")
-        if new == old:
+        # A node that lags may not know yet that it may report its resources.
+        if command.resources not in (UNREPORTED, self.resources(command.node)):
+            self._resources[command.node] = command.resources
+        elif new == old:
             return Done(changed=False)
         self._store_node(new)
         return Done()
@@ -254,6 +265,7 @@ class Roster:
         self.key_is_stale = True
         self.present -= record.presence == "present"
         del self._nodes[node]
+        self._resources.pop(node, None)
         del self._by_name[record.name]
         del self._by_fingerprint[record.fingerprint]
         return record
@@ -514,10 +526,12 @@ class Roster:
 
 
 def _rows(state: RosterState) -> Iterator[Row]:
-    yield "roster", msgspec.structs.replace(state, nodes=(), users=(), tokens=()), 1
+    yield "roster", msgspec.structs.replace(state, nodes=(), users=(), tokens=(), resources=()), 1
     for kind, records in (("node", state.nodes), ("user", state.users), ("token", state.tokens)):
         for record in records:
             yield kind, record, 10
+    for resources in state.resources:
+        yield "resources", resources, 10 + len(resources.resources.labels) + len(resources.resources.devices)
 
 
 def _check_user(user: UserRecord) -> None:

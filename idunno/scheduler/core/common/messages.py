@@ -9,6 +9,7 @@ from idunno.base.ids import NodeId
 from idunno.base.latency import Timing
 from idunno.coordinator.state_machine.schema.dataset_commands import CommitDataset, CompleteSplit, PlanDataset
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
+from idunno.features.machines.api import ANY_NODE, Needs
 from idunno.features.pipelines.api import Pipeline
 from idunno.wire.calls import Empty, Method, Role
 
@@ -52,6 +53,7 @@ class Assignment(msgspec.Struct, frozen=True):
     is_upstream: bool = False  # as in ModelRecord
     is_reported: bool = False  # the log has this worker as ready, so it need not say so again
     awaits_example: bool = False  # its signature may be stored only after the check on its example
+    needs: Needs = ANY_NODE  # as in ModelRecord: only this opens a sandbox for a GPU
 
 
 class AskFiles(msgspec.Struct, frozen=True):

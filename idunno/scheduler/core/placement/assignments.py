@@ -142,6 +142,7 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
         is_untried=is_untried,
         is_upstream=record.is_upstream,
         awaits_example=awaits_example(record),
+        needs=record.needs,
     )
     bare = msgspec.structs.replace(assignment, files=[])
     size, bare_size = len(msgspec.msgpack.encode(assignment)), len(msgspec.msgpack.encode(bare))

@@ -1,9 +1,9 @@
 # Decides which workers may load which model. placement.py decides what they keep loaded.
 #
 # Rule 1: All present nodes except the scheduler are eligible. With fewer than FEW_NODES present,
-#         the scheduler is too.
+#         the scheduler is too. For a version with needs, only the nodes that meet them count.
 # Rule 2: Make before break: a worker that is not eligible any more keeps the model until enough
-#         eligible workers are ready.
+#         eligible workers are ready. One that no longer meets its needs loses it at once.
 # Rule 3: An absent worker is replaced by another eligible one. If there is none, it keeps its place
 #         while the model is deployed, because it may come back. It loses the place if the other
 #         workers could then make the model deployed.
@@ -38,6 +38,19 @@ def eligible(nodes: Iterable[NodeRecord], scheduler: NodeId, setting: str) -> li
     works = setting == "always" or (setting == "auto" and len(present) < FEW_NODES)
     workers = [node for node in present if node != scheduler]
     return [*workers, scheduler] if works and scheduler in present else workers
+
+
+def eligible_among(fit: list[NodeRecord], scheduler: NodeId, setting: str) -> list[NodeId]:
+    """As `eligible`, of the nodes that meet a version's needs. Any node may become the scheduler,
+    and the version must go on serving if that is its only one."""
+    return eligible(fit, scheduler, setting) or eligible(fit, scheduler, "always")
+
+
+def drop_unfit(record: ModelRecord, fit: Collection[NodeId]) -> list[Assign | Unassign]:
+    why = f"it does not fit any more, since the version requires {record.needs}"
+    return [
+        Unassign(record.model, record.version, worker.node, why) for worker in record.workers if worker.node not in fit
+    ]
 
 
 def workers_wanted(wanted: int, workers_min: int, workers_max: int, nodes: int) -> int:

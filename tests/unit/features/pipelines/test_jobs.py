@@ -88,7 +88,8 @@ def test_application_needs_the_upgrade():
 @pytest.mark.parametrize(("failed", "for_lead"), [(set(), set()), ({"n1"}, {"n2"})])
 def test_models_meet_on_a_worker_that_can_hold_both(failed, for_lead):
     lead, follower, companions = ("a", 1), ("b", 1), Companions()
-    holding = {lead: Holding({"n1"}, set(), {"n1", "n2"}), follower: Holding({"n2"}, failed, {"n1", "n2"})}
+    both = {"n1", "n2"}
+    holding = {lead: Holding({"n1"}, set(), both, both), follower: Holding({"n2"}, failed, both, both)}
     companions.add("job", lead, holding)
     assert [companions.nodes(key, holding.__getitem__) for key in holding] == [for_lead, {"n1"}]
     assert companions.remove("job") == ["a", "b"]

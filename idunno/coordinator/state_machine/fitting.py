@@ -1,0 +1,75 @@
+"""Which nodes of the roster meet the needs of a model version, and why none does."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from idunno.coordinator.state_machine.schema.records import ModelFile, ModelRecord, NodeRecord
+from idunno.coordinator.state_machine.state.roster import Roster
+from idunno.features.gpus.core.devices import estimate_gpu_memory
+from idunno.features.machines.api import Needs
+
+NAMES_SHOWN: Final = 8
+
+
+def gpu_bytes(needs: Needs, files: Iterable[ModelFile]) -> int:
+    """The estimate for a version; 0 if it runs on the CPU."""
+    return estimate_gpu_memory(sum(file.size for file in files)) if needs.gpu else 0
+
+
+def nodes_for(roster: Roster, needs: Needs, files: Iterable[ModelFile]) -> list[NodeRecord]:
+    """In roster order, present or not."""
+    if not needs:
+        return roster.nodes()
+    size = gpu_bytes(needs, files)
+    return [node for node in roster.nodes() if not needs.unmet(roster.resources(node.node), size)]
+
+
+def why_none(roster: Roster, needs: Needs, files: Sequence[ModelFile]) -> str:
+    """Why no present node fits, and what would help; "" if one does."""
+    if not needs:
+        return ""
+    fit = nodes_for(roster, needs, files)
+    if any(node.presence == "present" for node in fit):
+        return ""
+    return f"no node fits: it requires {needs}, but {_obstacle(roster, needs, gpu_bytes(needs, files), fit)}"
+
+
+def why_not_together(roster: Roster, versions: Sequence[ModelRecord], *, now: bool) -> str:
+    """Why no node fits all models of a task; "" if one does. `now`: it must be present."""
+    confined = [version for version in versions if version.needs]
+    nodes = {node.node for node in roster.nodes() if node.presence == "present" or not now}
+    for version in confined:
+        nodes &= {node.node for node in nodes_for(roster, version.needs, version.files)}
+    if nodes or not confined:
+        return ""
+    needs = "; ".join(f"{version.model} requires {version.needs}" for version in confined[:NAMES_SHOWN])
+    return (
+        f"no node fits all its models, which a job runs on one worker ({needs}): "
+        "start a node that does, or run a job for each model"
+    )
+
+
+def _obstacle(roster: Roster, needs: Needs, size: int, away: list[NodeRecord]) -> str:
+    if away:
+        names = _some([f"{node.name} ({node.presence})" for node in away])
+        return f"every such node is away; start {'one of ' * (len(away) > 1)}{names}"
+    offers = [roster.resources(node.node) for node in roster.nodes()]
+    known = sorted({label for offer in offers for label in offer.labels})
+    if unknown := [label for label in needs.labels if label not in known]:
+        others = f" (in use: {_some(known)})" if known else ""
+        return f"none has {_some(unknown)}{others}; set `labels` in a node.toml, and restart that node"
+    if needs.gpu and not any(offer.devices for offer in offers):
+        return "none offers a GPU; set `gpus` in a node.toml and restart that node, or run `idunno doctor` if it is set"
+    if sizes := [device.memory_bytes for offer in offers if not needs.unmet(offer) for device in offer.devices]:
+        return (
+            f"it needs about {size // 10**6:,} MB of GPU memory, and the largest device has {max(sizes) // 10**6:,} MB; "
+            "use a smaller model or `--device cpu`, or check `gpu_memory` in node.toml"
+        )
+    return "none has all of that; compare them in `idunno members`"
+
+
+def _some(names: list[str]) -> str:
+    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(names[:NAMES_SHOWN]) + more

@@ -1,0 +1,48 @@
+"""What a deploy asks of nodes, from its options and the model's own settings."""
+
+from __future__ import annotations
+
+import asyncio
+
+from idunno.base.errors import InvalidArgument
+from idunno.client.connection.base import Base
+from idunno.features.gpus.core.devices import why_not_on_gpu
+from idunno.features.machines.api import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
+from idunno.models import model_toml
+from idunno.models.kinds import FoundModel
+from idunno.scheduler.api.calls import CHECK_NEEDS, CheckNeeds, ModelInfo
+
+NOTHING = StatedNeeds((), CPU)
+
+
+async def check(client: Base, model: str, stated: StatedNeeds) -> None:
+    """Fail before a long download or upload, and where older nodes would ignore the needs. Raises
+    Incompatible, Conflict, PermissionDenied."""
+    if needs := stated.resolved():
+        await client._check_upgraded(NEEDS_SINCE, f"requiring {needs}")
+        await client._call(CHECK_NEEDS, CheckNeeds(model, stated.before(NOTHING)))
+
+
+async def of_model(client: Base, model: str, given: StatedNeeds, found: FoundModel, *, inherit: bool) -> StatedNeeds:
+    """`given`, which was checked, with what model.toml adds. Raises as `check` does, and
+    InvalidArgument."""
+    stated = given
+    for file in found.files:
+        if file.name == model_toml.NAME:
+            content = file.content if file.path is None else await asyncio.to_thread(file.path.read_bytes)
+            stated = given.before(model_toml.read(content).needs)
+    if stated.device == GPU and (why := why_not_on_gpu(found.runtime)):
+        raise InvalidArgument(why)
+    if stated != given:
+        await check(client, model, stated)
+    return stated if inherit else stated.before(NOTHING)
+
+
+def notice(info: ModelInfo, given: StatedNeeds, stated: StatedNeeds) -> str:
+    """About requirements that the deploy's own options did not name; "" if there are none."""
+    needs = Needs(tuple(info.require), info.device)
+    if needs == given.resolved():
+        return ""
+    source = "its model.toml says" if needs == stated.resolved() else "the serving version does"
+    options = ["`--require none`"] * bool(needs.labels) + ["`--device cpu`"] * needs.gpu
+    return f"version {info.version} requires {needs}, as {source}; to change that, deploy with {' or '.join(options)}"
