@@ -309,7 +309,7 @@ class Dispatcher:
         if target is None:
             raise NotFound(f"version {version} of model {model} does not serve: version {route.version} does")
         for one in (route, target) if route.is_unloaded else (target,):
-            if one.state == "failed" or one.is_unloaded:  # else it is being placed or loaded
+            if one.state == "failed" or one.is_unloaded or one.fits_nowhere:  # else it is being placed or loaded
                 raise NotReady(f"model {model} is {one.state}: {one.reason}; see `idunno models`")
         return pool or self._pool((model, target.version))
 
@@ -327,7 +327,11 @@ class Dispatcher:
 
     def _may_load(self, route: ModelRoute | None) -> bool:
         return not (
-            route is None or route.state == "failed" or route.is_unloaded or self.routes[route.model].is_unloaded
+            route is None
+            or route.state == "failed"
+            or route.is_unloaded
+            or route.fits_nowhere
+            or self.routes[route.model].is_unloaded
         )
 
     def _scheduled_flush(self, pool: ReplicaPool) -> None:

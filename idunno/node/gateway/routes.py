@@ -14,6 +14,7 @@ import msgspec
 
 from idunno.base.errors import IdunnoError
 from idunno.base.tasks import Tasks
+from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.names import tracking_name
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
@@ -93,6 +94,14 @@ class GatewayRoutes:
             owner_is_admin=is_admin,
         )
 
+    def confined(self) -> list[str]:
+        """The models whose routes depend on what the present nodes have."""
+        return [
+            model
+            for model, versions in self._versions.items()
+            if any(version.record.needs for version in versions.values())
+        ]
+
     async def stop(self) -> None:
         await self._tasks.end()
 
@@ -105,11 +114,13 @@ class GatewayRoutes:
         if version.signature is None and version.read_task is None and ready and self._store is not None:
             version.read_task = self._tasks.begin(self._fetch(self._store, version), "signature for the gateway")
         signature = version.signature
+        no_fit = "" if record.state == "failed" else fitting.why_none(self._machine.roster, record.needs, record.files)
         return ModelRoute(
             model=record.model,
             version=record.version,
-            state=record.state,
-            reason=reason_of(record),
+            state="undeployed" if no_fit else record.state,
+            reason=no_fit or reason_of(record),
+            fits_nowhere=bool(no_fit),
             loading=is_loading(record),
             is_unloaded=bool(record.unloaded_by),
             signature=None

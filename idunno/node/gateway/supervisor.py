@@ -198,6 +198,8 @@ class GatewaySupervisor:
         elif isinstance(effect, RosterChanged):
             self._keys_due, self._routes_due = self._user_calls is not None, True
             self._clashes = None
+            for model in self._gateway_routes.confined():
+                self.route_changed(model)
             self._sync_soon()
 
     def has_process(self, model: str, version: int, *, or_draining: bool = False) -> bool:
