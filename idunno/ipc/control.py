@@ -19,6 +19,7 @@ from idunno.base.latency import Timing
 from idunno.base.structs import message_decoder
 from idunno.features.datasets.api import DatasetSpec
 from idunno.features.datasets.core.pieces import Layout, Piece, Scoring, Types
+from idunno.features.gpus.core.devices import DeviceUse, Gpu
 from idunno.features.pipelines.api import Pipeline
 from idunno.models.signature import Signature
 
@@ -47,6 +48,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     threads: int
     signature: Signature | None = msgspec.field(default=None, name="contract")  # None: the child makes it
     prove: bool = True  # check batch invariance of a new signature on synthetic rows
+    gpu: Gpu | None = None  # the one for which the process was sandboxed
 
 
 class Settle(msgspec.Struct, frozen=True, tag="settle"):
@@ -190,6 +192,7 @@ class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
     signature: Signature | None = msgspec.field(default=None, name="contract")
     # How long the load would take after Prepare, with a core of its own; 0: unknown.
     took_ms: int = 0
+    device: DeviceUse | None = None
 
 
 class Surveyed(msgspec.Struct, frozen=True, tag="surveyed"):

@@ -37,6 +37,8 @@ from idunno.features.datasets.service.service import DatasetService
 from idunno.features.datasets.service.source import Inspectors
 from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
+from idunno.features.gpus.service.checks import GpuChecks
+from idunno.features.gpus.service.uses import DeviceUses
 from idunno.features.locations.service.service import LocationService
 from idunno.features.machines.api import Resources, checked_labels
 from idunno.features.notebook.service import ExampleService
@@ -289,6 +291,7 @@ class Parts:
                 idle_models=config.idle_models,
                 task_limit_s=float(config.task_limit_s),
                 warm_runner=config.warm_runner,
+                gpus=platform.gpus,
             ),
             available_memory=lambda: platform.available_memory() - reserve_of(platform.memory_bytes),
             code=self.user_code.of_models,
@@ -302,6 +305,7 @@ class Parts:
 
         applier.subscribe(follow_on_call, ApplicationChanged, ModelChanged)
         ExampleService(me, self.machine, self.peers, self.server, self.agent.host)
+        DeviceUses(config.name, self.machine, self.peers, self.server, self.agent.host)
         ModelSetups(config.name, self.machine, self.peers, self.server, self.agent.progress)
         self.requests: DurableRequests | None = None
         self.batches: BatchService | None = None
@@ -491,6 +495,15 @@ class Parts:
                 random_bytes=platform.random_bytes,
                 probe_http=None if self.serving is None else self.serving.probe,
             ).on_datagram
+            GpuChecks(
+                self.config.name,
+                platform.discovered,
+                platform.spawn_runner,
+                self.peers,
+                self.server,
+                live_nodes=lambda: [member.node for member in members() if member.state in ("active", "suspicious")],
+                unconfined=self.user_code.of_models.unconfined,
+            )
 
     def _make_files(self) -> None:
         sdfs = SdfsConfig(

@@ -23,6 +23,8 @@ from idunno.base.open_files import shortage
 from idunno.coordinator.api import Succession
 from idunno.features.doctor.core.findings import Facts
 from idunno.features.gpus.core.devices import Gpu
+from idunno.features.gpus.core.settings import Discovered
+from idunno.features.gpus.service.discovery import discover
 from idunno.features.locations.core.store import External
 from idunno.features.locations.service.transfers import TransferProcess
 from idunno.features.streams.service.processes import Processes, RealProcesses
@@ -110,6 +112,8 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     cores: int
     gpus: tuple[Gpu, ...] = ()
     """Those that models may use."""
+    discovered: Discovered = Discovered()
+    """With the GPUs that they may not use, and why."""
     memory_bytes: int = 1 << 62
     """The memory that the processes of this node may use together."""
     available_memory: Callable[[], int] = lambda: 1 << 62
@@ -146,6 +150,8 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
     log_offload, offload = ThreadOffload(1, "log"), ThreadOffload(DATA_THREADS, "data")
     memory = Memory()
     channels, sandboxes = ProcessChannels(), node_sandboxes(directory, config, memory)
+    gpu_settings = config.gpu_settings()
+    discovered = Discovered() if gpu_settings is None else discover(gpu_settings, str(directory))
     certificate, key = str(directory / "node.pem"), str(directory / "node.key")
 
     def examine() -> Facts:
@@ -187,6 +193,8 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         succeeds=load_succession(directory),
         socket_path=str(directory / "node.sock"),
         cores=usable_cores(),
+        gpus=discovered.usable,
+        discovered=discovered,
         memory_bytes=memory.usable(),
         available_memory=memory.available,
         load=Load(),

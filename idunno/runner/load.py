@@ -9,6 +9,7 @@ from importlib import import_module
 from importlib.util import find_spec
 from os import devnull
 from pathlib import Path
+from typing import Any
 
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.models.kinds import entry_of, import_object, kind, settings_of
@@ -32,6 +33,7 @@ def load_model(
     prove: bool = True,
     watchdog: Callable[[], AbstractContextManager[None]] = nullcontext,
     on_mismatch: Callable[[], None] = lambda: None,
+    to_gpu: Callable[..., Any] | None = None,
 ) -> BatchedModel:
     """`signature`: the stored one; None builds it. The other arguments are those of Setup.
 
@@ -41,7 +43,7 @@ def load_model(
     model_kind, path = kind(runtime), Path(folder)
     entry, api = entry_of(path, model_kind)
     settings, source = settings_of(path) if model_kind.select is not None else ({}, "")
-    setup = Setup(path, entry, api, threads, signature, prove, watchdog, on_mismatch, settings, source)
+    setup = Setup(path, entry, api, threads, signature, prove, watchdog, on_mismatch, settings, source, to_gpu)
     with _running_code(path) if model_kind.runs_code else nullcontext():
         loaded: Model | Predictor = import_object(model_kind.load)(setup)
         if model_kind.runs_code and getattr(loaded, "form", "") == "frame":

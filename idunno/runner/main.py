@@ -31,6 +31,7 @@ from idunno.base.malloc import give_back_free_memory
 from idunno.base.text import one_line
 from idunno.features.datasets.core.pieces import Scoring
 from idunno.features.drift.runner import Sampler
+from idunno.features.gpus.runner.sessions import GpuLoad
 from idunno.features.replay.runner import Outputs, Recorder, replay
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc import control
@@ -192,6 +193,7 @@ class ModelRunner:
         _prepare(request)
         began_s = _unhindered_s()
         is_new = request.signature is None
+        on_gpu = None if request.gpu is None else GpuLoad(request.gpu)
         model = load_model(
             request.runtime,
             request.folder,
@@ -200,10 +202,14 @@ class ModelRunner:
             prove=request.prove,
             watchdog=Watchdog(model_toml.timeouts(Path(request.folder))).call if is_new else nullcontext,
             on_mismatch=self.on_mismatch,
+            to_gpu=None if on_gpu is None else on_gpu.move,
         )
+        device = None if on_gpu is None else on_gpu.verify(model, Path(request.folder))
         self._tasks.sources.close()
         self._model, self._tasks = model, self._new_tasks()
-        return Loaded(summary(model.signature), model.signature, max(1, round(1000 * (_unhindered_s() - began_s))))
+        return Loaded(
+            summary(model.signature), model.signature, max(1, round(1000 * (_unhindered_s() - began_s))), device
+        )
 
     def _adopt(self, signature: Signature | None) -> None:
         """Serve all later requests and jobs with this signature, and so with its policy."""

@@ -36,6 +36,7 @@ from idunno.base.ids import NodeId, Term
 from idunno.base.tasks import is_set_within
 from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.features.gpus.core.devices import Gpu
 from idunno.scheduler.core.common.messages import (
     DEMAND,
     MODEL_FILES,
@@ -132,6 +133,7 @@ class WorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
     """How many idle models that load quickly stay loaded (core/idle_models.py)."""
     task_limit_s: float = 300.0
     warm_runner: bool = True
+    gpus: tuple[Gpu, ...] = ()
 
 
 class Agent:
@@ -164,7 +166,7 @@ class Agent:
         self._cache = Cache(disk, files, bytes_max=self._config.cache_bytes)
         self.drop_inputs = self._cache.drop_inputs
         self._warm_runners = WarmRunners(spawn, is_on=self._config.warm_runner)
-        memory = ModelMemory(self._config.memory_bytes, strict=self._config.memory_is_strict)
+        memory = ModelMemory(self._config.memory_bytes, strict=self._config.memory_is_strict, gpus=self._config.gpus)
         self._quick_loads = QuickLoads(disk)
         idle = IdleModels(memory, self._config.idle_models, on_call)
         self._loader = ModelLoader(memory, available_memory, idle, self._quick_loads)

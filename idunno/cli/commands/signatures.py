@@ -90,6 +90,20 @@ def _owners_and_deployers(found: ModelSignature) -> Iterator[str]:
         yield f"  version {deployment.version} by {deployment.deployer} at {deployment.time[:19]}Z{source}"
 
 
+def _devices(found: ModelSignature) -> Iterator[str]:
+    from idunno.features.gpus.core.findings import described
+    from idunno.features.machines.api import CPU
+
+    if found.device == CPU:
+        return
+    yield "device: gpu (experimental)"
+    if not found.devices:
+        yield f"  no worker has it on a GPU now: see `idunno explain {found.model}`"
+    for worker, use in sorted(found.devices.items()):
+        yield f"  {worker}: {described(use)}"
+        yield f"    it counts as {use.memory_bytes / 1e6:,.0f} MB on {use.id}"
+
+
 def _page(
     found: ModelSignature,
     days: Drift | None,
@@ -153,6 +167,7 @@ def _page(
         yield from ("execution", f"  {found.execution}")
     if mismatched:
         yield f"  turned off on {', '.join(mismatched)}: it differed from the library on real rows"
+    yield from _devices(found)
     yield from canary.lines(judged)
     yield from drift.lines(days)
     yield from accuracy.lines(scores)

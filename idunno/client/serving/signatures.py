@@ -17,6 +17,9 @@ from idunno.client.connection.base import Base, Deadline, new_request
 from idunno.client.files.files import read_file
 from idunno.connectors.registry import scheme_of
 from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference
+from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
+from idunno.features.gpus.core.devices import DeviceUse
+from idunno.features.machines.api import CPU
 from idunno.models import vectors
 from idunno.models.batching import Mode
 from idunno.models.openai import EMBEDDINGS
@@ -53,6 +56,8 @@ class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_def
     owner: str = ""
     co_owners: list[str] = msgspec.field(default_factory=list)
     deployments: list[Deployment] = msgspec.field(default_factory=list)  # of all kept versions
+    device: str = CPU  # cpu | gpu, as deployed
+    devices: dict[str, DeviceUse] = msgspec.field(default_factory=dict)  # the GPUs that were found, by worker
 
 
 class Signatures(Base):
@@ -72,6 +77,9 @@ class Signatures(Base):
                 f"{model} version {info.version} {state}, so its signature is not known yet: see `idunno explain {model}`"
             )
         kept = await self._call(VERSIONS, ByModel(model), deadline)
+        devices = {}
+        if info.device != CPU:
+            devices = (await self._call(MODEL_DEVICES, AskDevices(info.model, info.version), deadline)).by_worker
         return ModelSignature(
             model=model,
             version=info.version,
@@ -81,6 +89,8 @@ class Signatures(Base):
             co_owners=kept.co_owners,
             deployments=kept.deployments,
             loading=info.loading,
+            device=info.device,
+            devices=devices,
             **msgspec.structs.asdict(msgspec.structs.replace(found, source=info.source or found.source)),
         )
 

@@ -12,11 +12,12 @@ from idunno.wire.calls import Empty, Method, Role
 class Finding(msgspec.Struct, AsDataclass, frozen=True):
     check: str
     """nodes | ports | links | clocks | http | disk space | disk speed | file limits | versions |
-    certificates | sandbox | tree kernel | locations"""
+    certificates | sandbox | tree kernel | locations | gpus"""
     level: str  # ok | warning | problem
     text: str
     next: str = ""  # what to do
     node: str = ""
+    report: tuple[str, ...] = ()  # lines about a GPU, for its owner to send to the maintainers
 
 
 class Findings(msgspec.Struct, frozen=True):

@@ -26,9 +26,9 @@ LEVELS: Final = ("ok", "warning", "problem")
 
 @command("doctor", section=Section.CLUSTER, brief="check the machines", example="idunno doctor")
 def doctor() -> None:
-    """Check ports, links, clocks, disks, file limits, versions, certificates, locations and the
-    tree kernel, and suggest a fix for each problem. Nodes on this machine are checked even if they
-    are stopped."""
+    """Check ports, links, clocks, disks, file limits, versions, certificates, locations, GPUs and
+    the tree kernel, and suggest a fix for each problem. Nodes on this machine are checked even if
+    they are stopped."""
     from idunno.features.doctor.api import Finding
 
     directory = _directory()
@@ -80,6 +80,9 @@ def _directory() -> Path | None:
 
 
 def _show(findings: Sequence[Finding], decisions: Sequence[Attention]) -> None:
+    for report in filter(None, (finding.report for finding in findings)):
+        click.echo("GPUs are experimental. Please send this report to idunno's maintainers, also if all steps pass:")
+        click.echo("".join(f"  {render.printable(line)}\n" for line in report))
     for one in findings:
         about = f"{one.check}, {one.node}" if one.node else one.check
         click.echo(f"{one.level:<11} {render.printable(f'{about}: {one.text}')}")

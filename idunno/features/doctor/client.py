@@ -6,6 +6,7 @@ from idunno.client import compat
 from idunno.client.connection.base import Base
 from idunno.features.doctor.api import CHECK, Finding
 from idunno.features.doctor.core.locations import of_locations
+from idunno.features.gpus.api import CHECK_GPUS, CheckGpus
 from idunno.features.locations.api import CHECK_LOCATIONS, CHECK_S
 from idunno.wire.calls import Empty
 
@@ -18,7 +19,7 @@ class Doctor(Base):
         """
         response = await self._call(CHECK, Empty())
         if response.has_releases:
-            return [*response.findings, *await _check_locations(self)]
+            return [*response.findings, *await _check_locations(self), *await _check_gpus(self)]
         return await compat.findings_with_releases(self, response.findings)
 
 
@@ -29,3 +30,13 @@ async def _check_locations(client: Base) -> list[Finding]:
         return []
     except IdunnoError as error:
         return [Finding("locations", "warning", f"they were not checked: {error}", "see the other findings")]
+
+
+async def _check_gpus(client: Base) -> list[Finding]:
+    request = CheckGpus()
+    try:
+        return (await client._call(CHECK_GPUS, request, client._deadline(request.wait_s + CHECK_S))).findings
+    except Incompatible:  # a release without GPUs
+        return []
+    except IdunnoError as error:
+        return [Finding("gpus", "warning", f"they were not checked: {error}", "see the other findings")]

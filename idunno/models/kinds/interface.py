@@ -66,6 +66,9 @@ class Setup:
     """Those of the Selection, for a model from a repository."""
     source: str = ""
     """Where the model came from, as in "hf:ORG/NAME@COMMIT"."""
+    to_gpu: Callable[..., Any] | None = None
+    """Only for built-in kinds, in a version for a GPU. It takes an onnxruntime session with its
+    model and options, and returns the session to use instead."""
 
     @property
     def signature(self) -> Signature | None:

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.toml_writer import toml_value
+from idunno.features.gpus.core.settings import GpuSettings, parse_settings
 from idunno.features.machines.api import checked_labels
 from idunno.gateway.control.messages import GRPC, MLFLOW
 from idunno.gateway.http.cors import parse_origins
@@ -63,6 +64,17 @@ class NodeConfig:
     """The memory limit for all loaded models, such as "4 GB". Models that do not fit together are
     loaded in turn. Empty means 60 % of the node's memory; in that case a larger model is still
     tried on its own."""
+    gpus: str = ""
+    """The [GPUs](../guides/gpus.md) that models may use (experimental): "vulkan" or "cuda" for all
+    of that back end, or a list of their ids. Empty means none."""
+    gpu_memory: str = ""
+    """What models may use of each GPU, such as "8 GB". Vulkan requires it. With CUDA, empty means
+    the card's memory."""
+    gpu_software: bool = False
+    """Whether a software device, which computes on the CPU, counts as a GPU. It is for trials."""
+    cuda_packages: str = ""
+    """The folder into which `onnxruntime-gpu` is installed. A relative path is relative to the
+    node's directory."""
     idle_models: int = 12
     """How many [idle models](../concepts/autoscaling.md#idle-models) that load within 250 ms stay
     loaded. Further ones are unloaded until their next call, unless `warm_runner` is false."""
@@ -175,10 +187,18 @@ class NodeConfig:
             checked_labels(self.labels)
         except InvalidArgument as error:
             raise InvalidArgument(f"labels in {CONFIG_FILE}: {error}") from None
+        self.gpu_settings()
         http_addresses(self.http)
         parse_origins(self.http_origins)
         if bool(self.http_certificate) != bool(self.http_key):
             raise InvalidArgument(f"http_certificate and http_key must be set together: {CONFIG_FILE} has only one")
+
+    def gpu_settings(self) -> GpuSettings | None:
+        """None: models may use no GPU."""
+        size = parse_size("gpu_memory", self.gpu_memory) if self.gpu_memory else 0
+        if not self.gpus:
+            return None
+        return parse_settings(self.gpus, size, allows_software=self.gpu_software, packages=self.cuda_packages)
 
     @property
     def address(self) -> str:
@@ -270,7 +290,7 @@ def load_config(directory: Path) -> NodeConfig:
         if key not in known:
             raise InvalidArgument(f"{path}: unknown field {key!r}; the known fields are {', '.join(known)}")
         if (
-            key in ("labels", "http", "http_names")
+            key in ("labels", "gpus", "http", "http_names")
             and isinstance(value, list)
             and all(isinstance(one, str) for one in value)
         ):
@@ -280,7 +300,7 @@ def load_config(directory: Path) -> NodeConfig:
     missing = [name for name in ("name", "listen") if name not in raw]
     if missing:
         raise InvalidArgument(f"{path}: {' and '.join(missing)} must be set")
-    for key in ("http_certificate", "http_key"):
+    for key in ("http_certificate", "http_key", "cuda_packages"):
         if raw.get(key):
             raw[key] = str(directory.absolute() / raw[key])
     return NodeConfig(**raw)
@@ -321,9 +341,8 @@ def _parse(text: str) -> dict[str, Any]:
 
 def save_config(directory: Path, config: NodeConfig) -> None:
     settings = asdict(config)
-    if not config.http_require_keys:  # after a downgrade, release 0.3.0 would refuse the file
-        del settings["http_require_keys"]
-    if not config.labels:  # earlier releases refuse it
-        del settings["labels"]
+    for name in ("http_require_keys", "labels", "gpus", "gpu_memory", "gpu_software", "cuda_packages"):
+        if not settings[name]:  # after a downgrade, an earlier release would refuse the file
+            del settings[name]
     lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(str(directory / CONFIG_FILE), "".join(lines).encode())

@@ -70,6 +70,13 @@ def check_synthetic(signature: Signature, check: Check) -> BatchPolicy:
     return without_check(signature, Reason.UNTRIED, failure[:FAILURE_CHARACTERS_MAX])
 
 
+def sample_rows(signature: Signature) -> Iterator[Group]:
+    """Rows for one call, in several forms, of which the model may accept one."""
+    policy = signature.batching
+    for generator in _generators(signature):  # at scale 1 a row is all zeros, whose scores may tie
+        yield generator.rows(policy.size or (2 if policy.is_batched else 1), scale=0.5)
+
+
 def without_check(
     signature: Signature, reason: Reason = Reason.OTHER, detail: str = "no synthetic rows were tried"
 ) -> BatchPolicy:

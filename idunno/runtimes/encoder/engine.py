@@ -145,6 +145,7 @@ def _session(setup: Setup, settings: Settings) -> ort.InferenceSession:
         model = bert.write(settings.bert, tensors, HEADS[settings.task], is_int8=settings.is_int8)
         options.add_session_config_entry("session.model_external_initializers_file_folder_path", str(setup.folder))
     try:
-        return ort.InferenceSession(model, options, providers=["CPUExecutionProvider"])
+        session = ort.InferenceSession(model, options, providers=["CPUExecutionProvider"])
+        return session if setup.to_gpu is None else setup.to_gpu(session, model, options, has_probes=True)
     except Exception as error:
         raise ModelFailed(f"{settings.weights[0]} cannot be loaded: {reason(error, str(setup.folder))}") from error

@@ -36,7 +36,7 @@ _TENSOR_FIELDS: Final[dict[str, dict[int, str]]] = {
 lead there, and the message in each."""
 _DOC_STRING, _GRAPH = 6, 7  # of the model
 _NODE, _INITIALIZER, _GRAPH_INPUT = 1, 5, 11  # of the graph
-_TENSOR_NAME: Final = 8
+_DIMENSION, _TENSOR_NAME = 1, 8
 _INPUT_NAME: Final = 1
 _AXES: Final = (2, 1, 2, 1)  # from an input by its type, tensor and shape
 _LENGTH: Final = 1  # of an axis
@@ -136,6 +136,15 @@ def nodes(view: memoryview) -> Iterator[tuple[bytes, list[bytes], list[bytes], l
 
 def description(view: memoryview) -> str:
     return "".join(str(view[at:end], errors="replace") for at, end in _ranges(view, 0, len(view), _DOC_STRING))
+
+
+def weight_lengths(view: memoryview) -> dict[bytes, int]:
+    """The length of each weight's first axis; 0: it has none."""
+    return {
+        bytes(view[at:end]): next((value for number, value, _, _ in fields(view, *place) if number == _DIMENSION), 0)
+        for place in _ranges(view, 0, len(view), _GRAPH, _INITIALIZER)
+        for at, end in _ranges(view, *place, _TENSOR_NAME)
+    }
 
 
 def first_shape(view: memoryview) -> list[int]:

@@ -1,4 +1,4 @@
-# Runs ONNX models on the CPU with onnxruntime.
+# Runs ONNX models with onnxruntime.
 #
 # Rule 1: a chunk is one run of the session. If its rows have different shapes (an input with
 #         dynamic axes), each shape is one run. A long job divides it further (data_parallel.py).
@@ -9,7 +9,7 @@ import mmap
 import os
 import threading
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -31,16 +31,19 @@ from idunno.runtimes.onnx.categories import categories_known
 from idunno.runtimes.onnx.data_parallel import DataParallel
 from idunno.runtimes.onnx.errors import reason
 from idunno.runtimes.onnx.files import description, map_file
+from idunno.runtimes.onnx.lookups import table_lengths
 from idunno.runtimes.onnx.session import open_session
 from idunno.runtimes.onnx.warnings import InputWarnings
 
 
 def load(setup: Setup) -> OnnxModel:
     path = _model_file(str(setup.folder))
-    return OnnxModel(_open(path, setup.threads), path, setup)
+    return OnnxModel(_open(path, setup.threads, to_gpu=setup.to_gpu), path, setup)
 
 
-def _open(path: str, threads: int, *, plans_memory: bool = True) -> ort.InferenceSession:
+def _open(
+    path: str, threads: int, *, plans_memory: bool = True, to_gpu: Callable[..., Any] | None = None
+) -> ort.InferenceSession:
     """`plans_memory`: one block for each batch size, which only a few sizes can afford."""
     options = memory.session_options()
     options.intra_op_num_threads = threads
@@ -49,7 +52,12 @@ def _open(path: str, threads: int, *, plans_memory: bool = True) -> ort.Inferenc
     # Threads that spin after a run would take the cores from the other models of this machine.
     options.add_session_config_entry("session.intra_op.allow_spinning", "0")
     try:
-        return open_session(path, options)
+        session = open_session(path, options)
+        if to_gpu is None:
+            return session
+        with map_file(path) as view:
+            tables = table_lengths(view, (spec.name for spec in session.get_inputs()))
+        return to_gpu(session, path, options, tables=tables)
     except Exception as error:
         folder, name = os.path.split(path)
         raise ModelFailed(f"{name} cannot be loaded: {reason(error, folder)}") from error
@@ -69,7 +77,8 @@ class OnnxModel(SelfDescribing):
         self._warnings: InputWarnings | None = None
         self._returns_tensors = all(output.type.startswith("tensor(") for output in session.get_outputs())
         weight_bytes = sum(file.stat().st_size for file in setup.folder.rglob("*") if file.is_file())
-        self._parallel = DataParallel(session, partial(_open, path, 1, plans_memory=False), setup.threads, weight_bytes)
+        threads = setup.threads if setup.to_gpu is None else 1  # the second session would be the CPU's
+        self._parallel = DataParallel(session, partial(_open, path, 1, plans_memory=False), threads, weight_bytes)
         if setup.signature is None or not setup.signature.batching.is_decided:
             self.unknown_axes = self._declared()[1]
 

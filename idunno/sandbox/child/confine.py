@@ -12,7 +12,7 @@ import os
 import stat
 import struct
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from idunno.sandbox.child import system_calls
@@ -20,9 +20,14 @@ from idunno.sandbox.child import system_calls
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
 _PR_GET_SECCOMP, _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS = 21, 22, 38
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR, _MAKE_SOCKET = 1, 2, 4, 8, 1 << 9
-_DENIED_RIGHTS: Final = _EXECUTE | 1 << 6 | _MAKE_SOCKET | 1 << 10 | 1 << 11 | 1 << 15
+_TRUNCATE, _IOCTL_DEV = 1 << 14, 1 << 15
+_DENIED_RIGHTS: Final = _EXECUTE | 1 << 6 | _MAKE_SOCKET | 1 << 10 | 1 << 11 | _IOCTL_DEV
 """Executing, and creating devices, sockets or pipes: the node opens what a process leaves."""
 _CAP_DAC_READ_SEARCH: Final = 1 << 2
+_NVIDIA_STATE: Final = (
+    *("/proc/driver/nvidia", "/proc/driver/nvidia-uvm", "/proc/devices", "/proc/modules"),
+    *("/sys/module/nvidia", "/sys/module/nvidia_uvm", "/run/nvidia-persistenced"),
+)
 
 
 def why_not() -> str:
@@ -33,7 +38,7 @@ def why_not() -> str:
         return f"the sandbox does not support its CPU ({machine}, {8 * struct.calcsize('P')} bits)"
     if ctypes.CDLL(None).prctl(_PR_GET_SECCOMP, 0, 0, 0, 0) < 0:
         return "its kernel has no seccomp"
-    if _landlock_version() < 1:
+    if landlock_version() < 1:
         return "its kernel has no Landlock (Linux 5.13 or later, with `landlock` in lsm=)"
     return ""
 
@@ -41,7 +46,7 @@ def why_not() -> str:
 def forbids_moves() -> bool:
     """Whether a sandboxed process cannot rename or link a file into another folder, even within its
     own. Landlock 1 (Linux 5.13 to 5.18) has no rule that would allow it."""
-    return not why_not() and _landlock_version() < 2
+    return not why_not() and landlock_version() < 2
 
 
 def hint_for(error: BaseException) -> str:
@@ -52,27 +57,56 @@ def hint_for(error: BaseException) -> str:
     return ""
 
 
-def confine(*, read: Iterable[str], listed: Iterable[str], write: str, network: bool, listens: bool = False) -> None:
+def confine(
+    *,
+    read: Iterable[str],
+    listed: Iterable[str],
+    write: str,
+    network: bool,
+    listens: bool = False,
+    devices: Sequence[str] = (),
+    is_nvidia: bool = False,
+) -> None:
     """Restrict this process to reading below `read`, listing names below `listed`, and writing
-    below `write`. `listens`: it may listen on a Unix socket there. Raises OSError; the process must
-    then end."""
+    below `write`. `listens`: it may listen on a Unix socket there. `devices`: the files of its GPU,
+    which `is_nvidia` if it has NVIDIA's own driver. Raises OSError; the process must then end."""
     if len(os.listdir("/proc/self/task")) != 1:
         raise OSError("a process with a second thread cannot be sandboxed")
     _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-    _restrict_files(read, listed, write, _DENIED_RIGHTS & ~_MAKE_SOCKET if listens else _DENIED_RIGHTS)
+    _restrict_files(
+        read,
+        listed,
+        write,
+        _DENIED_RIGHTS & ~_MAKE_SOCKET if listens else _DENIED_RIGHTS,
+        _gpu_rules(devices, is_nvidia=is_nvidia),
+    )
     _drop_capabilities()
-    machine, truncate = os.uname().machine, _landlock_version() >= 3
-    program = system_calls.program(machine, os.getpid(), network=network, listens=listens, truncate=truncate)
+    machine, truncate = os.uname().machine, landlock_version() >= 3
+    program = system_calls.program(
+        machine, os.getpid(), network=network, listens=listens, truncate=truncate, drm=bool(devices), nvidia=is_nvidia
+    )
     code = ctypes.create_string_buffer(program)
     _call("prctl", _PR_SET_SECCOMP, 2, struct.pack("HP", len(code) // 8, ctypes.addressof(code)), 0, 0)
 
 
-def _landlock_version() -> int:
+def landlock_version() -> int:
     return int(ctypes.CDLL(None).syscall(_CREATE_RULESET, None, 0, 1))
 
 
-def _restrict_files(read: Iterable[str], listed: Iterable[str], write: str, denied: int) -> None:
-    version = _landlock_version()
+def _gpu_rules(devices: Sequence[str], *, is_nvidia: bool) -> list[tuple[str, int]]:
+    rules = [(path, _READ_FILE | _WRITE_FILE | _IOCTL_DEV) for path in devices]
+    if devices:
+        rules.append(("/dev/dri", _READ_DIR))  # libdrm looks for its file among these names
+    if is_nvidia:
+        rules += ((path, _READ_FILE | _READ_DIR) for path in _NVIDIA_STATE)
+        rules.append(("/proc/self/task", _WRITE_FILE | _TRUNCATE))  # CUDA fails unless it can name its threads
+    return rules
+
+
+def _restrict_files(
+    read: Iterable[str], listed: Iterable[str], write: str, denied: int, more: Iterable[tuple[str, int]]
+) -> None:
+    version = landlock_version()
     all_rights = (1 << (13 if version < 2 else 14 if version < 3 else 15 if version < 5 else 16)) - 1
     ruleset = _call("syscall", _CREATE_RULESET, struct.pack("Q", all_rights), 8, 0)
     rules = [
@@ -80,6 +114,7 @@ def _restrict_files(read: Iterable[str], listed: Iterable[str], write: str, deni
         *((path, _READ_DIR) for path in listed),
         (write, all_rights & ~denied),
         (os.devnull, _READ_FILE | _WRITE_FILE),
+        *((path, rights & all_rights) for path, rights in more),
     ]
     for path, rights in rules:
         try:
@@ -87,7 +122,7 @@ def _restrict_files(read: Iterable[str], listed: Iterable[str], write: str, deni
         except (FileNotFoundError, NotADirectoryError, PermissionError):
             continue  # the process could not have read it anyway
         if not stat.S_ISDIR(os.fstat(fd).st_mode):
-            rights &= _READ_FILE | _WRITE_FILE
+            rights &= _READ_FILE | _WRITE_FILE | _IOCTL_DEV
         _call("syscall", _ADD_RULE, ruleset, 1, struct.pack("=Qi", rights, fd), 0)
         if not path.startswith("/proc/"):  # procfs may forget an inode, and its rule, unless it is held
             os.close(fd)

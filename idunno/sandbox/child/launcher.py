@@ -38,6 +38,11 @@ class Plan(NamedTuple):
     file_bytes_max: int
     listens: bool
     """It may listen on a Unix socket."""
+    devices: tuple[str, ...] = ()
+    is_nvidia: bool = False
+    """Both as in `confine`."""
+    gpu_path: tuple[str, ...] = ()
+    """Where a process with a GPU finds the packages for it."""
 
 
 def launch() -> None:
@@ -61,6 +66,8 @@ def launch() -> None:
         _compile(os.path.join(package, name))
     if plan.is_confined:
         stand_ins.install()  # before any module binds the originals
+    if plan.gpu_path:
+        packages.use_gpu_packages(plan.gpu_path)
     if plan.environment:
         packages.import_from_node("msgspec", plan.path)  # the protocol must not depend on a model's
     else:
@@ -70,7 +77,15 @@ def launch() -> None:
         hard = resource.getrlimit(limit)[1]
         resource.setrlimit(limit, (most if hard == resource.RLIM_INFINITY else min(most, hard),) * 2)
     if plan.is_confined:
-        confine(read=plan.read, listed=plan.listed, write=plan.write, network=plan.network, listens=plan.listens)
+        confine(
+            read=plan.read,
+            listed=plan.listed,
+            write=plan.write,
+            network=plan.network,
+            listens=plan.listens,
+            devices=plan.devices,
+            is_nvidia=plan.is_nvidia,
+        )
     if plan.environment:
         os.environ[PACKAGES] = plan.environment
         packages.use_libraries(plan.environment, plan.write)

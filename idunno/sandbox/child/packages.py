@@ -62,6 +62,11 @@ def use_environment(folder: str, standard: Sequence[str], node_path: Sequence[st
     site.addsitedir(folder)
 
 
+def use_gpu_packages(path: Sequence[str]) -> None:
+    """These must fit the machine's driver, so no environment replaces them."""
+    sys.meta_path.insert(0, _NodeFinder(path, ["onnxruntime", "onnxruntime_ep_webgpu", "pynvml"]))
+
+
 def use_libraries(folder: str, own: str) -> None:
     """Let the dynamic linker find the environment's shared libraries: sandbox the process first.
 

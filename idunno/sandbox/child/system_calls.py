@@ -39,6 +39,9 @@ _ITSELF_OR_0: Final = """prlimit64 302 261, sched_setscheduler 144 119, sched_se
 sched_setaffinity 203 122"""
 _IOCTLS: Final = (0x5401, 0x5413, 0x541B, 0x5421, 0x5450, 0x5451)
 """TCGETS, TIOCGWINSZ, FIONREAD, FIONBIO, FIONCLEX, FIOCLEX."""
+_DRM_IOCTLS: Final = ((0xFF00, ord("d") << 8),)
+_NVIDIA_IOCTLS: Final = ((0xFF00, ord("F") << 8), (0xFFFFF800, 0), (0xFFFFFFFC, 0x30000000))
+"""Families, each as a mask and a value. The last two are of the UVM driver, which uses no type."""
 _FCNTLS: Final = (8, 10, 15, 1024, 1026)
 """F_SETOWN, F_SETSIG and F_SETOWN_EX signal; F_SETLEASE and F_NOTIFY stall or watch others."""
 _PRCTLS: Final = (1, 4)
@@ -52,31 +55,47 @@ Code: TypeAlias = list[tuple[int, int, int, int]]
 """Classic BPF: operation, lines to skip if true, lines to skip if false, constant."""
 
 
-def program(machine: str, pid: int, *, network: bool, listens: bool = False, truncate: bool = False) -> bytes:
+def program(
+    machine: str,
+    pid: int,
+    *,
+    network: bool,
+    listens: bool = False,
+    truncate: bool = False,
+    drm: bool = False,
+    nvidia: bool = False,
+) -> bytes:
     """The filter for the process `pid`. With `network` it may open TCP and UDP connections. Else,
     with `listens`, it may listen on Unix sockets. `truncate`: Landlock restricts that call, so the
-    filter need not refuse it."""
+    filter need not refuse it. `drm`, `nvidia`: it may call these GPU drivers."""
     column, architecture = MACHINES[machine]
     code: Code = [(_LOAD, 0, 0, 4), (_EQUAL, 1, 0, architecture), *_return(_KILL), (_LOAD, 0, 0, 0)]
     code += [(_AT_LEAST, 0, 1, LAST_CALL + 1), *_return(_ERROR | errno.ENOSYS)]  # those of x32 as well
-    for calls, body in _socket_rules(network=network, listens=listens) + _rules(pid, truncate=truncate):
+    sockets = _socket_rules(network=network, listens=listens, nvidia=nvidia)
+    for calls, body in sockets + _rules(pid, _DRM_IOCTLS * drm + _NVIDIA_IOCTLS * nvidia, truncate=truncate):
         for call in calls.split(","):
             if (number := int(call.split()[1 + column])) >= 0:
                 code += [(_EQUAL, 0, len(body), number), *body]
     return b"".join(struct.pack("HBBI", *line) for line in [*code, *_return(_ALLOW)])
 
 
-def _socket_rules(*, network: bool, listens: bool) -> list[tuple[str, Code]]:
+def _socket_rules(*, network: bool, listens: bool, nvidia: bool) -> list[tuple[str, Code]]:
     allow, deny = _return(_ALLOW), _return(_DENY)
     if network:
         return [(_SOCKET, _only(0, (2, 10)) + allow), (_LISTEN, deny)]  # AF_INET, AF_INET6
+    if nvidia:  # CUDA listens on a SOCK_SEQPACKET, and fails unless the socket of MPS seems absent
+        return [
+            (_SOCKET, _only(0, (1,)) + _only(1, (1, 5), mask=0xF) + allow),
+            (_CONNECT, _return(_ERROR | errno.ENOENT)),
+        ]
     if listens:  # AF_UNIX and SOCK_STREAM, since datagrams reach other sockets without `connect`
         return [(_SOCKET, _only(0, (1,)) + _only(1, (1,), mask=0xF) + allow), (_CONNECT, deny)]
     return [(call, deny) for call in (_SOCKET, _CONNECT, _BIND, _LISTEN)]
 
 
-def _rules(pid: int, *, truncate: bool) -> list[tuple[str, Code]]:
+def _rules(pid: int, ioctl_families: tuple[tuple[int, int], ...], *, truncate: bool) -> list[tuple[str, Code]]:
     allow = _return(_ALLOW)
+    of_gpu = [line for mask, value in ioctl_families for line in _allow_if(1, value, mask=mask)]
     empties = 0x203, 0x200  # O_RDONLY | O_TRUNC, which Landlock allows before version 3
     return [
         (_REFUSED, _return(_DENY)),
@@ -90,7 +109,7 @@ def _rules(pid: int, *, truncate: bool) -> list[tuple[str, Code]]:
         ("clone 56 220", _only(0, (0x10000,), mask=0x10000) + allow),  # CLONE_THREAD
         # A pair of datagram sockets can send to any such socket by its path.
         ("socketpair 53 199", _only(1, (1, 5), mask=0xF) + allow),
-        ("ioctl 16 29", _only(1, _IOCTLS, otherwise=_ERROR | errno.ENOTTY) + allow),
+        ("ioctl 16 29", of_gpu + _only(1, _IOCTLS, otherwise=_ERROR | errno.ENOTTY) + allow),
         ("fcntl 72 25", _never(1, _FCNTLS)),
         ("prctl 157 167", _never(0, _PRCTLS)),
         ("open 2 -1", _never(1, empties[1:], mask=empties[0])),
@@ -106,6 +125,11 @@ def _only(argument: int, values: tuple[int, ...], *, mask: int = 0xFFFFFFFF, oth
     """Continue after this code if the argument has one of the values."""
     tests = [(_EQUAL, len(values) - at, 0, value) for at, value in enumerate(values)]
     return [(_LOAD, 0, 0, 16 + 8 * argument), (_AND, 0, 0, mask), *tests, *_return(otherwise)]
+
+
+def _allow_if(argument: int, value: int, *, mask: int) -> Code:
+    """Continue after this code if the argument has another value."""
+    return [(_LOAD, 0, 0, 16 + 8 * argument), (_AND, 0, 0, mask), (_EQUAL, 0, 1, value), *_return(_ALLOW)]
 
 
 def _never(argument: int, values: tuple[int, ...], *, mask: int = 0xFFFFFFFF) -> Code:

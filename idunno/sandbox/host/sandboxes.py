@@ -21,6 +21,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from idunno.features.gpus.core.devices import Gpu
 from idunno.ipc.spawn import INHERITED, VARIABLES
 from idunno.sandbox.child import java, launcher
 from idunno.sandbox.child.packages import LIBRARIES
@@ -175,13 +176,15 @@ class Sandboxes:
         read: Sequence[str] = (),
         network: bool = False,
         listens: bool = False,
+        gpu: Gpu | None = None,
         variables: Mapping[str, str] | None = None,
         limits: Limits | None = None,
     ) -> Sandbox:
         """Start a process that calls `main` of the module. Raises OSError.
 
         `inherited`: descriptors. `environment`: the folder with its packages; "": it has the
-        node's. `read`: what else it may read. `listens`: it may listen on a Unix socket.
+        node's. `read`: what else it may read. `listens`: it may listen on a Unix socket. `gpu`: the
+        one that it may use.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         folder = f"{self.directory}/{FOLDER}/{_THIS_RUN}-{next(_NUMBERS)}"
@@ -201,6 +204,15 @@ class Sandboxes:
         )
         # Without the last, joblib warns at each start that it cannot have more processes.
         overrides = {"HOME": own, "TMPDIR": own, "USER": "idunno", "JOBLIB_MULTIPROCESSING": "0"}
+        if gpu is not None:
+            packages = [gpu.packages] if gpu.packages else []
+            plan = plan._replace(
+                read=[*plan.read, *gpu.read, *packages],
+                devices=gpu.files,
+                is_nvidia=gpu.is_nvidia,
+                gpu_path=(*packages, *plan.path),
+            )
+            overrides |= {**gpu.variables, "XDG_RUNTIME_DIR": own}  # some builds of Mesa crash without that
         try:
             if libraries := await asyncio.to_thread(_make_folder, folder, environment):
                 inherited_path = self._variables.get("LD_LIBRARY_PATH")

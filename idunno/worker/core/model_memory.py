@@ -14,14 +14,17 @@
 # Rule 6: Once an online request has waited REQUEST_WAIT_MS for its model, the models that block it
 #         stay only as long as they took to load.
 # Rule 7: A stepwise model stays while it has online requests, since each may take minutes.
+# Rule 8: Each GPU is a second budget, with the same order of eviction. A model for a GPU has one
+#         process, on the device that has the most room when it is loaded.
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from idunno.base.errors import ModelFailed
+from idunno.features.gpus.core.devices import DeviceUse, Gpu, estimate_gpu_memory
 from idunno.scheduler.core.placement.load_costs import MEMORY_BASE, estimate_memory, format_size, residency_ms
 
 NEED_STEP: Final = 1.1
@@ -38,6 +41,8 @@ Key: TypeAlias = tuple[str, int]  # model, version
 class Model(msgspec.Struct):
     need: int  # bytes of one process
     is_measured: bool = False
+    gpu_need: int = 0  # bytes on its device; 0: it runs on the CPU
+    gpu: Gpu | None = None  # on which they were reserved last
     processes: int = 0  # for which memory is reserved
     loading: bool = False
     load_unreported: bool = False  # it was loaded since the last report
@@ -86,7 +91,8 @@ class ModelMemory:
     """Times are in ms of one steady clock. `limit`: bytes for all models. `strict`: the user set
     the limit, so a model that is known to need more is refused."""
 
-    def __init__(self, limit: int, *, strict: bool) -> None:
+    def __init__(self, limit: int, *, strict: bool, gpus: Sequence[Gpu] = ()) -> None:
+        self.gpus = gpus
         self.limit, self._strict = limit, strict
         self.models: dict[Key, Model] = {}
         self.resident: dict[Key, Model] = {}  # those with processes: few, of perhaps thousands
@@ -95,10 +101,11 @@ class ModelMemory:
 
     # -- what is held here -------------------------------------------------------------------------
 
-    def hold(self, key: Key, file_bytes: int) -> None:
+    def hold(self, key: Key, file_bytes: int, *, on_gpu: bool = False) -> None:
         """This worker may load the model from now on."""
         known = self._measured_needs.get(key)
         model = Model(known or estimate_memory(file_bytes), is_measured=known is not None)
+        model.gpu_need = estimate_gpu_memory(file_bytes) if on_gpu else 0
         for one in map(self.models.__getitem__, self.versions.get(key[0], ())):
             if one.asked_ms is not None and one.asked_ms >= (model.asked_ms or 0):
                 model.asked_ms, model.pause_ms = one.asked_ms, one.pause_ms
@@ -159,7 +166,8 @@ class ModelMemory:
         ModelFailed if the model can never be loaded here."""
         self.check_limit(key)
         model = self.models[key]
-        step = self._plan_eviction(key, self._free_bytes(available) - model.need, now_ms)
+        step = self._plan_gpu_eviction(key, now_ms)
+        step = step or self._plan_eviction(key, self._free_bytes(available) - model.need, now_ms)
         if step is None:  # there is room, or nothing else can be unloaded
             self.reserve(key)
         return step or Step(can_load=True)
@@ -168,30 +176,41 @@ class ModelMemory:
         """The unused models to evict so that a kept one can have another process. Empty if it fits
         already, or if evicting them would not be enough."""
         left, victims = self._free_bytes(available) - self.models[key].need, list[Key]()
+        gpu, gpu_left = self._gpu_room(key)
         for other, _ in self._eviction_order(key, now_ms):
             one = self.models[other]
             has_tasks = one.tasks > 0 or now_ms - one.task_ms < ONLINE_MS or one.has_open_calls(now_ms)
-            if left < 0 and not has_tasks and (one.was_kept or not self._is_busy(other, now_ms)):
+            helps = left < 0 or (gpu_left < 0 and one.gpu is gpu)
+            if helps and not has_tasks and (one.was_kept or not self._is_busy(other, now_ms)):
                 victims.append(other)
                 left += one.reserved
-        return tuple(victims) if left >= 0 else ()
+                gpu_left += one.gpu_need if one.gpu is gpu else 0
+        return tuple(victims) if min(left, gpu_left) >= 0 else ()
 
     @property
     def is_over_limit(self) -> bool:
-        """Whether several models are loaded, and together exceed the limit."""
+        """Whether several models are loaded, and together exceed the limit or a GPU."""
         loaded = [one.reserved for one in self.resident.values()]
-        return len(loaded) > 1 and sum(loaded) > self.limit
+        return len(loaded) > 1 and (sum(loaded) > self.limit or any(self._gpu_free(gpu) < 0 for gpu in self.gpus))
 
     def shrink(self, key: Key, now_ms: int) -> Step | None:
         """The next step after `key` turned out to need more memory than estimated; None: done."""
+        if key in self.resident and (step := self._plan_gpu_eviction(key, now_ms)):
+            return step
         return self._plan_eviction(key, self.limit - sum(one.reserved for one in self.models.values()), now_ms)
 
-    def _plan_eviction(self, key: Key, left: int, now_ms: int) -> Step | None:
-        """If `left` is negative, plan to free that many bytes without unloading `key`."""
+    def _plan_gpu_eviction(self, key: Key, now_ms: int) -> Step | None:
+        gpu, left = self._gpu_room(key)
+        return self._plan_eviction(key, left, now_ms, gpu)
+
+    def _plan_eviction(self, key: Key, left: int, now_ms: int, gpu: Gpu | None = None) -> Step | None:
+        """If `left` is negative, plan to free that many bytes without unloading `key`: of `gpu`, or
+        else of the machine."""
         if left >= 0:
             return None
+        rivals = {other: one for other, one in self.models.items() if gpu is None or one.gpu is gpu}
         spare: list[Key] = []
-        for other, one in self.models.items():
+        for other, one in rivals.items():
             if left < 0 and one.processes > max(1, one.tasks, one.kept):
                 spare.append(other)
                 left += one.need
@@ -201,6 +220,8 @@ class ModelMemory:
         for other, since_ms in self._eviction_order(key, now_ms):
             if left >= 0:
                 break
+            if other not in rivals:
+                continue
             if self.models[other].processes > max(1, self.models[other].tasks):
                 if victims:
                     break
@@ -208,13 +229,13 @@ class ModelMemory:
             if since_ms > now_ms:
                 return Step(again_ms=since_ms)
             victims.append(other)
-            left += self.models[other].reserved
+            left += rivals[other].reserved if gpu is None else rivals[other].gpu_need
         busy = [self.models[other] for other in victims if self.models[other].tasks]
         for one in busy:
             one.draining = True
         if victims:
             return Step() if busy else Step(unload=tuple(victims))
-        return Step() if any(one.is_starting for other, one in self.models.items() if other != key) else None
+        return Step() if any(one.is_starting for other, one in rivals.items() if other != key) else None
 
     def cancel_draining(self) -> None:
         for model in self.resident.values():
@@ -222,16 +243,22 @@ class ModelMemory:
 
     def fits(self, key: Key, available: int) -> bool:
         """Whether the model can be loaded, or have one process more, without unloading another."""
-        return self._free_bytes(available) >= self.models[key].need
+        model = self.models[key]
+        if model.gpu_need and (model.processes or self._gpu_room(key)[1] < 0):
+            return False
+        return self._free_bytes(available) >= model.need
 
     def displaces(self, key: Key, available: int) -> bool:
         """Whether another version of the model cannot fit beside this one, whatever is evicted."""
         most = self._free_bytes(available) + sum(one.reserved for other, one in self.models.items() if other != key)
         versions = (one for other, one in self.models.items() if other[0] == key[0] and other != key)
-        return any(not one.processes and one.need > most for one in versions)
+        new = self.models[key]
+        gpu_most = max((gpu.device.memory_bytes - new.gpu_need * (gpu is new.gpu) for gpu in self.gpus), default=0)
+        return any(not one.processes and (one.need > most or one.gpu_need > gpu_most) for one in versions)
 
     def reserve(self, key: Key) -> None:
         """Reserve memory for one more process of the model."""
+        self.models[key].gpu = self._gpu_room(key)[0]
         model = self.resident[key] = self.models[key]
         model.loading |= not model.processes
         model.processes += 1
@@ -254,6 +281,15 @@ class ModelMemory:
         model.need, model.is_measured = need, True
         self._measured_needs[key] = need
 
+    def record_gpu_use(self, key: Key, use: DeviceUse) -> DeviceUse:
+        """Returns it with the memory that the model counts as. That never falls below the estimate,
+        since a load runs only a few rows, and never exceeds the device, since other programs may
+        have grown meanwhile."""
+        model = self.models[key]
+        assert model.gpu is not None
+        model.gpu_need = max(model.gpu_need, min(use.memory_bytes, model.gpu.device.memory_bytes))
+        return msgspec.structs.replace(use, memory_bytes=model.gpu_need)
+
     def on_restart(self, key: Key) -> None:
         """The model's only process has exited or failed to start, and is being replaced."""
         model = self.models[key]
@@ -272,6 +308,13 @@ class ModelMemory:
     def check_limit(self, key: Key) -> None:
         """Raises ModelFailed if the model is known to need more than the user allows."""
         model = self.models[key]
+        if model.gpu_need and not self.gpus:
+            raise ModelFailed("this worker has no usable GPU: see `idunno doctor`")
+        if model.gpu_need > (most := max((gpu.device.memory_bytes for gpu in self.gpus), default=0)):
+            raise ModelFailed(
+                f"model {key[0]} needs about {format_size(model.gpu_need)} of GPU memory, and this worker has "
+                f"{format_size(most)}: see gpu_memory in node.toml"
+            )
         if self._strict and model.is_measured and model.need > self.limit:
             raise ModelFailed(
                 f"model {key[0]} needs {format_size(model.need)} of memory, and model_memory in node.toml "
@@ -302,6 +345,18 @@ class ModelMemory:
         used = sum(one.reserved for one in self.resident.values())
         loading_bytes = sum(one.need for one in self.resident.values() if one.loading)
         return min(self.limit - used, available - loading_bytes)
+
+    def _gpu_free(self, gpu: Gpu) -> int:
+        return gpu.device.memory_bytes - sum(one.gpu_need for one in self.resident.values() if one.gpu is gpu)
+
+    def _gpu_room(self, key: Key) -> tuple[Gpu | None, int]:
+        """The GPU that the model has or would get, and the bytes that it leaves there."""
+        model = self.models[key]
+        if model.processes and model.gpu is not None:
+            return model.gpu, self._gpu_free(model.gpu)
+        large_enough = (gpu for gpu in self.gpus if 0 < model.gpu_need <= gpu.device.memory_bytes)
+        gpu = max(large_enough, key=self._gpu_free, default=None)
+        return gpu, (0 if gpu is None else self._gpu_free(gpu)) - model.gpu_need
 
     def _is_busy(self, key: Key, now_ms: int) -> bool:
         one = self.models[key]

@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from idunno.base.errors import Exhausted, IdunnoError, NotReady
 from idunno.coordinator.state_machine.schema.records import ModelFile
+from idunno.features.gpus.core.devices import DeviceUse, why_not_on_gpu
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S
@@ -89,6 +90,7 @@ class ModelHost:
         self._store, self._loader = store, loads
         self._code, self._exit_stack = code, AsyncExitStack()
         self.has_one_process = False
+        self.device: DeviceUse | None = None  # what its last load on a GPU found
         self._signature_file: StoredSignature | None = None
         self.signature: Signature | None = None  # None: the model's runtime has no signatures
         self._crashes = 0  # consecutive ones, with no completed task in between
@@ -316,7 +318,7 @@ class ModelHost:
             self._signature_file = await self._register()
             async with self._loader.signature_reads:
                 self.signature = await self._signature_file.read()
-            if self.signature is None or self._must_test_load:
+            if self._must_set_up():
                 await self._set_up()
             else:
                 self._step("signature read")
@@ -336,21 +338,27 @@ class ModelHost:
             self._step("failed")
             await self._release_all()
 
+    def _must_set_up(self) -> bool:
+        """Another worker's load says nothing about this one's GPU."""
+        return self.signature is None or self._must_test_load or self.assignment.needs.gpu
+
     async def _register(self) -> StoredSignature:
         """Install the model's packages, and make it known to the cache and the loader."""
         of_kind, files = kind(self.assignment.runtime), await self._files_of(self.assignment)
+        if (on_gpu := self.assignment.needs.gpu) and (refusal := why_not_on_gpu(of_kind.name)):
+            raise Unresolvable(refusal)
         network = await self._code.network(self.assignment, files)
         environment = await self._exit_stack.enter_async_context(
             self._code.environment(self.assignment, files, self._load_allowed)
         )
-        self.has_one_process = of_kind.one_process
+        self.has_one_process = of_kind.one_process or on_gpu
         self._processes.set_up(of_kind, environment, network)
         content = f"{of_kind.name} {digest(files)}"
         if environment:  # the wheels are installed in it already
             files = [file for file in files if not is_wheel(file.path)]
         self._exit_stack.callback(self._files.hold(files))
         spare = self._processes.spare if self._has_spares else None
-        await self._loader.register(self.key, self, Content(content, self._files.size, spare))
+        await self._loader.register(self.key, self, Content(content, self._files.size, spare, on_gpu))
         return StoredSignature(self._store, *self.key, files)
 
     async def _set_up(self) -> None:
@@ -360,7 +368,7 @@ class ModelHost:
             await self._files.prefetch()
             await self._load_allowed.wait()
             self.signature = await self._signature_file.read()
-            if self.signature is not None and not self._must_test_load:
+            if not self._must_set_up():
                 self._step("signature read")
                 return
         replay = await self._prepare_replay(*self.key) if self._prepare_replay and self._must_test_load else None
@@ -527,7 +535,13 @@ class ModelHost:
     async def _load(self, *, is_private: bool = False) -> Runner:
         assert self._signature_file is not None
         folder = self._local_path(self._files.folder)
-        return await self._processes.load(folder, self.signature, self._signature_file, is_private=is_private)
+        async with self._loader.gpu_for_load(self.key) as gpu:
+            runner = await self._processes.load(
+                folder, self.signature, self._signature_file, gpu, is_private=is_private
+            )
+        if self._processes.device is not None:
+            self.device = self._loader.memory.record_gpu_use(self.key, self._processes.device)
+        return runner
 
     async def _refresh_signature(self) -> None:
         """Check whether another worker has decided on batching meanwhile. Raises NotReady."""

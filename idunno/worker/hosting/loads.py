@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import Final, NamedTuple, Protocol
 
 from idunno.base.errors import NotReady
 from idunno.base.tasks import end, is_set_within
+from idunno.features.gpus.core.devices import Gpu
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory, Step
 from idunno.worker.storage.quick_loads import QuickLoads
@@ -50,6 +51,7 @@ class Content(NamedTuple):
     digest: str  # of its kind and files
     file_bytes: int
     spare: Spare | None  # what has the imports that it needs; None: nothing
+    on_gpu: bool = False
 
 
 class ModelLoader:
@@ -63,6 +65,7 @@ class ModelLoader:
         self._last_task_ms = -QUIET_MS  # when a task last began or stopped using a model
         self._shrink_task: asyncio.Task[None] | None = None
         self._load_lock = asyncio.Lock()  # held by the model that is loaded next
+        self._gpu_locks = {gpu.device.id: asyncio.Lock() for gpu in memory.gpus}
         self._preload_lock = asyncio.Lock()
         self._changed = asyncio.Event()
         self.signature_reads, self.prefetches = asyncio.Semaphore(READS_MAX), asyncio.Semaphore(READS_MAX)
@@ -76,7 +79,7 @@ class ModelLoader:
             await self.wait_for_change()
         self.collect_request_times(key[0])  # for the new version to inherit
         self._hosts[key], self._contents[key] = host, content
-        self.memory.hold(key, content.file_bytes)
+        self.memory.hold(key, content.file_bytes, on_gpu=content.on_gpu)
         self._recall(key)
 
     def _recall(self, key: Key) -> None:
@@ -170,6 +173,15 @@ class ModelLoader:
                 f"model {key[0]} was not loaded within {ROOM_S:g} s, because the memory for models is "
                 f"in use: {self.memory.describe_usage()}"
             ) from None
+
+    @asynccontextmanager
+    async def gpu_for_load(self, key: Key) -> AsyncIterator[Gpu | None]:
+        """The GPU that is reserved for the model. It loads one model at a time, so that the growth
+        of its used memory is that model's."""
+        model = self.memory.models[key]
+        assert (model.gpu is not None) == bool(model.gpu_need), "a load without a reservation"
+        async with nullcontext() if model.gpu is None else self._gpu_locks[model.gpu.device.id]:
+            yield model.gpu
 
     def collect_request_times(self, model: str = "") -> None:
         """Online requests bypass the agent, so their times are collected only when needed. `model`:

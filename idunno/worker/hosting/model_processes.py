@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from idunno.features.gpus.core.devices import DeviceUse, Gpu
 from idunno.ipc.control import Loaded
 from idunno.models.kinds.interface import Kind
 from idunno.models.signature import Signature
@@ -34,6 +35,7 @@ class ModelProcesses:
         self.signatures: dict[Runner, Signature] = {}  # the one that each process uses
         self.spare: Spare | None = None  # what has the imports for the first process; None: nothing
         self.load_ms = 0  # of the last load, as in control.Loaded
+        self.device: DeviceUse | None = None  # likewise
         self._main: Runner | None = None  # the process that may use all cores
         self._cores_used, self._cores_at_ms = 0.0, 0  # by the main process
         self._environment, self._listens = "", False
@@ -41,9 +43,10 @@ class ModelProcesses:
 
     def set_up(self, of_kind: Kind, environment: str, network: Network | None) -> None:
         self._environment, self._network, self._listens = environment, network, of_kind.listens
-        if of_kind.one_process:
+        on_gpu = self._assignment.needs.gpu
+        if of_kind.one_process or on_gpu:
             self._cores = self._cores.for_one_process()
-        if of_kind.libraries and network is None and not of_kind.listens:
+        if of_kind.libraries and network is None and not of_kind.listens and not on_gpu:
             threads = self._cores.threads_of_next(0.0, is_first=True)
             self.spare = Spare(of_kind.name, environment, threads) if of_kind.runs_code else PLAIN
 
@@ -70,14 +73,14 @@ class ModelProcesses:
         self.signatures.pop(runner, None)
 
     async def load(
-        self, folder: str, signature: Signature | None, stored: StoredSignature, *, is_private: bool
+        self, folder: str, signature: Signature | None, stored: StoredSignature, gpu: Gpu | None, *, is_private: bool
     ) -> Runner:
         """One more process with the model. It is not added to `idle`."""
         self.count += 1
         runner: Runner | None = None
         load_into = partial(self._load_into, folder=folder, signature=signature, is_private=is_private)
         try:
-            runner = await self._take()
+            runner = await self._take(gpu)
             try:
                 loaded = await load_into(runner, check_batching=True)
             except ModelDied:
@@ -85,7 +88,7 @@ class ModelProcesses:
                     raise
                 # Synthetic rows may have killed the process; real ones might not.
                 await runner.close()
-                runner = await self._take()
+                runner = await self._take(gpu)
                 loaded = await load_into(runner, check_batching=False)
         except BaseException:
             self.count -= 1
@@ -93,6 +96,7 @@ class ModelProcesses:
                 await runner.close()
             raise
         self.load_ms = loaded.took_ms
+        self.device = loaded.device
         if loaded.signature is not None:
             self.signatures[runner] = stored.with_digest(loaded.signature)
         return runner
@@ -103,7 +107,9 @@ class ModelProcesses:
             await runner.settle(signature, timeout_s=LOAD_S)
             self.signatures[runner] = signature
 
-    async def _take(self) -> Runner:
+    async def _take(self, gpu: Gpu | None) -> Runner:
+        if gpu is not None:
+            return await self._runners.start_on(gpu, self._environment)
         is_first = self.count == 1
         spare = self.spare if is_first else None  # further processes have fewer threads
         runner = await self._runners.take(self._environment, self._network, listens=self._listens, spare=spare)

@@ -26,6 +26,7 @@ from idunno.base.os_errors import reason
 from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.base.text import one_line
 from idunno.features.datasets.core.pieces import Scoring
+from idunno.features.gpus.core.devices import Gpu
 from idunno.ipc import control
 from idunno.ipc.control import (
     SOURCES_MAX,
@@ -112,7 +113,9 @@ class ChildFactory:
     def __init__(self, sandboxes: Sandboxes, channels: ProcessChannels | None = None) -> None:
         self._sandboxes, self._channels = sandboxes, channels
 
-    async def __call__(self, environment: str = "", network: Network | None = None, *, listens: bool = False) -> Runner:
+    async def __call__(
+        self, environment: str = "", network: Network | None = None, *, listens: bool = False, gpu: Gpu | None = None
+    ) -> Runner:
         channel: ProcessChannel | None = None
         try:
             channel = None if self._channels is None else ProcessChannel()
@@ -123,6 +126,7 @@ class ChildFactory:
                 inherited=inherited,
                 environment=environment,
                 listens=listens,
+                gpu=gpu,
                 network=network is not None,
                 read=network.read if network else (),
                 variables=network.variables if network else None,
@@ -136,7 +140,7 @@ class ChildFactory:
             raise
         if channel is not None:
             channel.inherited()
-        runner = ChildRunner(sandbox, channel, self._channels)
+        runner = ChildRunner(sandbox, channel, self._channels, gpu)
         try:
             await runner.started()
         except BaseException:
@@ -149,8 +153,13 @@ class ChildRunner:
     """Implements Runner over a child process (runner/main.py)."""
 
     def __init__(
-        self, sandbox: Sandbox, channel: ProcessChannel | None = None, channels: ProcessChannels | None = None
+        self,
+        sandbox: Sandbox,
+        channel: ProcessChannel | None = None,
+        channels: ProcessChannels | None = None,
+        gpu: Gpu | None = None,
     ) -> None:
+        self._gpu = gpu
         self._sandbox, self._files, pipes = sandbox, SharedFiles(sandbox), sandbox.pipes
         self._transport, self._exited, self._channels = sandbox.transport, pipes.exited, channels or ProcessChannels()
         self._channel = channel  # None once the process has ended
@@ -226,7 +235,10 @@ class ChildRunner:
         self._model, self._on_exit = model, on_exit
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
         folder = await self._files.share_model(folder, runs_code=kind(runtime).runs_code) if self.alive else folder
-        loaded = await self._call(Load(folder, runtime, threads, signature, check_batching), Loaded, LOAD, timeout_s)
+        request = Load(folder, runtime, threads, signature, check_batching, self._gpu)
+        loaded = await self._call(request, Loaded, LOAD, timeout_s)
+        if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
+            await self._fail_protocol("it reported another device than it was given")
         self._cpu_use, self._call_s = CpuUse(self.pid), call_timeout_s(loaded.signature)
         if is_private:
             return loaded

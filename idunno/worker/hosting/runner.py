@@ -8,6 +8,7 @@ from typing import Protocol
 
 from idunno.base.errors import ModelFailed
 from idunno.features.datasets.core.pieces import Scoring
+from idunno.features.gpus.core.devices import Gpu
 from idunno.ipc.control import (
     Answered,
     Continue,
@@ -158,8 +159,10 @@ class Network:
 
 
 class RunnerFactory(Protocol):
-    async def __call__(self, environment: str = "", network: Network | None = None, *, listens: bool = False) -> Runner:
+    async def __call__(
+        self, environment: str = "", network: Network | None = None, *, listens: bool = False, gpu: Gpu | None = None
+    ) -> Runner:
         """A started process with its runtimes imported and no model. `environment`: the folder with
-        its packages; "": it has the node's. `listens`: as in Kind. Raises ModelFailed when it does
-        not start."""
+        its packages; "": it has the node's. `listens`: as in Kind. `gpu`: its model runs there.
+        Raises ModelFailed when it does not start."""
         ...

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.base.tasks import is_set_within
+from idunno.features.gpus.core.devices import Gpu
 from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.hosting.runner import Network, Runner, RunnerFactory
 
@@ -68,6 +69,10 @@ class WarmRunners:
         finally:
             if spare == PLAIN or spare in self._needed:
                 self._warm(spare, NEEDED_DELAY_S if spare in self._needed else REPLACE_DELAY_S)
+
+    async def start_on(self, gpu: Gpu, environment: str) -> Runner:
+        """As `take`, but never a spare: a sandbox cannot be widened later."""
+        return await self._spawn(environment, gpu=gpu)
 
     async def close(self) -> None:
         self.is_on = False

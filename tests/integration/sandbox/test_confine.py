@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from idunno.features.gpus.core.devices import Device, Gpu
 from idunno.runtimes.trees import build
 from idunno.sandbox.child import confine, system_calls
 from idunno.sandbox.child.packages import LIBRARIES
@@ -45,7 +46,7 @@ def environment(folder: Path, code: str) -> str:
     return str(folder / "packages")
 
 
-async def tried(folder: Path, lines: list[str], *, is_on: bool = True, **access: bool) -> dict[str, str]:
+async def tried(folder: Path, lines: list[str], *, is_on: bool = True, **access: object) -> dict[str, str]:
     sandboxes = Sandboxes(str(folder / "node"), is_on=is_on)
     sandbox = await sandboxes.start("fixture", environment=environment(folder, TRIES), **access)
     try:
@@ -131,6 +132,40 @@ async def test_a_process_that_may_listen_reaches_nothing_and_no_other_process_re
     assert await tried(tmp_path, [own]) == {own: "refused"}
 
 
+def fails_with(name: str, call: str) -> str:
+    return f"import errno\ntry: {call}\nexcept OSError as error:\n if error.errno != errno.{name}: raise"
+
+
+@pytest.mark.parametrize("driver", ["", "drm", "nvidia"])
+async def test_a_gpu_opens_only_what_its_driver_needs(tmp_path, node, driver):
+    """/dev/urandom stands in for the card. It answers an unknown ioctl with EINVAL, where seccomp
+    gives ENOTTY and Landlock EACCES."""
+
+    def ioctl(number: int) -> str:
+        return fails_with("EINVAL", f"fcntl.ioctl(os.open('/dev/urandom', os.O_RDONLY), {number})")
+
+    packets = "socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)"
+    of_any = ["os.open('/dev/urandom', os.O_RDWR)", ioctl(0xC0406400)]
+    of_nvidia = [
+        *map(ioctl, (0xC020462A, 0x30000001, 0x30000002, 37)),
+        f"s = {packets}; s.bind(f'\\0idunno-test-{{os.getpid()}}'); s.listen()",
+        fails_with("ENOENT", f"{packets}.connect('mps')"),
+        "t = threading.Thread(target=threading.Event().wait, daemon=True); t.start(); "
+        "open(f'/proc/self/task/{t.native_id}/comm', 'wb', 0).write(b'cuda')",
+        "open('/proc/devices').read()",
+    ]
+    never = [
+        "os.open('/dev/full', os.O_RDONLY)",  # another card
+        ioctl(0x4D00),
+        "socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)",
+        *node.values(),
+    ]
+    gpu = Gpu(Device("id", "card", "vulkan", 1), files=("/dev/urandom",), is_nvidia=driver == "nvidia")
+    outcomes = await tried(tmp_path, [*of_any, *of_nvidia, *never], gpu=gpu if driver else None)
+    done = [line for line, outcome in outcomes.items() if outcome == "done"]
+    assert done == {"": [], "drm": of_any, "nvidia": of_any + of_nvidia}[driver]
+
+
 async def test_what_libraries_do_goes_on_working(tmp_path, node):
     mode = (tmp_path / "node" / "weights").stat().st_mode
     lines = [
@@ -149,7 +184,7 @@ async def test_what_libraries_do_goes_on_working(tmp_path, node):
         "import ctypes.util as u; assert (u.find_library('m'), u.find_library('absent')) == ('libm.so.6', None)",
         "import pwd; assert pwd.getpwuid(os.getuid()).pw_dir == os.environ['HOME']",
     ]
-    if confine._landlock_version() >= 3:
+    if confine.landlock_version() >= 3:
         lines.append("open('long', 'w').close(); os.truncate('long', 5); assert os.path.getsize('long') == 5")
     assert await tried(tmp_path, lines) == dict.fromkeys(lines, "done")
     assert (tmp_path / "node" / "weights").stat().st_mode == mode
@@ -179,7 +214,7 @@ async def test_the_nodes_pyarrow_replaces_one_that_cannot_work_and_runs_its_thre
 
 @pytest.mark.parametrize(("version", "is_explained"), [(1, True), (2, False)])
 def test_a_move_that_an_old_kernel_forbids_is_explained(monkeypatch, version, is_explained):
-    monkeypatch.setattr(confine, "_landlock_version", lambda: version)
+    monkeypatch.setattr(confine, "landlock_version", lambda: version)
     assert ("Linux 5.19" in confine.hint_for(RuntimeError("a/b; Invalid cross-device link"))) == is_explained
     assert not confine.hint_for(RuntimeError("another"))
 

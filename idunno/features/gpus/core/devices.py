@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -41,13 +41,12 @@ class DeviceUse(msgspec.Struct, frozen=True):
     """What a model's process found when it loaded the model."""
 
     id: str
-    name: str
+    name: Annotated[str, msgspec.Meta(max_length=256)]
     operators_on_device: int
     operators: int
     difference: float  # from the CPU's outputs, as a fraction of their largest value
     is_software: bool = False
-    memory_bytes: int = 0
-    is_memory_measured: bool = False
+    memory_bytes: int = 0  # from the process: as measured, or 0; from its worker: what it counts as
 
 
 def estimate_gpu_memory(file_bytes: int) -> int:

@@ -1,0 +1,113 @@
+"""The back end for CUDA. NVML may support no reading of a card, not even its memory."""
+
+from __future__ import annotations
+
+import ctypes
+import sys
+import uuid
+from collections.abc import Callable
+from importlib.util import find_spec
+from typing import Any, Final
+
+from idunno.base.errors import ModelFailed
+from idunno.features.gpus.core.devices import CUDA, Device, Gpu
+
+PROVIDER: Final = "CUDAExecutionProvider"
+FALLBACK_ADVICE: Final = (
+    'run `pip install --target DIR "onnxruntime-gpu[cuda,cudnn]"` in a version that the driver supports, and set '
+    'cuda_packages = "DIR" in node.toml'
+)
+DEVICE_PREFIX: Final = "/dev/nvidia"
+OPTIONS: Final = {
+    "use_tf32": "0",  # it would round the operands of float32 products to 10 bits
+    "arena_extend_strategy": "kSameAsRequested",  # not doubling: other models share the card
+    "cudnn_conv_algo_search": "HEURISTIC",  # not a benchmark for each new batch size
+}
+
+
+def discover() -> list[Gpu]:
+    if find_spec("pynvml") is None:
+        raise ModelFailed("nvidia-ml-py is not installed: install idunno with the extra `cuda`")
+    import pynvml
+
+    try:
+        pynvml.nvmlInit()
+        driver, count = f"NVIDIA {pynvml.nvmlSystemGetDriverVersion()}", pynvml.nvmlDeviceGetCount()
+    except pynvml.NVMLError as error:
+        raise ModelFailed(f"{error}: install NVIDIA's driver, so that `nvidia-smi` works") from None
+    if not count:
+        raise ModelFailed("NVIDIA's driver finds no card: see `nvidia-smi`")
+    return [_card(index, driver) for index in range(count)]
+
+
+def start_driver() -> list[Device]:
+    library = ctypes.CDLL("libcuda.so.1")
+
+    def call(function: str, *arguments: object) -> None:
+        if status := getattr(library, function)(*arguments):
+            hint = ", a failed system call: the sandbox may be too narrow for this driver" if status == 304 else ""
+            raise ModelFailed(f"{function} returned error {status}{hint}")
+
+    def device(index: int) -> Device:
+        handle, name, identity = ctypes.c_int(), ctypes.create_string_buffer(256), ctypes.create_string_buffer(16)
+        call("cuDeviceGet", ctypes.byref(handle), index)
+        call("cuDeviceGetName", name, len(name), handle)
+        call("cuDeviceGetUuid", identity, handle)
+        return Device(f"{CUDA}:GPU-{uuid.UUID(bytes=identity.raw)}", name.value.decode(errors="replace"), CUDA, 0)
+
+    count = ctypes.c_int()
+    call("cuInit", 0)
+    call("cuDeviceGetCount", ctypes.byref(count))
+    return list(map(device, range(count.value)))
+
+
+def load_provider() -> None:
+    import onnxruntime as ort
+
+    ort.preload_dlls()
+    if PROVIDER not in ort.get_available_providers():
+        raise ModelFailed(f"this onnxruntime is built without CUDA: {FALLBACK_ADVICE}")
+
+
+def open_session(model: str | bytes, options: Any) -> Any:
+    import onnxruntime as ort
+
+    return ort.InferenceSession(model, options, providers=[(PROVIDER, OPTIONS)], enable_fallback=0)
+
+
+def used_bytes(device: Device) -> int | None:
+    import pynvml
+
+    try:
+        pynvml.nvmlInit()
+        return int(pynvml.nvmlDeviceGetMemoryInfo(pynvml.nvmlDeviceGetHandleByUUID(device.id.partition(":")[2])).used)
+    except pynvml.NVMLError as error:  # the estimate stays
+        sys.stderr.write(f"GPU memory not measured: {error}\n")
+        return None
+
+
+def _card(index: int, driver: str) -> Gpu:
+    import pynvml
+
+    def optional(read: Callable[[], Any]) -> Any:
+        try:
+            return read()
+        except (pynvml.NVMLError_NotSupported, pynvml.NVMLError_FunctionNotFound):
+            return None
+
+    try:
+        handle = pynvml.nvmlDeviceGetHandleByIndex(index)
+        identity, minor = pynvml.nvmlDeviceGetUUID(handle), pynvml.nvmlDeviceGetMinorNumber(handle)
+        name = optional(lambda: pynvml.nvmlDeviceGetName(handle)) or f"card {index}"
+        size = optional(lambda: pynvml.nvmlDeviceGetMemoryInfo(handle).total) or 0
+        is_mig = optional(lambda: pynvml.nvmlDeviceGetMigMode(handle)[0])
+    except pynvml.NVMLError as error:
+        return Gpu(Device(f"{CUDA}:{index}", f"card {index}", CUDA, 0), driver, problem=f"{error}: see `nvidia-smi`")
+    return Gpu(
+        Device(f"{CUDA}:{identity}", name, CUDA, size),
+        driver,
+        files=tuple(f"{DEVICE_PREFIX}{suffix}" for suffix in ("ctl", "-uvm", "-uvm-tools", minor)),
+        is_nvidia=True,
+        variables={"CUDA_VISIBLE_DEVICES": identity},  # not the index, which can change
+        problem="it is divided by MIG, which is not supported: turn that off" if is_mig else "",
+    )

@@ -1,0 +1,74 @@
+"""CUDA without a GPU: the real binding and the real sandbox, over a stub of the driver."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from idunno.features.gpus.core.settings import GpuSettings
+from idunno.features.gpus.service.checks import try_gpu
+from idunno.features.gpus.service.discovery import discover
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.hosting.process import ChildFactory
+from tests.support.gpus import nvidia_stub
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def with_stub(tmp_path, monkeypatch):
+    def install(**behaviour):
+        for name, value in nvidia_stub(tmp_path, **behaviour).items():
+            monkeypatch.setenv(name, value)
+        return lambda timeout_s=60, **settings: discover(
+            GpuSettings("cuda", **settings), str(tmp_path / "node"), timeout_s
+        )
+
+    return install
+
+
+def test_each_card_is_usable_or_has_its_reason(with_stub, tmp_path):
+    find = with_stub()
+    found = find()
+    good, without_memory, divided, lost = found.gpus
+    assert found.usable == (good,)
+    assert (good.device.name, good.device.memory_bytes, good.driver) == ("Stub 0", 8 * 10**9, "NVIDIA 580.1")
+    assert good.files[-1] == str(tmp_path / "nvidia7")  # by its minor number, not its index
+    assert "set gpu_memory" in without_memory.problem
+    assert "MIG" in divided.problem
+    assert "lost" in lost.problem
+
+    (tmp_path / "nvidia7").unlink()
+    found = find(memory_bytes=10**9)
+    assert [gpu.device.name for gpu in found.usable] == ["Stub 1"]
+    assert "nvidia7 is missing" in found.gpus[0].problem
+
+    (tmp_path / "onnxruntime").mkdir()
+    assert "contains the node's directory" in find(packages=str(tmp_path)).gpus[0].problem
+
+
+@pytest.mark.parametrize(
+    ("on_init", "timeout_s", "problem"),
+    [("return 9", 60, "Driver Not Loaded"), ("_exit(3)", 60, "exit status 3"), ("pause()", 0.5, "did not respond")],
+)
+def test_a_broken_driver_leaves_the_node_without_gpus(with_stub, on_init, timeout_s, problem):
+    found = with_stub(on_init=on_init)(timeout_s)
+    assert not found.usable
+    assert problem in found.problems[0]
+
+
+@pytest.mark.parametrize(
+    ("cu_init", "card", "failure"),
+    [
+        (304, 0, '"driver" failed: cuInit returned error 304'),
+        ("(abort(), 0)", 0, '"driver" failed: model tiny died: signal 6'),
+        (0, 1, '"driver" failed: the process must see only'),
+        (0, 0, '"provider" failed: this onnxruntime is built without CUDA'),
+    ],
+)
+async def test_doctor_names_the_step_that_fails(with_stub, tmp_path, cu_init, card, failure):
+    found = with_stub(cu_init=cu_init)()
+    gpu = replace(found.gpus[0], variables=found.gpus[card].variables)
+    finding = await try_gpu("n1", gpu, ChildFactory(Sandboxes(str(tmp_path / "node"))), found.versions)
+    assert failure in finding.text
+    assert "driver: NVIDIA 580.1" in finding.report
