@@ -37,8 +37,8 @@ from idunno.models.openai import CHAT, COUNT_ONLY, COUNT_TOKENS, MESSAGES, RESPO
 from idunno.wire.calls import Role
 
 BODY_BYTES_MAX: Final = 32 * 2**20
-BRACKETS_MAX: Final = 100_000
-COMMAS_MAX: Final = 1_000_000
+BRACKETS_MAX: Final = 50_000
+COMMAS_MAX: Final = 500_000
 """Others wait while a request is translated. These bound that work before it is parsed."""
 PING_CHUNKS: Final = 32
 """After this many chunks without an event, a comment shows the client that the model works."""

@@ -237,3 +237,15 @@ async def test_key_is_checked_after_aliases(protocol, path, body, alias, called)
         site.set_application(f"{ENDPOINT}front", "sum", **{PIPELINE: OWN})
         status, text = await site.send(f"POST {path}", "predict", body)
         assert (status == 403) == (model == alias), text
+
+
+@pytest.mark.parametrize("address", ADDRESSES)
+@pytest.mark.parametrize("beside", ["", "authorization: Bearer unused\r\n"])
+async def test_x_api_key_is_held_to_the_same_rules(address, beside):
+    site = Site(address=address)
+    expected = {f"{PREFIX}admin": 404, f"{PREFIX}predict": 403, f"{PREFIX}expired": 401, f"{PREFIX}wrong": 401}
+    expected["unused"] = 404 if address == "loopback" else 401
+    for given, wanted in [*expected.items()] * 2:  # the second time, the head is cached
+        headers = f"x-api-key: {given}\r\n{beside}"
+        status, response = await site.send("POST /v1/messages?beta=true", "", b'{"model": "absent"}', headers)
+        assert (status, '{"type":"error"' in response) == (wanted, True)

@@ -106,9 +106,9 @@ def _content(block: Block, text: str) -> Json:
     if block.kind == "reasoning":
         return {"type": "thinking", "thinking": text, "signature": SIGNATURE if text else ""}
     try:
-        arguments = msgspec.json.decode(text or "{}", type=Json)
+        msgspec.json.decode(text or "{}", type=Json)
     except (msgspec.MsgspecError, RecursionError) as error:
         if block.is_complete:
             raise bad_answer(f"calls {block.name[:80]!r} with arguments that are not a JSON object") from error
-        arguments = {}  # the stop reason says that they were cut off
-    return {"type": "tool_use", "id": block.call_id, "name": block.name, "input": arguments}
+        text = ""  # the stop reason says that they were cut off
+    return {"type": "tool_use", "id": block.call_id, "name": block.name, "input": msgspec.Raw(text or "{}")}

@@ -123,7 +123,7 @@ class Conversation:
 
     def __init__(self) -> None:
         self._parts: list[tuple[str, Json]] = []
-        self._calls: set[str] = set()
+        self._calls: dict[str, int] = {}  # the position of each id
 
     def add(self, role: str, part: Json) -> None:
         if role in ("system", "developer"):
@@ -135,7 +135,7 @@ class Conversation:
             self.add("assistant", {"type": "reasoning", "text": text})
 
     def add_call(self, call_id: str, name: str, arguments: str) -> None:
-        self._calls.add(call_id)
+        self._calls[call_id] = len(self._parts)
         self.add("assistant", {"id": call_id, **function(name, arguments=arguments)})
 
     def add_result(self, call_id: str, parts: list[Json], where: str) -> None:
@@ -145,7 +145,7 @@ class Conversation:
                 f"{where} is the result of {call_id[:80]!r}, but no call has that id: {STATELESS}", param=where
             )
         message = {"role": "tool", "tool_call_id": call_id, "content": _joined(parts, "text")}
-        self.add("user", {"type": "result", "message": message})
+        self.add("user", {"type": "result", "message": message, "position": self._calls[call_id]})
         for image in _of_type(parts, "image_url"):  # only a user's message may have one
             self.add("user", image)
 
@@ -158,7 +158,8 @@ class Conversation:
 
 
 def _turn(role: str, parts: list[Json]) -> Iterator[Json]:
-    results = _of_type(parts, "result")
+    # Clients send results as they finish, but many templates omit their ids.
+    results = sorted(_of_type(parts, "result"), key=itemgetter("position"))
     yield from (result["message"] for result in results)
     if len(parts) > len(results):
         content = _of_type(parts, "text", "image_url") if _of_type(parts, "image_url") else _joined(parts, "text")

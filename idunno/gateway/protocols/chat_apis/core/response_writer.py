@@ -5,6 +5,8 @@ from __future__ import annotations
 import itertools
 from typing import Any, Final
 
+import msgspec
+
 from idunno.base.errors import IdunnoError
 from idunno.gateway.protocols.chat_apis.core.answers import Block, Events, Writer
 from idunno.gateway.protocols.chat_apis.core.requests import Json, given
@@ -36,6 +38,8 @@ class ResponseWriter(Writer):
     def __init__(self, body: Json, functions: dict[str, Function], unique: str, now_s: int) -> None:
         super().__init__(unique)
         echoed = _ECHOED | given({name: body.get(name) for name in _ECHOED})
+        # Now, while a value that is nested too deeply fails only its own request.
+        echoed = {name: msgspec.Raw(msgspec.json.encode(value)) for name, value in echoed.items()}
         self._head = {"id": f"resp_{unique}", "created_at": now_s, **_FIXED, **echoed}
         self._functions = functions
         self._output: list[Json] = []
