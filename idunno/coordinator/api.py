@@ -9,6 +9,7 @@ import msgspec
 
 from idunno.base.ids import NodeId
 from idunno.base.structs import AsDataclass
+from idunno.features.gpus.core.devices import Device
 from idunno.features.streams.api import StreamInfo
 from idunno.wire.calls import Empty, Method, Role
 
@@ -158,6 +159,11 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
     problem: str = ""  # not a failure, but worth fixing: blocked UDP, or a wrong clock
     paused: str = ""  # as in NodePause
     http: str = ""  # HOST:PORT where it serves HTTP; "": nowhere
+    # These are empty below state machine version 7.
+    labels: list[str] = []
+    cpus: int = 0  # that models may use
+    memory_bytes: int = 0
+    devices: list[Device] = []  # the GPUs that models may use
 
 
 def active(members: Iterable[Member]) -> dict[NodeId, Member]:

@@ -292,6 +292,7 @@ class Parts:
                 task_limit_s=float(config.task_limit_s),
                 warm_runner=config.warm_runner,
                 gpus=platform.gpus,
+                resources=self.resources,
             ),
             available_memory=lambda: platform.available_memory() - reserve_of(platform.memory_bytes),
             code=self.user_code.of_models,

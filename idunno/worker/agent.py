@@ -37,6 +37,7 @@ from idunno.base.tasks import is_set_within
 from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.gpus.core.devices import Gpu
+from idunno.features.machines.api import UNREPORTED, Resources
 from idunno.scheduler.core.common.messages import (
     DEMAND,
     MODEL_FILES,
@@ -134,6 +135,7 @@ class WorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
     task_limit_s: float = 300.0
     warm_runner: bool = True
     gpus: tuple[Gpu, ...] = ()
+    resources: Resources = UNREPORTED
 
 
 class Agent:
@@ -457,7 +459,8 @@ class Agent:
     # -- models ------------------------------------------------------------------------------------
 
     def _assign(self, assignments: list[Assignment]) -> None:
-        wanted = {(one.model, one.version): one for one in assignments}
+        # After a restart with other labels or GPUs, the scheduler has yet to withdraw the rest.
+        wanted = {(one.model, one.version): one for one in assignments if not one.needs.unmet(self._config.resources)}
         for key, host in list(self._hosts.items()):
             if key not in wanted:
                 del self._hosts[key]

@@ -28,6 +28,24 @@ advertise_option: Final = click.option(
 )
 
 
+def _labels(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> str:
+    """As the setting has them."""
+    from idunno.features.machines.api import checked_labels
+
+    return ", ".join(checked_labels(",".join(given)))
+
+
+label_option: Final = click.option(
+    "--label",
+    "labels",
+    type=TEXT,
+    multiple=True,
+    callback=_labels,
+    metavar="LABEL",
+    help="A word or KEY=VALUE that models may require. May be repeated.",
+)
+
+
 def _home() -> Path:
     from idunno.client.connection.locate import home
 
@@ -82,6 +100,14 @@ def _how_to_reach(path: Path) -> str:
     help="From now on, also serve grpc, boat, clipper, hydro, mlbuffet, mlbuffet2, torchserve or mlflow:MODEL at "
     "PORT (or HOST:PORT) of the first node. A range such as boat@8080-8084 gives each node one port. May be repeated.",
 )
+@click.option(
+    "--label",
+    "labels",
+    type=TEXT,
+    multiple=True,
+    metavar="NODE:LABEL",
+    help="Set a node's labels, as in n2:ssd, or remove them with n2:none. This restarts it. May be repeated.",
+)
 @click.option("--restart", is_flag=True, help="Restart nodes that die, until `idunno down`.")
 @click.option(
     "--models", type=LOCAL, metavar="DIR", help="Deploy the models in DIR, and watch it for new or changed ones."
@@ -92,6 +118,7 @@ def up(
     port: int | None,
     http: int | None,
     serve: tuple[str, ...],
+    labels: tuple[str, ...],
     restart: bool,
     models: str | None,
 ) -> None:
@@ -102,7 +129,7 @@ def up(
 
     path = local_directory(directory)
     folder = None if models is None else model_folder.checked(models, path)
-    response = up_and_down.up(path, nodes, port, http, restart=restart, serve=serve)
+    response = up_and_down.up(path, nodes, port, http, restart=restart, serve=serve, labels=labels)
     if folder is not None:
         response["models"] = model_folder.deploy_folder(path, folder)
     first = next((member["name"] for member in response["members"] if member["http"]), "")
@@ -213,11 +240,12 @@ def _stopped(response: dict[str, Any], where: Path, what: str) -> str:
 )
 @name_option
 @advertise_option
-def init(directory: str, listen: str, name: str | None, advertise: str | None) -> None:
+@label_option
+def init(directory: str, listen: str, name: str | None, advertise: str | None, labels: str) -> None:
     """Create a cluster and its first node's directory, and print a token for joining it."""
     from idunno.node.admin import init_and_join
 
-    response = init_and_join.init(Path(directory).absolute(), listen, name, advertise or "")
+    response = init_and_join.init(Path(directory).absolute(), listen, name, advertise or "", labels)
 
     def show() -> None:
         click.echo(response["token"])
@@ -243,6 +271,7 @@ def init(directory: str, listen: str, name: str | None, advertise: str | None) -
 )
 @name_option
 @advertise_option
+@label_option
 @click.option(
     "--adopt", is_flag=True, help="Reuse DIR, a stopped node of another cluster, and keep its blocks and settings."
 )
@@ -253,6 +282,7 @@ def join(
     listen: str | None,
     name: str | None,
     advertise: str | None,
+    labels: str,
     adopt: bool,
 ) -> None:
     """Make this machine a member of the cluster that has a node at ADDRESS (HOST:PORT).
@@ -265,6 +295,8 @@ def join(
     from idunno.client.connection.locate import expanded
     from idunno.node.admin import init_and_join, local_ports
 
+    if adopt and labels:
+        raise usage("--adopt keeps the node's settings: set `labels` in its node.toml")
     path, beside = Path(directory).absolute(), None
     where = address or settings().cluster or os.environ.get("IDUNNO_CLUSTER")
     if address is None or expanded(address).is_dir():
@@ -278,7 +310,7 @@ def join(
             return
         http = str(next(local_ports.free_addresses(()))) if beside is not None else ""  # not that of a neighbour
         response = init_and_join.join(
-            address, token, path, listen or free_address(address), name, advertise or "", http
+            address, token, path, listen or free_address(address), name, advertise or "", http, labels
         )
     finally:
         if beside is not None:

@@ -29,7 +29,8 @@ disk hangs."""
 @click.option("--self", "only_self", is_flag=True, help="Show only the connected node.")
 @click.option("--events", is_flag=True, help="Show recent state changes, with their reasons and the reporting nodes.")
 def members(only_self: bool, events: bool) -> None:
-    """List the nodes and their states, as the connected node sees them."""
+    """List the nodes with their states, CPUs, memory, GPUs and labels, as the connected node sees
+    them."""
     if events:
         if only_self:
             raise usage("give either --events or --self, not both")
@@ -47,8 +48,23 @@ def members(only_self: bool, events: bool) -> None:
     rows = work(body)
     columns = ["name", "id", "address", "state", "role", "version", "slots"]  # --json shows all columns
     columns += [extra for extra in ("zone", "problem", "paused") if any(getattr(row, extra) for row in rows)]
-    spare = ("paused", "slots", "version", "id", "zone", "role")
-    result(rows, lambda: render.table_of(rows, columns, spare=spare, reason="paused"))
+    resources = [_resources(row) for row in rows]
+    reported = [column for column in ("cpus", "memory", "devices", "labels") if any(row[column] for row in resources)]
+    cells = [
+        [*(getattr(row, column) for column in columns), *(has[column] or None for column in reported)]
+        for row, has in zip(rows, resources, strict=True)
+    ]
+    spare = ("paused", "slots", "version", "id", "zone", "cpus", "memory", "role")
+    result(rows, lambda: render.table([*columns, *reported], cells, spare=spare, reason="paused"))
+
+
+def _resources(member: Member) -> dict[str, object]:
+    return {
+        "cpus": member.cpus,
+        "memory": member.memory_bytes and render.size(member.memory_bytes),
+        "devices": [f"{device.name} ({render.size(device.memory_bytes)})" for device in member.devices],
+        "labels": ",".join(member.labels),
+    }
 
 
 @command("status", section=Section.CLUSTER, brief="show cluster health", example="idunno status")

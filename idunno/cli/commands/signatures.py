@@ -80,6 +80,8 @@ def _json(found: ModelSignature) -> dict[str, Any]:
 
 
 def _owners_and_deployers(found: ModelSignature) -> Iterator[str]:
+    from idunno.features.machines.api import Needs
+
     if found.owner:
         shared = f", shared with {', '.join(found.co_owners)}" if found.co_owners else ""
         yield from ("owner", f"  {found.owner}{shared}")
@@ -87,7 +89,9 @@ def _owners_and_deployers(found: ModelSignature) -> Iterator[str]:
         yield "deployed"
     for deployment in reversed(found.deployments):
         source = deployment.source and f", from {deployment.source}"
-        yield f"  version {deployment.version} by {deployment.deployer} at {deployment.time[:19]}Z{source}"
+        needs = Needs(tuple(deployment.require), deployment.device)
+        requires = f", requires {needs}" if needs else ""
+        yield f"  version {deployment.version} by {deployment.deployer} at {deployment.time[:19]}Z{source}{requires}"
 
 
 def _devices(found: ModelSignature) -> Iterator[str]:

@@ -25,7 +25,14 @@ from idunno.base.text import one_line
 from idunno.client import compat
 from idunno.client.connection.base import log
 from idunno.client.declarations.datasets import dataset_steps
-from idunno.client.declarations.models import entry_with, is_stored, model_steps, origin_of_version, stored_bytes
+from idunno.client.declarations.models import (
+    entry_with,
+    is_stored,
+    model_steps,
+    origin_of_version,
+    stored_bytes,
+    with_needs,
+)
 from idunno.client.declarations.steps import Change, Step, differences
 from idunno.client.files.local_files import replacing_aside
 from idunno.client.hub.sources import PREFIX
@@ -86,7 +93,7 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
             folder = Path(models) / f"{check_label('model', info.model)}-{stored.settings.version}"
             await _fetch_model(cluster, stored, folder)
             place, api = await asyncio.to_thread(_as_deployed, folder, stored, info.runtime, Path(path or "").parent)
-        entries[info.model] = entry_with(stored.settings, place, api)
+        entries[info.model] = await with_needs(cluster, entry_with(stored.settings, place, api), stored)
         if info.runtime == upstream.KIND:
             entries[info.model] = with_servers(entries[info.model], await stored_bytes(cluster, stored, upstream.FILE))
         elif models is None:

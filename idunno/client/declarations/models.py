@@ -13,7 +13,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from idunno.base.errors import NotFound
+from msgspec.structs import replace
+
+from idunno.base.errors import InvalidArgument, NotFound
 from idunno.client.connection.base import log
 from idunno.client.declarations import rollouts
 from idunno.client.declarations.steps import Change, Step, differences
@@ -25,7 +27,10 @@ from idunno.client.serving.cluster_file import ModelEntry
 from idunno.client.serving.servers import servers
 from idunno.client.sources import mlflow
 from idunno.client.sources import models as sources
-from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity
+from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity, fingerprint_with
+from idunno.features.machines import client as machines
+from idunno.features.machines.api import StatedNeeds
+from idunno.models import model_toml
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, Origin, find_model, origin_of, upstream
 from idunno.models.kinds.folders import ENTRY
@@ -62,6 +67,11 @@ async def model_steps(
     if not entry.path:
         if stored is None:
             raise NotFound(f'model {name} is not deployed, so the file must say where it is: path = "{name}.onnx"')
+        if entry.needs.resolved(stored.needs) != stored.needs:
+            raise InvalidArgument(
+                f"model {name} requires {stored.needs}, and changing that takes a new version: give its path, "
+                "as `idunno export --models DIR` does"
+            )
         return _settings_steps(cluster, entry, stored)
     if entry.canary or entry.strict:
         await cluster._check_upgraded(7, "a file with canary or strict")
@@ -69,22 +79,39 @@ async def model_steps(
     if (source := source_of(entry.path)) is not None:
         choices = source.added_to(choices)
     resolved, fingerprint, is_serving = await _wanted(cluster, entry, choices, folder, stored)
+    fingerprint = fingerprint_with(fingerprint, entry.needs)
     alias = resolved.followed
     shown = f"{alias} ({resolved.source})" if alias else entry.path
-    path = dataclasses.replace(resolved, followed=rollouts.FILE + alias)
+    path = dataclasses.replace(resolved, followed=rollouts.FILE + alias, inherits_needs=False)
     deploy = partial(
-        cluster.deploy, name, path, api=entry.api, keep_owner=keep_owner, **asdict(choices), **_settings(entry)
+        cluster.deploy,
+        name,
+        path,
+        api=entry.api,
+        keep_owner=keep_owner,
+        require=entry.require,
+        device=entry.device,
+        **asdict(choices),
+        **_settings(entry),
     )
     if stored is None:
+        await machines.check(cluster, name, entry.needs)
         return [Step(Change("add", "model", name, shown), deploy)]
+    needs, history = entry.needs.before(await _needs_in_files(cluster, stored)).resolved(), stored.history
+    if needs != stored.needs:  # then the serving version is not the wanted one, whatever its files
+        is_serving = False
+        history = replace(history, deploys=[past for past in history.deploys if past.version != history.serving])
     if entry.canary or entry.strict or entry.path.startswith(mlflow.PREFIXES):
-        verdict = rollouts.decide(stored.history, fingerprint, alias, is_serving=is_serving)
+        verdict = rollouts.decide(history, fingerprint, alias, is_serving=is_serving)
         if verdict.why_not:
             told(f"model {name}: {shown} {verdict.why_not}")
             return _steps_without_deploy(cluster, entry, stored, verdict)
     elif is_serving and not has_failed:
         return _settings_steps(cluster, entry, stored)
+    await machines.check(cluster, name, entry.needs)
     what = f"a new version from {shown}"
+    if needs != stored.needs:
+        what += f", which requires {needs} instead of {stored.needs}"
     if stored.history.serving:  # else there is nothing to compare it with
         deploy = partial(deploy, canary=entry.canary, rule=entry.rule or None, strict=entry.strict)
         what += f", as a canary with {entry.canary} % of the requests" if entry.canary else ""
@@ -174,6 +201,21 @@ async def stored_bytes(cluster: Cluster, stored: StoredModel, path: str) -> byte
     """Of one of the version's files; b"" if it has none with this path."""
     file = next((file for file in stored.files if file.path == path), None)
     return b"" if file is None else await read_file(cluster, file.name, cluster._deadline(), file.version)
+
+
+async def _needs_in_files(cluster: Cluster, stored: StoredModel) -> StatedNeeds:
+    content = await stored_bytes(cluster, stored, model_toml.NAME)
+    try:
+        return model_toml.read(content).needs
+    except InvalidArgument:  # such a version has failed, and says why
+        return StatedNeeds()
+
+
+async def with_needs(cluster: Cluster, entry: ModelEntry, stored: StoredModel) -> ModelEntry:
+    """`entry` with the keys that reproduce what the version requires."""
+    needs, default = stored.needs, (await _needs_in_files(cluster, stored)).resolved()
+    require = list(needs.labels) if needs.labels or default.labels else None
+    return replace(entry, require=require, device=needs.device if needs.gpu or default.gpu else "")
 
 
 def entry_with(settings: ModelSettings, path: str = "", api: str = "") -> ModelEntry:

@@ -25,6 +25,7 @@ from idunno.features.datasets import client as datasets
 from idunno.features.datasets.api import DatasetSpec
 from idunno.features.locations.api import Location
 from idunno.features.locations.client import location_of
+from idunno.features.machines.api import StatedNeeds
 from idunno.features.schedules.api import ScheduleSpec
 from idunno.features.schedules.core.cron import next_due_ms
 from idunno.features.streams.api import MAX_FAILURES, StreamSpec
@@ -58,11 +59,19 @@ class ModelEntry(msgspec.Struct, frozen=True):
     canary: Annotated[int, msgspec.Meta(ge=0, le=99)] = 0
     rule: str = ""
     strict: bool = False
+    require: list[str] | None = None
+    device: str = ""
+    """These two default to the model.toml. Without a path, they default to what is deployed."""
+
+    @property
+    def needs(self) -> StatedNeeds:
+        return StatedNeeds.of(self.require, self.device)
 
     def __post_init__(self) -> None:
         """msgspec reports a ValueError as it does a wrong type."""
         if not self.path and (self.task or self.quantize or self.options or self.canary or self.strict):
             raise ValueError("with a task, quantize, options, canary or strict, it also needs its path")
+        StatedNeeds.of(self.require, self.device)
         if self.rule:
             rules.parse(self.rule)
             if not self.canary:

@@ -240,6 +240,7 @@ class Models(Base):
                     followed=resolved.followed,
                     has_example=check is not None,
                     needs=stated,
+                    is_unattended=resolved.is_unattended,
                 ),
                 deadline,
             )

@@ -28,6 +28,8 @@ class Resolved:
     """As in PastDeploy."""
     inherits_needs: bool = True
     """From the serving version, unless they are stated."""
+    is_unattended: bool = False
+    """As in DeployModel."""
 
 
 def fingerprint_of_identity(identity: str, api: str, choices: Choices) -> str:

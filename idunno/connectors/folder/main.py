@@ -27,6 +27,7 @@ from idunno.base.ids import check_label
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
 from idunno.client.api import connect_async
+from idunno.client.sources.provenance import Resolved
 from idunno.connectors.folder.api import RECORD_FILE, SKIPPED, Entry, read_record
 from idunno.models.kinds import find_model
 from idunno.models.kinds.files import FILES_MAX, walk
@@ -219,7 +220,11 @@ async def _watch(folder: Path, node: Path) -> None:
 
     async def deploy(model: str, path: Path) -> None:
         async with await connect_async(node) as cluster:
-            await cluster.deploy(model, path, told=lambda text: _print({"model": model, "state": "note", "why": text}))
+            await cluster.deploy(
+                model,
+                Resolved(path, is_unattended=True),
+                told=lambda text: _print({"model": model, "state": "note", "why": text}),
+            )
 
     def report(name: str, entry: Entry) -> None:
         _print({"path": str(folder / name), **msgspec.structs.asdict(entry)})

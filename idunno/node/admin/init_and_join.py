@@ -124,21 +124,30 @@ async def create_log(directory: Path, payload: bytes | None) -> None:
         await Log.create(disk, payload)
 
 
-def init(directory: Path, listen: str, name: str | None = None, advertise: str = "") -> dict[str, str]:
+def init(
+    directory: Path, listen: str, name: str | None = None, advertise: str = "", labels: str = ""
+) -> dict[str, str]:
     """Make a new cluster of this one node. Returns {cluster, node, name, token, address,
     directory}."""
-    config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise)
+    config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise, labels=labels)
     made = make_cluster([directory], [config])
     node = load_identity(directory).node
     return {**made, "node": node, "name": config.name, "address": config.address, "directory": str(directory)}
 
 
 def join(
-    address: str, token: str, directory: Path, listen: str, name: str | None = None, advertise: str = "", http: str = ""
+    address: str,
+    token: str,
+    directory: Path,
+    listen: str,
+    name: str | None = None,
+    advertise: str = "",
+    http: str = "",
+    labels: str = "",
 ) -> dict[str, str]:
     """Make `directory` a member of the cluster at `address`. Returns {cluster, node, name,
     directory}."""
-    config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise)
+    config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise, labels=labels)
     check_empty(directory)
     return run_async(_join(address, token, directory, replace(config, http=http or config.http)))
 

@@ -15,12 +15,14 @@ import signal
 import socket
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from idunno.base.errors import Conflict, DiskFailed, InvalidArgument
+from idunno.features.machines.api import NO_LABELS, checked_labels
 from idunno.node.admin.background import spawn
 from idunno.node.admin.init_and_join import make_cluster
 from idunno.node.admin.local_ports import HOST, bind_problem, free_addresses, parse_served, ports_of, with_served
@@ -78,6 +80,7 @@ def up(
     *,
     restart: bool = False,
     serve: Sequence[str] = (),
+    labels: Sequence[str] = (),
 ) -> dict[str, Any]:
     """Start the cluster of `directory`. If there is none, make one first.
 
@@ -88,15 +91,15 @@ def up(
     neither kind runs. `held_back` is why the state machine version is older. `restart`: nodes that
     die are started again, until `down`. `serve`: addresses of other protocols to add
     (local_ports.py); `served` has all of them, by node. `moved`: by node, its own HTTP address and
-    the one that it took because that was in use. Raises InvalidArgument, Conflict,
-    DeadlineExceeded.
+    the one that it took because that was in use. `labels`: as NODE:LABEL. Raises
+    InvalidArgument, Conflict, DeadlineExceeded.
     """
     directory = directory.absolute()
     check_no_node(directory, f"`idunno node run --dir {directory}` starts it")
     with exclusive(directory):
         restarts = stop_restarter(directory)
         try:
-            response = _up(directory, nodes, port, http, serve)
+            response = _up(directory, nodes, port, http, serve, labels)
             restarts = restarts or restart
         finally:
             if restarts:
@@ -104,7 +107,9 @@ def up(
     return {**response, "restart": restarts}
 
 
-def _up(directory: Path, nodes: int | None, port: int | None, http: int | None, serve: Sequence[str]) -> dict[str, Any]:
+def _up(
+    directory: Path, nodes: int | None, port: int | None, http: int | None, serve: Sequence[str], labels: Sequence[str]
+) -> dict[str, Any]:
     began_s = time.monotonic()
     found = existing_nodes(directory)
     if begun := half_made(directory):
@@ -113,7 +118,7 @@ def _up(directory: Path, nodes: int | None, port: int | None, http: int | None, 
                 empty_directory(node)
         found = existing_nodes(directory)
     if not found:
-        found = _make(directory, 5 if nodes is None else nodes, 7400 if port is None else port, http, serve)
+        found = _make(directory, 5 if nodes is None else nodes, 7400 if port is None else port, http, serve, labels)
     elif nodes is not None and nodes != len(found):
         raise Conflict(
             f"{directory} contains a cluster of {len(found)} nodes; `idunno join` adds a node, "
@@ -133,8 +138,8 @@ def _up(directory: Path, nodes: int | None, port: int | None, http: int | None, 
     found = [node for node in found if node not in outlived and node not in left]
     if not found:
         raise Conflict(ALL_LEFT)
-    if serve:
-        _add_addresses(found, serve)
+    if serve or labels:
+        _change_settings(found, serve, labels)
     stopped = [node for node in found if find_holder(node) is None]
     for node in stopped:
         _check_port(load_config(node))
@@ -164,16 +169,34 @@ def _up(directory: Path, nodes: int | None, port: int | None, http: int | None, 
     }
 
 
-def _add_addresses(nodes: list[Path], serve: Sequence[str]) -> None:
-    """Store the addresses, and stop the running nodes whose settings this changes."""
+def _change_settings(nodes: list[Path], serve: Sequence[str], labels: Sequence[str]) -> None:
+    """Store the addresses and labels, and stop the running nodes whose settings this changes."""
     before = [load_config(node) for node in nodes]
-    after = with_served(before, parse_served(serve, len(nodes)))
+    after = _with_labels(with_served(before, parse_served(serve, len(nodes))), labels)
     changed = {node: new for node, old, new in zip(nodes, before, after, strict=True) if new != old}
     if elsewhere := [node.name for node in changed if node.name in _elsewhere(node.parent)]:
-        raise Conflict(f"--serve must restart {', '.join(elsewhere)}, running {ELSEWHERE}: stop it there first")
+        option = "--serve" if serve else "--label"
+        raise Conflict(f"{option} must restart {', '.join(elsewhere)}, running {ELSEWHERE}: stop it there first")
     _stop(list(changed))
     for node, config in changed.items():
-        change_setting(node, "http", config.http)
+        for name in ("http", "labels"):
+            if getattr(config, name) != getattr(load_config(node), name):
+                change_setting(node, name, getattr(config, name))
+
+
+def _with_labels(configs: list[NodeConfig], given: Sequence[str]) -> list[NodeConfig]:
+    """Nodes that `given` does not name keep theirs. Raises InvalidArgument."""
+    by_node: dict[str, list[str]] = {config.name: [] for config in configs}
+    for text in given:
+        name, _, label = text.partition(":")
+        if name not in by_node or not label:
+            raise InvalidArgument(f"`--label {text[:80]}`: write NODE:LABEL, where NODE is one of {', '.join(by_node)}")
+        by_node[name].append(label)
+
+    def labelled(config: NodeConfig, labels: str) -> NodeConfig:
+        return replace(config, labels="" if labels == NO_LABELS else ", ".join(checked_labels(labels)))
+
+    return [labelled(config, ",".join(by_node[config.name])) if by_node[config.name] else config for config in configs]
 
 
 async def _moved(node: Path) -> dict[str, str]:
@@ -202,7 +225,9 @@ def _first_port(node: Path) -> int:
     return parse_address(load_config(node).listen)[1] - int(node.name[1:]) + 1
 
 
-def _make(directory: Path, nodes: int, port: int, http: int | None, serve: Sequence[str]) -> list[Path]:
+def _make(
+    directory: Path, nodes: int, port: int, http: int | None, serve: Sequence[str], labels: Sequence[str]
+) -> list[Path]:
     if not 1 <= nodes <= NODES_MAX:
         raise InvalidArgument(f"--nodes {nodes}: one machine runs 1 to {NODES_MAX}")
     if not 1 <= port <= 65535 - nodes:
@@ -224,7 +249,7 @@ def _make(directory: Path, nodes: int, port: int, http: int | None, serve: Seque
         )
         for i in range(nodes)
     ]
-    configs = with_served(configs, served)
+    configs = _with_labels(with_served(configs, served), labels)
     for config in configs:
         _check_port(config)
     return create_nodes(directory, configs)

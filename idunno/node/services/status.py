@@ -101,7 +101,13 @@ class StatusService:
         view = {member.node: member for member in self._membership.view()}
         roster, driver = self._machine.roster.nodes(), self._driver
         rows = members(roster, view, driver.me, driver.leader, self._now_ms(), self._releases.of)
-        return MembersResponse(rows, has_releases=True)
+        return MembersResponse(list(map(self._with_resources, rows)), has_releases=True)
+
+    def _with_resources(self, member: Member) -> Member:
+        has = self._machine.roster.resources(member.id)
+        return replace(
+            member, labels=list(has.labels), cpus=has.cpus, memory_bytes=has.memory_bytes, devices=list(has.devices)
+        )
 
     async def learn_releases(self) -> None:
         """Make the releases in `own_members` exact, as far as the nodes respond."""

@@ -47,6 +47,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     followed: str = ""
     has_example: bool = False  # it serves only after CHECK_EXAMPLE; needs state machine version 7
     needs: StatedNeeds = StatedNeeds()  # the serving version supplies the rest; needs state machine version 7
+    is_unattended: bool = False  # the files are from a watched folder, to which not only admins may write
 
     @property
     def is_guarded(self) -> bool:

@@ -10,7 +10,16 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, Exhausted, IdunnoError, InvalidArgument, NotFound, NotLeader, Unconfirmed
+from idunno.base.errors import (
+    Conflict,
+    Exhausted,
+    IdunnoError,
+    InvalidArgument,
+    NotFound,
+    NotLeader,
+    PermissionDenied,
+    Unconfirmed,
+)
 from idunno.base.ids import NodeId, check_label
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Cluster, at_leader
@@ -143,6 +152,11 @@ class ModelCalls:
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
         needs = self._granted_needs(request.model, request.needs, actor)
+        if needs.gpu and request.is_unattended:
+            raise PermissionDenied(
+                f"a watched folder cannot give {request.model} a GPU: let an admin run `idunno deploy`, "
+                'or set device = "cpu" in its model.toml'
+            )
         if needs.gpu and (why := why_not_on_gpu(request.runtime)):
             raise InvalidArgument(why)
         if not machine.registry.earlier_result(request.model, request.request):

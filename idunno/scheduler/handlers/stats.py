@@ -86,6 +86,7 @@ class StatsCalls:
             self._clock_ms(),
             take_turns=bool(leading.dispatch.switching.taking_turns())
             or any(lease.head.is_dataset for lease in leading.dispatch.leases.values()),
+            group=lambda model: machine.registry.get(model).needs,
         )
 
     async def times(self, call: Call[ByModel]) -> Times:

@@ -81,7 +81,7 @@ class Autoscaler:
                 versions.append(self._version(record, workers, targets, uses.get(key, {}), kept.get(key, {})))
             elif key in kept:
                 versions.append(Version(key=key, holders=frozenset(), need=0, kept=kept[key]))
-        return State(workers, versions, self._began_ms)
+        return State(workers, versions, self._began_ms, dispatch.gpus)
 
     def _version(
         self,
@@ -108,6 +108,7 @@ class Autoscaler:
             changed_ms=self._changed_ms.get(key),
             yielded_ms=self._gave_way_ms.get(key, {}),
             move_targets=targets.intersection(self._holders.candidates(record, deployer_of(record))) - tried,
+            is_confined=bool(record.needs),
         )
 
     def _apply(self, change: Change, now_ms: int) -> None:

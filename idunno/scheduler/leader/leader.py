@@ -18,6 +18,7 @@ from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied
 from idunno.base.ids import NodeId, Term
 from idunno.base.tasks import until_beat_s
 from idunno.coordinator.ports import Cluster
+from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema.commands import FailAttempt
 from idunno.coordinator.state_machine.schema.records import JobRecord, may_work
 from idunno.coordinator.state_machine.state.attempts import are_used_up, was_lost
@@ -32,6 +33,7 @@ from idunno.scheduler.core.dispatch.leases import EndAttempt, Output, PollInput
 from idunno.scheduler.core.dispatch.queues import PLAN, JobHead
 from idunno.scheduler.core.dispatch.recall import HealthReplay
 from idunno.scheduler.core.placement.assignments import Assigned, Rank
+from idunno.scheduler.core.placement.gpu_budget import GpuBudget
 from idunno.scheduler.leader.autoscaler import Autoscaler
 from idunno.scheduler.leader.job_cuts import JobCuts
 from idunno.scheduler.leader.ledger_tasks import LedgerReady
@@ -63,7 +65,8 @@ class SchedulerLeader:
         self._loop = asyncio.get_running_loop()
         self.decisions = Decisions()
         self._ready = LedgerReady(cluster)
-        self.dispatch = Dispatch(self._now(), self._may_hold_tasks(), self.decisions, self._ready)
+        gpus = GpuBudget(self._gpu_need, self._gpu_sizes)
+        self.dispatch = Dispatch(self._now(), self._may_hold_tasks(), self.decisions, self._ready, gpus)
         self._presence = Presence(me)
         self._pending_ends: dict[tuple[str, int, int], EndAttempt] = {}
         # Jobs of older terms that the dispatcher does not know yet, with their place in the order.
@@ -305,6 +308,13 @@ class SchedulerLeader:
         worker = self.dispatch.workers.get(node)
         lacks_room = not self.dispatch.switching.has_room(node, model, version)
         return Rank(worker is None, lacks_room, len(worker.leases) if worker is not None else 0)
+
+    def _gpu_need(self, key: tuple[str, int]) -> int:
+        record = self._cluster.machine.registry.version(*key)
+        return 0 if record is None else fitting.gpu_bytes(record.needs, record.files)
+
+    def _gpu_sizes(self, node: NodeId) -> list[int]:
+        return [device.memory_bytes for device in self._cluster.machine.roster.resources(node).devices]
 
     def _name(self, node: NodeId) -> str:
         return self._cluster.machine.roster.name(node)

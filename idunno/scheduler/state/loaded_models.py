@@ -9,6 +9,7 @@ from collections import defaultdict
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.placement.load_costs import format_size
+from idunno.scheduler.core.placement.placement import GPU_HINT, MEMORY_HINT
 
 NAMES_SHOWN = 8
 
@@ -31,7 +32,8 @@ def waits_for_memory(dispatch: Dispatch, model: str, version: int, spread: float
         elif (model, version) in seen.loading:
             loading.append(worker.name)
         elif not dispatch.switching.has_room(worker.node, model, version):
-            limits.add(seen.memory)
+            if dispatch.gpus.fits(worker.node, (model, version), seen.models | seen.loading):
+                limits.add(seen.memory)
             for lease in worker.leases.values():
                 others[lease.head.model].append(worker.name)
     if loading and not loaded:
@@ -43,11 +45,11 @@ def waits_for_memory(dispatch: Dispatch, model: str, version: int, spread: float
     works = {model: [*loaded, *loading]} if loaded or loading else {}
     works |= dict(list(others.items())[:NAMES_SHOWN])
     now = ", ".join(f"{_listed(names)} for {name}" for name, names in works.items())
-    memory = " and ".join(format_size(limit) for limit in sorted(limits))
+    memory = " and ".join(format_size(limit) for limit in sorted(limits)) or "the memory of the GPUs"
     apart = f", and their rates are {spread:.0%} apart" if spread else ""
     return (
-        f"models take turns, because they do not fit together into {memory} (running now: {now}){apart}; more memory "
-        "(model_memory in node.toml) or another worker would help"
+        f"models take turns, because they do not fit together into {memory} (running now: {now}){apart}; "
+        f"{MEMORY_HINT if limits else GPU_HINT} would help"
     )
 
 

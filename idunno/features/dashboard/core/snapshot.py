@@ -13,6 +13,7 @@ from idunno.coordinator.api import Attention
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core.traffic import Charts
 from idunno.features.datasets.api import DatasetInfo, FailedFile
+from idunno.features.gpus.core.devices import Device
 from idunno.wire.calls import Actor, Role
 
 JOBS_SHOWN: Final = 30
@@ -61,6 +62,8 @@ class MemberRow(msgspec.Struct, frozen=True, kw_only=True):
     paused: str
     watches: list[str]
     models: list[str]
+    labels: list[str] = []
+    devices: list[Device] = []
     # The rest is None when the node has not reported it.
     load: float | None = None  # the share of its cores that is busy
     cores: int | None = None

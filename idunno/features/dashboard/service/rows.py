@@ -81,6 +81,8 @@ class Rows:
                 role=member.role,
                 version=member.version,
                 zone=member.zone,
+                labels=member.labels,
+                devices=member.devices,
                 paused=member.paused,
                 watches=watches.get(member.name, []),
                 models=held[member.name],

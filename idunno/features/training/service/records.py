@@ -5,6 +5,7 @@
 # Rule 2: a training that has ended never changes again.
 from __future__ import annotations
 
+import asyncio
 import logging
 from typing import Final
 
@@ -13,7 +14,9 @@ import msgspec
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.features.machines.api import StatedNeeds
 from idunno.features.training.api import CONVERSION, ENDED, Printed
+from idunno.models import model_toml
 from idunno.scheduler.api.calls import FileVersion
 from idunno.sdfs.core.training_names import given_folder, printed_name, record_name, records_folder
 from idunno.worker.storage import stored_files
@@ -103,6 +106,14 @@ class Records:
             except IdunnoError as error:  # it goes later, as an orphan or with the next training
                 log.info("file of a training not removed", extra={"file": name, "error": str(error)})
         return ended
+
+    async def stated_needs(self, training: Training) -> StatedNeeds:
+        """Those in the model.toml that its script has written."""
+        for file in training.made:
+            if file.path == model_toml.NAME:
+                content, _ = await stored_files.read(self._files, file.name)
+                return (await asyncio.to_thread(model_toml.read, content)).needs
+        return StatedNeeds()
 
     async def printed(self, training: str) -> Printed:
         try:

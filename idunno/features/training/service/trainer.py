@@ -182,7 +182,12 @@ class Trainer:
         """Returns the version once it is serving. It inherits the previous version's settings."""
         machine = self._cluster.machine
         request = DeployModel(
-            training.model, training.kind, training.made, request=training.training, keep_owner=training.keep_owner
+            training.model,
+            training.kind,
+            training.made,
+            request=training.training,
+            keep_owner=training.keep_owner,
+            needs=await self._records.stated_needs(training),
         )
         if (old := machine.registry.find(training.model)) is not None:
             request = msgspec.structs.replace(

@@ -13,7 +13,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Hashable, Mapping
 from itertools import takewhile
 from typing import Final, NamedTuple
 
@@ -79,14 +79,25 @@ class RateWindow:
                 del self._sums[model]
         return {model: rate for model in sorted(self._sums) if (rate := self._rate(model, WINDOW_MS, now_ms))}
 
-    def compare(self, weights: Mapping[str, int], clock_ms: int, *, take_turns: bool = False) -> Comparison:
-        """Compare the models of `weights` that have had work for 10 s."""
+    def compare(
+        self,
+        weights: Mapping[str, int],
+        clock_ms: int,
+        *,
+        take_turns: bool = False,
+        group: Callable[[str], Hashable] = lambda model: None,
+    ) -> Comparison:
+        """Compare the models of `weights` that have had work for 10 s. Only those of one `group`
+        are meant to have equal shares."""
         now_ms = self.machine_ms(clock_ms)
         waited = {m: now_ms - at for m, at in self._waiting_since.items() if now_ms - at >= WINDOW_MS and m in weights}
         window_ms = min(LONG_WINDOW_MS, *waited.values()) if take_turns and len(waited) > 1 else WINDOW_MS
         rates = {model: self._rate(model, window_ms, now_ms) for model in waited}
-        weighted = [rate * WEIGHT_ONE / max(1, weights[model]) for model, rate in rates.items()]
-        return Comparison(window_ms, rates, 1 - min(weighted) / max(weighted) if any(weighted) else 0.0)
+        weighted: dict[Hashable, list[float]] = {}
+        for model, rate in rates.items():
+            weighted.setdefault(group(model), []).append(rate * WEIGHT_ONE / max(1, weights[model]))
+        spreads = (1 - min(shares) / max(shares) for shares in weighted.values() if any(shares))
+        return Comparison(window_ms, rates, max(spreads, default=0.0))
 
     def _rate(self, model: str, window_ms: int, now_ms: int) -> float:
         first = (now_ms - window_ms) // BUCKET_MS

@@ -32,6 +32,7 @@ from idunno.scheduler.core.dispatch.model_turns import ModelSwitching
 from idunno.scheduler.core.dispatch.poison_rows import PoisonRows
 from idunno.scheduler.core.dispatch.queues import PLAN, History, JobHead, Pick, Queues, Ready
 from idunno.scheduler.core.dispatch.verdicts import Verdicts
+from idunno.scheduler.core.placement.gpu_budget import NO_GPUS, GpuBudget
 from idunno.scheduler.core.placement.kept_models import KeptModels
 
 GRACE_MS: Final = 3_000
@@ -50,10 +51,13 @@ class Dispatch:
     """The deterministic dispatcher of one term. Times are in ms of one monotonic clock; `wall_ms`
     is only written into decisions, for display."""
 
-    def __init__(self, now_ms: int, awaited: Iterable[NodeId], decisions: Decisions, ready: Ready) -> None:
+    def __init__(
+        self, now_ms: int, awaited: Iterable[NodeId], decisions: Decisions, ready: Ready, gpus: GpuBudget = NO_GPUS
+    ) -> None:
         self.queues = Queues(ready)
-        self.switching = ModelSwitching(self.queues.clock, self.queues.ready_of_model, ready.file_bytes)
-        self.kept = KeptModels(self.switching.need, self.switching.memory)
+        self.gpus = gpus
+        self.switching = ModelSwitching(self.queues.clock, self.queues.ready_of_model, ready.file_bytes, gpus)
+        self.kept = KeptModels(self.switching.need, self.switching.memory, gpus)
         self._ready = ready
         self.workers: dict[NodeId, Worker] = {}
         self.leases: dict[tuple[str, int], Lease] = {}
@@ -234,6 +238,7 @@ class Dispatch:
         this about once a second."""
         outputs: list[Output] = []
         self.switching.tick(now_ms)
+        self.queues.clock.level([model for model in self.queues.order() if model not in self._holders])
         self.switching.starved.tick(lambda model: len(self._holders.get(model, ())), now_ms)
         if self.recovering and now_ms >= self._grace_until_ms:
             self._awaited.clear()

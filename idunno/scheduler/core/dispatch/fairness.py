@@ -5,15 +5,17 @@
 #         seconds: a model whose row costs 50 times more gets 50 times more compute time.
 # Rule 2: Keys cannot hoard credit. A key that was idle comes back at the current virtual time
 #         (start-time fair queueing, Goyal et al. 1996, section 2). A key that could not be served
-#         lags by at most CREDIT_GRAINS of the largest tasks, its own or others'.
+#         lags by at most CREDIT_GRAINS of the largest tasks, its own or others'. Keys that
+#         lag together keep their distances, because they may share a slow worker.
 # Rule 3: The same clock shares between models (by weight) and between the clients of a model
 #         (weight 1 each).
 # Rule 4: The first key, the key furthest ahead and the largest grain are at the ends of sorted
 #         lists. So a task costs a search in these lists, not a scan of all keys.
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
+from itertools import accumulate
 from typing import Final, Generic, TypeVar
 
 import msgspec
@@ -106,6 +108,14 @@ class FairClock(Generic[K]):
         if share is not None:
             self._set(key, share, share.time - queries * WEIGHT_ONE / share.weight, share.grain)
 
+    def level(self, stalled: list[K]) -> None:
+        """Nothing can serve these active keys now. They must not hold back the time at which others
+        join, nor let them lag by the size of their own tasks."""
+        others = (time for time, key in self._order if key not in stalled)
+        time = next(others, self._floor)
+        for key in stalled:
+            self._set(key, self._shares[key], max(time, self._shares[key].time), 0.0)
+
     def first(self) -> K:
         """The active key that is furthest behind. Among equal keys it is the first by name, so that
         the choice is repeatable. At least one key must be active."""
@@ -156,14 +166,18 @@ class FairClock(Generic[K]):
         if len(self._order) < 2:
             return
         least = self._order[-1][0] - max(self.credit, CREDIT_GRAINS * self._grains[-1])
-        lagging = 0  # how many keys lag further than that: rarely any
-        while self._order[lagging][0] < least:
-            key = self._order[lagging][1]
-            self._order[lagging] = (least, key)
-            self._shares[key].time = least
-            lagging += 1
-        if lagging:
-            self._order.sort()
+        if self._order[0][0] >= least:
+            return
+        lagging = self._order[: bisect_right(self._order, least, key=lambda entry: entry[0])]
+        grains = list(accumulate((self._shares[key].grain for _, key in lagging), max))
+        time = least
+        for at in reversed(range(len(lagging))):
+            old, key = lagging[at]
+            self._order[at] = (time, key)
+            self._shares[key].time = time
+            if at:
+                time -= min(old - lagging[at - 1][0], max(self.credit, CREDIT_GRAINS * grains[at]))
+        self._order.sort()
 
     def _prune(self) -> None:
         idle: Iterable[tuple[float, K]] = sorted((s.time, k) for k, s in self._shares.items() if not s.active)

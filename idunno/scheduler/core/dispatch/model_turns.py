@@ -25,6 +25,7 @@ from idunno.scheduler.core.common.messages import LoadedModel
 from idunno.scheduler.core.dispatch.fairness import WEIGHT_ONE, FairClock
 from idunno.scheduler.core.dispatch.late_models import StarvedModels
 from idunno.scheduler.core.dispatch.turn_length import WorkerSpeed, lead_max_ms
+from idunno.scheduler.core.placement.gpu_budget import NO_GPUS, GpuBudget
 from idunno.scheduler.core.placement.load_costs import estimate_memory, residency_ms
 
 DEFAULT_LOAD_MS: Final = 200
@@ -97,11 +98,16 @@ class ModelSwitching:
     """Times are in ms of one steady clock."""
 
     def __init__(
-        self, clock: FairClock[str], ready: Callable[[str], int], file_bytes: Callable[[str, int], int]
+        self,
+        clock: FairClock[str],
+        ready: Callable[[str], int],
+        file_bytes: Callable[[str, int], int],
+        gpus: GpuBudget = NO_GPUS,
     ) -> None:
         """`ready`: returns how many tasks of a model are ready. `file_bytes`: returns the size of
         the files of a model's version."""
         self._clock, self._ready, self._file_bytes = clock, ready, file_bytes
+        self._gpus = gpus
         self.starved = StarvedModels(clock, self.query_us)
         self._workers: dict[NodeId, _Worker] = {}
         self._loaded_on: defaultdict[str, set[NodeId]] = defaultdict(set)  # which workers have a model in `used_ms`
@@ -171,7 +177,7 @@ class ModelSwitching:
             cost_ms = load_ms + residency_ms(load_ms)
             since_ms = max(worker.cooldown_ms, now_ms - max(CREDIT_MAX_MS, 2 * cost_ms))
             worker.cooldown_ms = min(since_ms, now_ms + CREDIT_MAX_MS) + cost_ms
-            if self.need(key) <= self._spare_bytes(worker, now_ms):
+            if self.need(key) <= self._spare_bytes(worker, now_ms) and self._fits_gpu(node, key, now_ms):
                 worker.room -= self.need(key)
             else:
                 worker.incoming.add(key)
@@ -248,7 +254,8 @@ class ModelSwitching:
     def has_room(self, node: NodeId, model: str, version: int) -> bool:
         """Whether the worker can load the version without unloading others."""
         worker = self._workers.get(node)
-        return worker is None or self.need((model, version)) <= worker.room
+        key = model, version
+        return worker is None or (self.need(key) <= worker.room and self._gpus.fits(node, key, worker.used_ms))
 
     def loaded(
         self, node: NodeId, ready: Mapping[str, Collection[int]], order: list[str], now_ms: int
@@ -272,7 +279,8 @@ class ModelSwitching:
         spare = self._spare_bytes(worker, now_ms)
 
         def fits(model: str, version: int) -> bool:
-            return (model, version) in worker.used_ms or self.need((model, version)) <= spare
+            key = model, version
+            return key in worker.used_ms or (self.need(key) <= spare and self._fits_gpu(node, key, now_ms))
 
         waiting: dict[str, Collection[int]] = {}
         if worker.round is not None or worker.idle_ms is not None or now_ms >= worker.checked_ms + CHECK_MS:
@@ -370,13 +378,18 @@ class ModelSwitching:
     def _spare_bytes(self, worker: _Worker, now_ms: int) -> int:
         """The memory that another model can have without unloading one that has work, or had some a
         moment ago."""
-        return worker.room + sum(
-            self.need(key)
-            for key, used_ms in worker.used_ms.items()
-            if key not in worker.held
-            and not self._clock.is_active(key[0])
-            and now_ms >= used_ms + self._load_ms(key[0], key[1:])
+        return worker.room + sum(self.need(key) for key in worker.used_ms if self._is_unused(worker, key, now_ms))
+
+    def _fits_gpu(self, node: NodeId, key: Key, now_ms: int) -> bool:
+        """As `_spare_bytes`, for the worker's GPUs."""
+        worker = self._workers[node]
+        return self._gpus.fits(
+            node, key, (other for other in worker.used_ms if not self._is_unused(worker, other, now_ms))
         )
+
+    def _is_unused(self, worker: _Worker, key: Key, now_ms: int) -> bool:
+        has_work = key in worker.held or self._clock.is_active(key[0])
+        return not has_work and now_ms >= worker.used_ms[key] + self._load_ms(key[0], key[1:])
 
     def _load_ms(self, model: str, versions: Iterable[int]) -> int:
         """How long the slowest of these versions takes to load."""

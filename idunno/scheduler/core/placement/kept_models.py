@@ -11,13 +11,15 @@ from collections.abc import Callable, Iterable
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.messages import Kept
 from idunno.scheduler.core.placement.demand import Key
+from idunno.scheduler.core.placement.gpu_budget import NO_GPUS, GpuBudget
 
 
 class KeptModels:
-    def __init__(self, need: Callable[[Key], int], memory: Callable[[NodeId], int]) -> None:
+    def __init__(self, need: Callable[[Key], int], memory: Callable[[NodeId], int], gpus: GpuBudget = NO_GPUS) -> None:
         """`need`: returns the bytes of one process. `memory`: returns a worker's bytes for
         models."""
         self._need, self._memory = need, memory
+        self._gpus = gpus
         self._by_node: dict[NodeId, dict[Key, int]] = {}
 
     def adopt(self, node: NodeId, kept: Iterable[Kept]) -> None:
@@ -57,4 +59,6 @@ class KeptModels:
         kept = self._by_node.get(node)
         if not kept or key in kept:
             return True
+        if not self._gpus.fits(node, key, kept):
+            return False
         return self._need(key) + sum(self._need(one) * count for one, count in kept.items()) <= self._memory(node)

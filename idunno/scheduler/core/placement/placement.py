@@ -13,6 +13,8 @@
 # Rule 5: A model that is limited to some workers moves from a shared worker to an idle one.
 # Rule 6: A version grows only once the statistics reflect its last change, and loses nothing within
 #         a window or ten load times of it. In its first window, a scheduler only restores minimums.
+# Rule 7: A version that is confined to some nodes comes first there, before any that has room on
+#         another node. Memory on a GPU is a second budget, under the same rules.
 from __future__ import annotations
 
 import math
@@ -24,6 +26,7 @@ import msgspec
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.common.rates import WINDOW_MS
 from idunno.scheduler.core.placement.demand import RECENT_MS, Key, Use
+from idunno.scheduler.core.placement.gpu_budget import NO_GPUS, GpuBudget
 from idunno.scheduler.core.placement.load_costs import RESIDENCY_LOADS, format_size
 
 HIGH_LOAD: Final = 0.7
@@ -38,6 +41,7 @@ BACKLOG_MIN_S: Final = 1.0
 
 MEMORY_HINT: Final = "more memory (model_memory in node.toml) or another worker"
 
+GPU_HINT: Final = "another GPU"
 _UNUSED: Final = Use()
 
 
@@ -63,6 +67,7 @@ class Version(msgspec.Struct, frozen=True, kw_only=True):
     changed_ms: int | None = None
     yielded_ms: Mapping[NodeId, int] = {}  # when it last yielded to another version
     move_targets: Set[NodeId] = frozenset()
+    is_confined: bool = False  # by what it requires of nodes
 
     @property
     def has_requests(self) -> bool:
@@ -85,6 +90,7 @@ class State(msgspec.Struct, frozen=True):
     workers: Mapping[NodeId, Worker]
     versions: Sequence[Version]
     began_ms: int  # since when there are statistics
+    gpus: GpuBudget = NO_GPUS
 
 
 class Keep(msgspec.Struct, frozen=True):
@@ -117,7 +123,7 @@ def place(state: State, now_ms: int) -> list[Change]:
     for version in state.versions:
         plan.drop_lost(version)
     neediest_first = sorted(state.versions, key=lambda one: (len(one.kept) / one.weight, one.key))
-    for version in neediest_first:
+    for version in sorted(neediest_first, key=lambda one: len(one.holders) if one.is_confined else math.inf):
         plan.restore_minimum(version)
     if now_ms >= state.began_ms + WINDOW_MS:
         for version in neediest_first:
@@ -132,6 +138,8 @@ class _Plan:
 
     def __init__(self, state: State, now_ms: int) -> None:
         self._workers, self._now_ms = state.workers, now_ms
+        self._gpus = state.gpus
+        self._on_gpus = [version for version in state.versions if state.gpus.need(version.key)]
         self.keeps: dict[tuple[Key, NodeId], Keep] = {}
         self.changes: list[Move | Shortage] = []
         self.changed: set[Key] = set()
@@ -154,12 +162,21 @@ class _Plan:
 
     def restore_minimum(self, version: Version) -> None:
         kept = self._kept[version.key]
-        for node in self._candidates(version) if len(kept) < version.workers_min else ():
-            if len(kept) < version.workers_min and version.need <= self._room[node]:
+        candidates = self._candidates(version) if len(kept) < version.workers_min else []
+        for node in sorted(candidates, key=lambda node: not self._has_room(version, node)):
+            if len(kept) < version.workers_min and (
+                self._has_room(version, node) or (version.is_confined and self._claim(version, node))
+            ):
                 self._keep(version, node, 1, f"it is to be loaded on at least {version.workers_min} workers")
         if len(kept) < min(version.workers_min, len(version.holders)):
-            why = f"only {len(kept)} of {version.workers_min} workers have {format_size(version.need)} beside what others keep"
-            self.changes.append(Shortage(version.key, f"{why}, so it is loaded on demand; {MEMORY_HINT} would help"))
+            hint = self._memory_hint(version)
+            size = (
+                format_size(self._gpus.need(version.key)) + " on a GPU"
+                if hint == GPU_HINT
+                else format_size(version.need)
+            )
+            why = f"only {len(kept)} of {version.workers_min} workers have {size} beside what others keep"
+            self.changes.append(Shortage(version.key, f"{why}, so it is loaded on demand; {hint} would help"))
 
     def add_processes(self, version: Version) -> None:
         kept = self._kept[version.key]
@@ -180,13 +197,14 @@ class _Plan:
         else:
             return
         candidates = self._candidates(version)
-        for node in sorted(candidates, key=lambda node: version.need > self._room[node]):
+        for node in sorted(candidates, key=lambda node: not self._has_room(version, node)):
             if self._claim(version, node):
                 self._keep(version, node, 1, why)
                 return
         if hot:
             limit = ", or a deploy that allows it more workers" if version.move_targets else ""
-            remedy = MEMORY_HINT if candidates else "another worker"
+            another = "another node that has what it requires" if version.is_confined else "another worker"
+            remedy = self._memory_hint(version) if candidates else another
             self.changes.append(Shortage(version.key, f"{why}; {remedy} would help{limit}"))
 
     def make_room_for_jobs(self, version: Version) -> None:
@@ -199,7 +217,7 @@ class _Plan:
         if not version.move_targets or version.in_cooldown(self._now_ms):
             return
         shared = sorted(version.holders) if version.work_s * 1000 >= WINDOW_MS else self._overloaded(version)
-        idle = sorted(n for n in version.move_targets if version.need <= self._room[n] and not self._busy_on(n))
+        idle = sorted(n for n in version.move_targets if self._has_room(version, n) and not self._busy_on(n))
         for source in shared if idle else ():
             beside = [one.key[0] for one in self._busy_on(source) if one is not version and one.key not in self.changed]
             if beside:
@@ -297,6 +315,26 @@ class _Plan:
 
     # -- memory ------------------------------------------------------------------------------------
 
+    def _has_room(self, version: Version, node: NodeId) -> bool:
+        return version.need <= self._room[node] and self._has_gpu_room(version, node)
+
+    def _has_gpu_room(self, version: Version, node: NodeId, donors: Sequence[tuple[Version, int]] = ()) -> bool:
+        leaving = {donor.key for donor, _ in donors}
+        kept = (one.key for one in self._on_gpus if node in self._kept[one.key] and one.key not in leaving)
+        return self._gpus.fits(node, version.key, kept)
+
+    def _memory_hint(self, version: Version) -> str:
+        return MEMORY_HINT if all(self._has_gpu_room(version, node) for node in version.holders) else GPU_HINT
+
+    def _gives_way(self, version: Version, other: Version) -> bool:
+        """Whether `version` can do without a node that it shares with `other` (rule 7)."""
+        if not other.is_confined or len(version.holders) <= len(other.holders):
+            return False
+        kept, elsewhere = self._kept[version.key], version.holders - other.holders
+        if len(kept) > version.workers_min and not elsewhere.isdisjoint(kept):
+            return True
+        return any(node not in kept and self._has_room(version, node) for node in elsewhere)
+
     def _claim(self, version: Version, node: NodeId, *, for_jobs: bool = False) -> bool:
         """Find memory for one more process, from other versions if need be. Returns success."""
         if self._now_ms < version.yielded_ms.get(node, -WINDOW_MS) + WINDOW_MS:
@@ -304,19 +342,25 @@ class _Plan:
         have = self._job_processes(version) if for_jobs else sum(self._kept[version.key].values())
 
         def comes_before(other: Version, keeps: int) -> bool:
+            if self._gives_way(version, other):
+                return False
+            if self._gives_way(other, version):
+                return True
             return keeps > 0 and (not have or (have + 1) / version.weight <= keeps / other.weight)
 
         room, donors = self._room[node], list[tuple[Version, int]]()
         for one in sorted(self._others_on(version, node), key=lambda one: (one.has_requests, one.key)):
             kept = self._kept[one.key]
-            spare = kept.get(node, 0) - (len(kept) <= one.workers_min)
+            spare = kept.get(node, 0) - (len(kept) <= one.workers_min and not self._gives_way(one, version))
             count = min(spare, math.ceil((version.need - room) / max(1, one.need)))
+            if self._gpus.need(one.key) and not self._has_gpu_room(version, node, donors):
+                count = spare  # it has one process on a worker
             if count <= 0 or one.key in self._grown or one.in_cooldown(self._now_ms):
                 continue
             if not one.has_requests or comes_before(one, self._stable_processes(one) - count):
                 donors.append((one, count))
                 room += one.need * count
-        if room < version.need:
+        if room < version.need or not self._has_gpu_room(version, node, donors):
             return False
         for one in (one for one in self._others_on(version, node) if one.has_work and not for_jobs):
             before = self._processes_fit(one, node, self._room[node])
@@ -332,9 +376,8 @@ class _Plan:
 
     def _processes_fit(self, version: Version, node: NodeId, room: int) -> int:
         """How many processes the version's tasks can have, given `room` beside the kept ones."""
-        return min(
-            self._workers[node].slots, self._kept[version.key].get(node, 0) + max(0, room) // max(1, version.need)
-        )
+        most = int(self._has_gpu_room(version, node)) if self._gpus.need(version.key) else self._workers[node].slots
+        return min(most, self._kept[version.key].get(node, 0) + max(0, room) // max(1, version.need))
 
     def _job_processes(self, version: Version) -> int:
         return sum(self._processes_fit(version, node, self._room[node]) for node in version.holders)

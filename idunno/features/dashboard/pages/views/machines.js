@@ -29,6 +29,8 @@ const Details = part(redraw => {
         ${!gone && html`<dt>Monitors</dt><dd>${m.watches.join(', ') || 'none'}</dd><dt>Monitored by</dt><dd>${by.join(', ') || 'none'}</dd>`}
         <dt>Address</dt><dd>${m.address}</dd>
         <dt>Memory</dt><dd>${amount(m.memory)}${m.cores && `, ${many(m.cores, 'core')}`}</dd>
+        ${m.devices?.length > 0 && html`<dt>GPUs</dt><dd>${m.devices.map(d => `${d.name} (${bytes(d.memory_bytes)})`).join(', ')}</dd>`}
+        ${m.labels?.length > 0 && html`<dt>Labels</dt><dd>${m.labels.join(', ')}</dd>`}
         <dt>Disk</dt><dd>${amount(m.disk)}</dd>${m.paused && html`<dt>Paused</dt><dd>${m.paused}</dd>`}
         <dt>Version</dt><dd>idunno ${m.version}${m.zone && ` in ${m.zone}`}</dd>
         <dt>Models</dt><dd>${shown.map((name, i) => html`${i > 0 && ', '}<a href="#/models/${encodeURIComponent(name)}">${name}</a>`)}${!m.models.length && 'none'}
