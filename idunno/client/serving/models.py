@@ -206,6 +206,8 @@ class Models(Base):
                 else:
                     found = await self._find(resolved.path, api, choices, report, downloaded)
                 source, fingerprint = await sources.provenance(resolved, found, api, choices)
+            if found.machine_version:
+                await self._check_upgraded(found.machine_version, "this model's task")
             stated = await needs.of_model(self, model, given, found, inherit=resolved.inherits_needs)
             deadline = self._deadline(DEPLOY_S)
             for text in found.notes:

@@ -52,10 +52,18 @@ def reason(error: BaseException, folder: Path) -> str:
     locations = [f" ({path.relative_to(folder)} line {line})" for path, line in frames if path.is_relative_to(folder)]
     excluded = excluded_by_python(folder) if isinstance(error, ModuleNotFoundError) else ""
     usual = sandbox_hint(error) if is_sandbox_refusal(error) else HINTS.get(type(error))
+    if isinstance(error, ModuleNotFoundError) and not isinstance(cause := _first_cause(error), ModuleNotFoundError):
+        usual = f"its import has failed with {type(cause).__name__}: {cause}"  # transformers reports any failure so
     hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or usual, hint_for(error)])]
     if ".dt accessor" in text:
         hints.append('CSV and JSON have no dates: name such columns in model.toml, as in dates = ["signup"]')
     return f"{text}{locations[-1] if locations else ''}{''.join(f': {hint}' for hint in hints)}"
+
+
+def _first_cause(error: BaseException) -> BaseException:
+    for _ in range(CAUSES_MAX):
+        error = error.__cause__ or error
+    return error
 
 
 def is_bug(error: BaseException, signature: Signature) -> bool:

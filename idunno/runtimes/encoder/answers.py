@@ -16,7 +16,7 @@ import numpy as np
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.rows import Array
 from idunno.inputs.common.values import RowError
-from idunno.models.kinds.interface import Predictor, RowsRejected
+from idunno.models.kinds.interface import Predictor, RowsRejected, Truncation
 from idunno.models.signature import TEXT, Parameter, TensorSpec
 from idunno.runtimes.compiled.parts import softmax
 from idunno.runtimes.encoder.engine import Engine
@@ -61,10 +61,18 @@ class _Question(NamedTuple):
 def answerer(engine: Engine, settings: Settings) -> Predictor:
     defaults = _Search(min(settings.tokenization.tokens_max // 2, STRIDE))
 
-    def predict(batch: Mapping[str, Any], **parameters: Any) -> Generator[None, None, dict[str, Any]]:
+    def checked(parameters: Mapping[str, Any]) -> _Search:
         search = defaults._replace(**parameters)
         if search.doc_stride < 0 or search.max_answer_len < 1:
             raise InvalidArgument("doc_stride must be at least 0, and max_answer_len at least 1")
+        return search
+
+    def count_truncated(batch: object, **parameters: Any) -> int:
+        checked(parameters)  # this call precedes a job's tasks, which would each fail
+        return 0
+
+    def predict(batch: Mapping[str, Any], **parameters: Any) -> Generator[None, None, dict[str, Any]]:
+        search = checked(parameters)
         questions, rejected, answers = [], {}, []
         for row, (text, context) in enumerate(zip(*(batch[name] for name in _INPUTS), strict=True)):
             try:
@@ -85,6 +93,7 @@ def answerer(engine: Engine, settings: Settings) -> Predictor:
         "arrays",
         [TensorSpec(name, TEXT, (None,), 0, "text") for name in _INPUTS],
         outputs=[TensorSpec(name, type_, (None,), 0) for name, type_ in _OUTPUTS.items()],
+        truncation=Truncation(count_truncated, settings.tokenization.tokens_max),
         parameters=[Parameter(name, type(value).__name__, value) for name, value in defaults._asdict().items()],
     )
 

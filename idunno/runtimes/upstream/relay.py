@@ -20,7 +20,7 @@ from idunno.models.kinds.upstream import Upstream, read_address
 from idunno.models.openai import WAIT, ApiError, Call, Wait
 from idunno.runtimes.upstream.balance import Balance
 from idunno.runtimes.upstream.connections import Broken, Connection, Connections, Silent
-from idunno.runtimes.upstream.responses import Events, Reader
+from idunno.runtimes.upstream.responses import Events, Reader, is_last_chunk
 
 RESPONSE_BYTES_MAX: Final = 128 * 1024 * 1024
 """2,048 vectors of 2,048 numbers have 90 MB."""
@@ -172,6 +172,7 @@ class Relay:
 
     async def _stream(self, name: str, response: Connection, emit: Emit) -> None:
         events, part = Events(), b"."
+        event: dict[str, Any] = {}
         while part:
             part = await response.read()
             for data, is_error in events.feed(part or b"\n\n"):
@@ -183,7 +184,8 @@ class Relay:
                 if is_error or (event := self._reader.json(data)).get("error") or event.get("object") == "error":
                     raise self._reader.error(name, 200, data)
                 await emit(event)
-        raise Broken("ended its stream without [DONE]")
+        if not is_last_chunk(event):
+            raise Broken("ended its stream without [DONE]")
 
 
 async def _ignore(event: dict[str, Any]) -> None:

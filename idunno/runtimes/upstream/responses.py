@@ -45,6 +45,14 @@ class Events:
             raise Broken(f"sent an event of more than {EVENT_BYTES_MAX >> 20} MiB")
 
 
+def is_last_chunk(event: dict[str, Any]) -> bool:
+    """Whether a stream is whole if its body ends here. `transformers serve` sends no [DONE]."""
+    match event:
+        case {"usage": dict(), "choices": [{"finish_reason": str(reason)}]}:
+            return bool(reason)
+    return False
+
+
 class Reader:
     def __init__(self, key: str, addresses: Sequence[Address]) -> None:
         self._key = key

@@ -104,7 +104,8 @@ def test_an_image_model_that_cannot_be_served_as_it_is_stated_is_refused(changed
     ],
 )
 def test_image_embeddings_are_served_as_onnx_by_upgraded_clusters(config, task):
-    kind, selection = select(repository(IMAGES | {"config.json": config}), Choices(task))
+    files = IMAGES | {"config.json": config, "preprocessor_config.json": {"image_processor_type": "BitImageProcessor"}}
+    kind, selection = select(repository(files), Choices(task))
     assert (kind.name, selection.settings["task"], selection.machine_version) == ("onnx", "image-feature-extraction", 7)
 
 

@@ -315,3 +315,11 @@ def test_a_transcription_is_sent_as_a_form(servers, load):
         ("file", b"fLaC\r\n--", "audio.flac"),
     ]
     assert ask(model, TRANSCRIPTIONS, b"x", **{'a"; name="model': "other"})[1].failure.status == 400
+
+
+def test_a_stream_that_ends_with_its_finish_reason_and_usage_needs_no_done(load, servers):
+    last = {"choices": [{"delta": {}, "finish_reason": "stop"}], "usage": {"prompt_tokens": 1, "completion_tokens": 1}}
+    model = load(servers[:1])
+    servers[0].respond = lambda it: it.stream(BEGUN, event(last))
+    events, ending = ask(model, stream=True)
+    assert (len(events), ending.failure) == (2, None)

@@ -66,3 +66,8 @@ def test_windows_overlap_and_end_with_the_context():
         answers.windows(6, 5, 5)
     with pytest.raises(RowError, match="more than 4,096 windows"):
         answers.windows(5_000, 5, 4)
+
+
+def test_an_invalid_parameter_is_refused_before_a_job_starts(model):
+    with pytest.raises(ValueError, match="doc_stride must be at least 0"):
+        ask(model, "paris", doc_stride=-1)
