@@ -262,7 +262,7 @@ class Client:
                 deployed = await self.deploy(model)
             await asyncio.sleep(self.rng.random() * self.rng.choice([1.0, 1.0, 6.0]))
 
-    async def deploy(self, model: str, weights: bytes = b"", workers: int = 0) -> bool:
+    async def deploy(self, model: str, weights: bytes = b"", workers: int = 0, **options: Any) -> bool:
         promises, rng = self.promises, self.rng
         request = f"{rng.getrandbits(128):032x}"
         name = f".idunno/models/{model}/{request}/weights.onnx"
@@ -270,7 +270,7 @@ class Client:
         try:
             put = await self.files.put(source_of(weights or rng.randbytes(20_000)), name, timeout_s=PUT_S, system=True)
             deploy = DeployModel(
-                model, "onnx", [FileVersion("weights.onnx", name, put.version)], request, workers=workers
+                model, "onnx", [FileVersion("weights.onnx", name, put.version)], request, workers=workers, **options
             )
             info = await self.session.call(DEPLOY, deploy, timeout_s=PUT_S)
             promises.weights[info.version] = weights

@@ -20,6 +20,7 @@ import msgspec
 from idunno.base.errors import Corrupt, IdunnoError
 from idunno.base.ids import Index, NodeId
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
+from idunno.features.gpus.core.devices import Gpu
 from idunno.features.streams.service.processes import Processes
 from idunno.grep.engine import Search
 from idunno.grep.messages import LineBatch, NodeResult, Order
@@ -112,6 +113,7 @@ class Machine:
         """None: its node ignores streams, from the next start."""
         self.lake: Lake | None = None
         """None: its node reaches only sdfs:, from the next start."""
+        self.gpus: tuple[Gpu, ...] = ()
         self.cluster = CLUSTER
         self.generated: list[Generated] = []
         """The streams that its models have started."""
@@ -274,13 +276,14 @@ class Machine:
             client_tls=TLS,
             socket_path=None,
             cores=2,
+            gpus=self.gpus,
             close=lambda: None,
         )
 
     async def _spawn_search(self) -> _Search:
         return _Search(self.log)
 
-    async def _spawn_runner(self) -> Runner:
+    async def _spawn_runner(self, environment: str = "", *, gpu: Gpu | None = None) -> Runner:
         await asyncio.sleep(self.cost.start_s)
         rng = random.Random(f"{self._seed} runner {self.number} {self.host.network.scheduler.next_serial()}")
         args = f"/{self.name}/", DiskView(self.disk, serial=False), self.cost, rng, self.counts

@@ -544,6 +544,8 @@ def _why(info: ModelInfo) -> str:
 
 
 def _waits(info: ModelInfo) -> str:
+    if not info.workers and info.reason:
+        return info.reason
     ready = sum(worker.state == "ready" for worker in info.workers)
     missing = [worker.node for worker in info.workers if worker.state != "ready"]
     return f"{ready} of {len(info.workers)} workers ready" + (f", not {', '.join(missing[:5])}" if missing else "")

@@ -9,6 +9,7 @@ import msgspec
 from idunno.base.errors import Conflict, NotFound
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.base.latency import check_timing
+from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import first_owners
 from idunno.coordinator.state_machine.schema import commands as c
@@ -160,10 +161,20 @@ def _set_batch_size(machine: MachineState, command: c.SetBatchSize, caller: Call
 
 
 def _promote(machine: MachineState, command: c.Promote, caller: Caller) -> Done:
-    effect = e.ModelChanged(command.model)
-    return machine.once(
-        command, command.model, caller, lambda: machine.emit_if(machine.registry.promote(command), effect)
-    )
+    def promote() -> Done:
+        _check_rollout_fits(machine, command.model)
+        return machine.emit_if(machine.registry.promote(command), e.ModelChanged(command.model))
+
+    return machine.once(command, command.model, caller, promote)
+
+
+def _check_rollout_fits(machine: MachineState, model: str) -> None:
+    """A canary whose nodes are away still counts as deployed, but must not replace a version that
+    works. Raises Conflict."""
+    rollout = machine.registry.rollout(model)
+    record = None if rollout is None else machine.registry.version(model, rollout.version)
+    if record is not None and (why := fitting.why_none(machine.roster, record.needs, record.files)):
+        raise Conflict(f"version {record.version} of {model} is not promoted, because {why}")
 
 
 def _set_rule(machine: MachineState, command: c.SetRule, caller: Caller) -> Done:
@@ -175,6 +186,8 @@ def _set_rule(machine: MachineState, command: c.SetRule, caller: Caller) -> Done
 
 def _judge_rollout(machine: MachineState, command: c.JudgeRollout, caller: Caller) -> Done:
     old = machine.registry.versions(command.model)
+    if command.promote:
+        _check_rollout_fits(machine, command.model)
     machine.registry.judge(command, machine.now_ms, partial(_needs, machine))
     if command.report:
         machine.emit(e.ModelChanged(command.model))

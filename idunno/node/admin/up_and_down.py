@@ -226,7 +226,7 @@ def _first_port(node: Path) -> int:
 
 
 def _make(
-    directory: Path, nodes: int, port: int, http: int | None, serve: Sequence[str], labels: Sequence[str]
+    directory: Path, nodes: int, port: int, http: int | None, serve: Sequence[str], labels: Sequence[str] = ()
 ) -> list[Path]:
     if not 1 <= nodes <= NODES_MAX:
         raise InvalidArgument(f"--nodes {nodes}: one machine runs 1 to {NODES_MAX}")

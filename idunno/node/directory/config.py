@@ -54,7 +54,8 @@ class NodeConfig:
     a list, such as ["ssd", "rack=a"]."""
     scheduler_works: str = "auto"
     """Whether this node also runs tasks while it is the scheduler: "always", "never", or "auto"
-    (only in clusters of fewer than five nodes)."""
+    (only in clusters of fewer than five nodes). It always serves a model that fits no other
+    node."""
     disk_reserve_bytes: int = 2 * 1024**3
     """The disk space to leave free for other programs. The node refuses new blocks when less than
     this, or less than 5 % of the disk, is free."""

@@ -271,11 +271,12 @@ class _Plan:
 
     def _candidates(self, version: Version) -> list[NodeId]:
         """More workers that may keep the version: first where it computes, then where requests
-        arrive."""
+        arrive. Those that a confined version needs come last."""
 
-        def rank(node: NodeId) -> tuple[float, float, bool, int, NodeId]:
+        def rank(node: NodeId) -> tuple[bool, float, float, bool, int, NodeId]:
             use, is_loaded = version.use.get(node, _UNUSED), version.key in self._workers[node].loaded
-            return -use.busy, -use.forwarded, not is_loaded, -self._room[node], node
+            is_needed = any(self._gives_way(version, other) for other in self._others_on(version, node))
+            return is_needed, -use.busy, -use.forwarded, not is_loaded, -self._room[node], node
 
         return sorted(version.holders - self._kept[version.key].keys(), key=rank)
 
