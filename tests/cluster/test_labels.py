@@ -34,7 +34,7 @@ def test_a_model_follows_its_requirements_from_every_source(tmp_path) -> None:
         client.deploy("iris", model)
         assert workers() == ["n2"]
         assert [(row["labels"], row["cpus"] > 0) for row in cluster.members()] == [([], True), (["ssd"], True)]
-        assert [row["output_label"] for row in client.predict("iris", ROWS)] == expected
+        assert [row["output_label"] for row in client.predict("iris", ROWS).outputs] == expected
 
         client.deploy("iris", model, require=[])
         client.export(file, models=tmp_path / "models")

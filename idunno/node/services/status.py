@@ -26,6 +26,7 @@ from idunno.coordinator.api import (
     StatusResponse,
 )
 from idunno.coordinator.messages import KNOWN_MEMBERS, KnownMembers
+from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.canary.service import rolled_back
@@ -251,7 +252,9 @@ def unready_models(machine: ClusterStateMachine) -> Iterator[UnreadyModel]:
         tried = machine.registry.version(serving.model, rollout.version) if rollout is not None else None
         newest = tried or machine.registry.pending(serving.model) or serving
         has_failed = newest.state == "failed"
-        if has_failed or (newest.state == "undeployed" and not newest.workers and not newest.unloaded_by):
+        is_unassigned = newest.state == "undeployed" and not newest.workers
+        lacks_workers = is_unassigned or fitting.why_none(machine.roster, newest.needs, newest.files)
+        if has_failed or (lacks_workers and not newest.unloaded_by):
             oldest = min(versions_that_can_serve(machine, newest.model), default=newest.version)
             yield UnreadyModel(
                 newest.model,
@@ -259,7 +262,7 @@ def unready_models(machine: ClusterStateMachine) -> Iterator[UnreadyModel]:
                 has_failed,
                 model_info(machine, newest).reason,
                 newest.created_ms / 1000,
-                serving=serving.version if serving.state == "deployed" else 0,
+                serving=serving.version if serving.state == "deployed" and serving is not newest else 0,
                 can_roll_back=newest is tried or (newest is serving and oldest < newest.version),
             )
 
