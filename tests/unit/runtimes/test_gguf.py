@@ -14,7 +14,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds import find_model, select
 from idunno.models.kinds.repositories import Choices, Repository
-from idunno.models.openai import CHAT, COMPLETIONS, ApiError, Call
+from idunno.models.openai import CHAT, COMPLETIONS, COUNT_ONLY, PREFILL, ApiError, Call
 from idunno.models.options import Options
 from idunno.models.request_fields import CONSTRAINTS, GENERATION
 from idunno.runner.calls import _predict_in_steps
@@ -175,6 +175,15 @@ def test_a_response_and_its_stream_agree(tiny):
     for usage in (whole["usage"], last["usage"]):
         assert (usage["prompt_tokens"], usage["completion_tokens"]) == (HI_TOKENS, 12)
     assert all("usage" not in event for event in tiny.call(CHAT, messages=HI, stream=True, **GREEDY))
+
+
+def test_prefill_counting_and_the_stop_string_for_the_messages_api(tiny):
+    text = text_of(tiny.call(CHAT, messages=HI, **GREEDY))
+    asked = {"messages": [*HI, {"role": "assistant", "content": text[:4]}], PREFILL: True, **GREEDY}
+    assert text_of(tiny.call(CHAT, **asked)).startswith(text[4:])
+    assert tiny.call(CHAT, **asked | {COUNT_ONLY: True})["usage"]["total_tokens"] == HI_TOKENS + 4
+    for stop, met in ((text[6:9], text[6:9]), ("?", None)):
+        assert tiny.call(CHAT, **asked, stop=stop)["choices"][0]["stop_reason"] == met
 
 
 def test_a_response_ends_for_the_reason_that_it_states(tiny):
