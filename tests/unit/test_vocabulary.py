@@ -33,6 +33,7 @@ RELEASED = re.compile(
     | image[ ]processors? | \w*ImageProcessor\w* | \w*[Rr]equest_?[Pp]rocessor | _?PROCESSORS?\b  # of libraries
     | \w+_rotten | \.rotten | set_aside | takes_pictures | application_figures | is_mending
     | \w*(Contract|Figures|PictureRule)\b
+    | [Qq]uestion[ -]?[Aa]nswering  # a task of models
     | -ffp-contract  # of C compilers
     """,
     re.VERBOSE,
@@ -49,8 +50,11 @@ DEFINE_ALIASES = {
     "idunno/models/signature.py": "picture",
     "idunno/runner/interface/signature.py": "picture",
     "idunno/runtimes/encoder/tokens.py": "processors",  # a module of tokenizers
+    "idunno/runtimes/encoder/answers.py": "questions",  # the input of question answering
+    "idunno/runtimes/export/text_side.py": "processors",
     "idunno/runtimes/python/jvm.py": "processor",  # an option of the JVM
     "idunno/sdfs/core/api.py": "rotten",
+    "docs/guides/text-encoders.md": "questions",
     "docs/reference/python-api.md": "mend",
 }
 
