@@ -54,7 +54,8 @@ def members(only_self: bool, events: bool) -> None:
         [*(getattr(row, column) for column in columns), *(has[column] or None for column in reported)]
         for row, has in zip(rows, resources, strict=True)
     ]
-    spare = ("paused", "slots", "version", "id", "zone", "cpus", "memory", "role")
+    same = ["version"] if len({row.version for row in rows}) == 1 else []  # during an upgrade it matters
+    spare = ("paused", "slots", *same, "id", "zone", "cpus", "memory", "version", "role")
     result(rows, lambda: render.table([*columns, *reported], cells, spare=spare, reason="paused"))
 
 

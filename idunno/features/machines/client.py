@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base
@@ -12,7 +13,7 @@ from idunno.models import model_toml
 from idunno.models.kinds import FoundModel
 from idunno.scheduler.api.calls import CHECK_NEEDS, CheckNeeds, ModelInfo
 
-NOTHING = StatedNeeds((), CPU)
+NOTHING: Final = StatedNeeds((), CPU)
 
 
 async def check(client: Base, model: str, stated: StatedNeeds) -> None:

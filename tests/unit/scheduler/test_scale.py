@@ -101,7 +101,11 @@ def test_the_order_is_that_of_looking_at_every_client(seed: int) -> None:
         times = {k: share.time for k, share in active.items()}
         if len(active) > 1:
             least = max(times.values()) - CREDIT_GRAINS * max(share.grain for share in active.values())
-            times = {k: max(time, least) for k, time in times.items()}
+            old, lagging = dict(times), sorted((k for k in times if times[k] <= least), key=lambda k: (times[k], k))
+            while lagging:  # they close up to `least`, and keep their distances up to their own credit
+                credit = CREDIT_GRAINS * max(active[k].grain for k in lagging)
+                times[ahead := lagging.pop()] = least
+                least -= min(old[ahead] - old[lagging[-1]], credit) if lagging else 0
         assert clock.order() == sorted(times, key=lambda k: (times[k], k))
         assert {k: clock.time(k) for k in times} == times
         assert len(clock) == len(active)

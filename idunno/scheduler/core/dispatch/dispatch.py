@@ -238,7 +238,7 @@ class Dispatch:
         this about once a second."""
         outputs: list[Output] = []
         self.switching.tick(now_ms)
-        self.queues.clock.level([model for model in self.queues.order() if model not in self._holders])
+        self.queues.clock.level({model for model in self.queues.clock if model not in self._holders})
         self.switching.starved.tick(lambda model: len(self._holders.get(model, ())), now_ms)
         if self.recovering and now_ms >= self._grace_until_ms:
             self._awaited.clear()

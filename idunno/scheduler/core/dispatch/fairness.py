@@ -5,8 +5,8 @@
 #         seconds: a model whose row costs 50 times more gets 50 times more compute time.
 # Rule 2: Keys cannot hoard credit. A key that was idle comes back at the current virtual time
 #         (start-time fair queueing, Goyal et al. 1996, section 2). A key that could not be served
-#         lags by at most CREDIT_GRAINS of the largest tasks, its own or others'. Keys that
-#         lag together keep their distances, because they may share a slow worker.
+#         lags behind the next by at most CREDIT_GRAINS of the largest tasks, its own or others'.
+#         Keys that lag together keep such distances, because they may share a slow worker.
 # Rule 3: The same clock shares between models (by weight) and between the clients of a model
 #         (weight 1 each).
 # Rule 4: The first key, the key furthest ahead and the largest grain are at the ends of sorted
@@ -108,7 +108,7 @@ class FairClock(Generic[K]):
         if share is not None:
             self._set(key, share, share.time - queries * WEIGHT_ONE / share.weight, share.grain)
 
-    def level(self, stalled: list[K]) -> None:
+    def level(self, stalled: set[K]) -> None:
         """Nothing can serve these active keys now. They must not hold back the time at which others
         join, nor let them lag by the size of their own tasks."""
         others = (time for time, key in self._order if key not in stalled)

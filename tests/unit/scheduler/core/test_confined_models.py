@@ -42,7 +42,7 @@ def test_a_model_without_workers_gives_newcomers_no_head_start() -> None:
     clock.charge("stalled", 1000)
     for _ in range(3000):
         clock.charge("running", 1)
-    clock.level(["stalled"])
+    clock.level({"stalled"})
     clock.activate("new")
     assert clock.lag("new") == 0
 
