@@ -11,6 +11,7 @@ from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core import snapshot as s
 from idunno.features.dashboard.core.traffic import STEP_S, STEPS, Charts
 from idunno.features.datasets.api import FailedFile
+from idunno.features.gpus.core.devices import Device
 
 MARKUP = "<img src=x onerror=alert(1)>"
 GB = 1 << 30
@@ -107,6 +108,8 @@ def _member(at, name, alive, models, now):
         role="scheduler" if name == alive[-1] else "worker",
         version="0.2.0",
         zone="",
+        labels=["rack=a", "ssd"],
+        devices=[Device("vulkan:0", f"card of {name}", "vulkan", 8 * 10**9)],
         paused="",
         watches=[] if place is None else sorted({alive[(place + step) % len(alive)] for step in (-1, 1, 2)} - {name}),
         models=[model.model for model in models if name in model.workers],

@@ -42,6 +42,9 @@ def test_each_view_of_each_scene_fits_a_desk_and_a_phone(page, node):
         if scene == "calm":
             page.go("work")
             page.shows("Lag 1,400", ".streams")
+            page.go("machines")
+            page.shows("rack=a, ssd", ".details")
+            page.shows("card of n", ".details")
         if scene == "two-dead":
             page.go("now")
             assert (page.text(".issue h2 + p"), page.text(".issue h2 + p code")) == ("Run up.", "up")
