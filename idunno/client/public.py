@@ -70,7 +70,7 @@ from idunno.features.dashboard.api import DashboardLink
 from idunno.features.datasets.api import DatasetInfo, DatasetReport, DatasetSpec, FailedFile
 from idunno.features.doctor.api import Finding
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay, DriftReference
-from idunno.features.gpus.core.devices import Device
+from idunno.features.gpus.core.devices import Device, DeviceUse
 from idunno.features.locations.api import Location, LocationCheck
 from idunno.features.owners.api import OwnerChange, Ownership
 from idunno.features.replay.api import Replay
@@ -183,6 +183,7 @@ __all__ = [
     "DeleteResponse",
     "Deployment",
     "Device",
+    "DeviceUse",
     "DiskFailed",
     "Drift",
     "DriftDay",

@@ -105,6 +105,8 @@ def _devices(found: ModelSignature) -> Iterator[str]:
         yield f"  no worker has it on a GPU now: see `idunno explain {found.model}`"
     for worker, use in sorted(found.devices.items()):
         yield f"  {worker}: {described(use)}"
+        if use.left_to_cpu:
+            yield f"    on the CPU: {use.left_to_cpu}"
         yield f"    it counts as {use.memory_bytes / 1e6:,.0f} MB on {use.id}"
 
 

@@ -3,6 +3,8 @@
 # Rule 1: a missing weight is an error. transformers would make up a random one.
 # Rule 2: int8 weights have a scale for each column, and use 7 bits: without VNNI, x86 CPUs saturate
 #         sums of full bytes, so workers would give different outputs.
+# Rule 3: the graph for a GPU has plain products. WebGPU would leave FusedMatMul, and Attention with
+#         a mask, to the CPU: nearly all the work.
 from __future__ import annotations
 
 import re
@@ -12,7 +14,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from idunno.base.errors import ModelFailed
-from idunno.runtimes.encoder.graph import INT32, INT64, Graph
+from idunno.runtimes.encoder.graph import FLOAT, INT32, INT64, Graph
 from idunno.runtimes.encoder.settings import Bert
 from idunno.runtimes.encoder.transformer import COUNTS_FROM_PAD
 from idunno.runtimes.encoder.weights import Stored
@@ -56,9 +58,11 @@ _CLASSIFIERS: Final = {
 _ROBERTA_CLASSIFIER: Final = ("classifier.dense", "Tanh", "classifier.out_proj")
 
 
-def write(bert: Bert, tensors: Mapping[str, Stored], head: str, *, is_int8: bool) -> bytes:
+def write(bert: Bert, tensors: Mapping[str, Stored], head: str, *, is_int8: bool, on_gpu: bool = False) -> bytes:
     """An ONNX model. `head`: a value of HEADS. Raises ModelFailed."""
-    writer = _Writer(bert, {_current_name(name): tensor for name, tensor in tensors.items()}, is_int8)
+    if is_int8 and on_gpu:
+        raise ModelFailed("int8 would run on the CPU: omit `--quantize`, or deploy it with `--device cpu`")
+    writer = _Writer(bert, {_current_name(name): tensor for name, tensor in tensors.items()}, is_int8, on_gpu)
     graph, output = writer.graph, writer.encoder()
     if head == "sequence":
         first, activation, last = _CLASSIFIERS.get(bert.model_type, _ROBERTA_CLASSIFIER)
@@ -78,8 +82,9 @@ def _current_name(name: str) -> str:
 
 
 class _Writer:
-    def __init__(self, bert: Bert, tensors: Mapping[str, Stored], is_int8: bool) -> None:
+    def __init__(self, bert: Bert, tensors: Mapping[str, Stored], is_int8: bool, on_gpu: bool) -> None:
         self.graph, self._bert, self._tensors, self._is_int8 = Graph(), bert, tensors, is_int8
+        self._on_gpu = on_gpu
         self._op = self.graph.op
 
     def encoder(self) -> str:
@@ -87,6 +92,10 @@ class _Writer:
         hidden = self._embeddings()
         lengths = op("Cast", op("ReduceSum", "attention_mask", np.array([1]), keepdims=0), to=INT32)
         bias = self._position_bias() if bert.model_type == "mpnet" else ""
+        if self._on_gpu:
+            mask = op("Unsqueeze", op("Cast", "attention_mask", to=FLOAT), np.array([1, 2]))
+            padding = op("Mul", op("Sub", mask, np.float32(1)), np.float32(1e30))
+            bias = op("Add", padding, bias) if bias else padding
         for number in range(bert.num_hidden_layers):
             at = f"{names.layer}.{number}."
             heads = self._attention(hidden, [at + name for name in names.attention], lengths, bias)
@@ -99,7 +108,7 @@ class _Writer:
 
     def linear(self, values: str, name: str) -> str:
         """Always of floats: outside the layers, int8 would save nothing."""
-        product = self._op("com.microsoft.FusedMatMul", values, self._tensor(f"{name}.weight"), transB=1)
+        product = self._float_product(values, self._tensor(f"{name}.weight"))
         return self._op("Add", product, self._tensor(f"{name}.bias"))
 
     def _embeddings(self) -> str:
@@ -119,6 +128,8 @@ class _Writer:
 
     def _attention(self, values: str, names: list[str], lengths: str, bias: str) -> str:
         """`names`: of the weights for queries, keys and values."""
+        if self._on_gpu:
+            return self._plain_attention(values, names, bias)
         op, heads = self._op, self._bert.num_attention_heads
         biases = np.concatenate([self._tensor(f"{name}.bias").read() for name in names])
         if self._is_int8:
@@ -126,6 +137,24 @@ class _Writer:
             return op("com.microsoft.MultiHeadAttention", *parts, biases, lengths, bias, num_heads=heads)
         weights = op("Transpose", op("Concat", *(self._tensor(f"{name}.weight") for name in names), axis=0))
         return op("com.microsoft.Attention", values, weights, biases, lengths, "", bias, num_heads=heads)
+
+    def _plain_attention(self, hidden: str, names: list[str], bias: str) -> str:
+        """`bias` also hides the padding."""
+        op, heads = self._op, self._bert.num_attention_heads
+        queries, keys, values = (
+            op("Reshape", self.linear(hidden, name), np.array([0, 0, heads, -1])) for name in names
+        )
+        scale = np.float32((self._tensor(f"{names[0]}.bias").shape[0] / heads) ** -0.5)
+        by_head = [0, 2, 1, 3]
+        scores = op("MatMul", op("Transpose", queries, perm=by_head), op("Transpose", keys, perm=[0, 2, 3, 1]))
+        weights = op("Softmax", op("Add", op("Mul", scores, scale), bias))
+        mixed = op("MatMul", weights, op("Transpose", values, perm=by_head))
+        return op("Reshape", op("Transpose", mixed, perm=by_head), np.array([0, 0, -1]))
+
+    def _float_product(self, values: str, weight: Stored) -> str:
+        if self._on_gpu:
+            return self._op("MatMul", values, self._op("Transpose", weight))
+        return self._op("com.microsoft.FusedMatMul", values, weight, transB=1)
 
     def _position_bias(self) -> str:
         """By head, and for each two tokens. Distances from 8 on share logarithmic buckets."""
@@ -140,7 +169,7 @@ class _Writer:
     def _product(self, values: str, name: str) -> str:
         weight = self._tensor(f"{name}.weight")
         if not self._is_int8:
-            return self._op("com.microsoft.FusedMatMul", values, weight, transB=1)
+            return self._float_product(values, weight)
         columns = weight.read().T
         scales = np.maximum(abs(columns).max(axis=0) / INT8_MAX, 1e-30, dtype=np.float32)
         return self._op(

@@ -142,7 +142,9 @@ def _session(setup: Setup, settings: Settings) -> ort.InferenceSession:
     model: str | bytes = str(setup.folder / settings.weights[0])
     if settings.bert is not None:
         tensors = tensors_in(setup.folder, settings.weights)
-        model = bert.write(settings.bert, tensors, HEADS[settings.task], is_int8=settings.is_int8)
+        model = bert.write(
+            settings.bert, tensors, HEADS[settings.task], is_int8=settings.is_int8, on_gpu=setup.to_gpu is not None
+        )
         options.add_session_config_entry("session.model_external_initializers_file_folder_path", str(setup.folder))
     try:
         session = ort.InferenceSession(model, options, providers=["CPUExecutionProvider"])

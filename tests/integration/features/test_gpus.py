@@ -10,7 +10,7 @@ from idunno.features.gpus.service.checks import try_gpu
 from idunno.features.gpus.service.discovery import discover
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.hosting.process import ChildFactory
-from tests.support.gpus import nvidia_stub
+from tests.support.samples.gpus import nvidia_stub
 
 pytestmark = pytest.mark.slow
 

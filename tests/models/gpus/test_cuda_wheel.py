@@ -1,4 +1,4 @@
-"""The real onnxruntime-gpu, which falls back to the CPU without a card. It downloads 350 MB."""
+"""The real onnxruntime-gpu, which falls back to the CPU without a card. It downloads 250 MB."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.cluster.harness import Cluster, CommandFailed
-from tests.support.gpus import TINY, nvidia_stub
+from tests.support.samples.gpus import TINY, nvidia_stub
 
 
 def test_its_fallback_fails_the_deploy(tmp_path):

@@ -47,6 +47,7 @@ class DeviceUse(msgspec.Struct, frozen=True):
     difference: float  # from the CPU's outputs, as a fraction of their largest value
     is_software: bool = False
     memory_bytes: int = 0  # from the process: as measured, or 0; from its worker: what it counts as
+    left_to_cpu: Annotated[str, msgspec.Meta(max_length=500)] = ""  # as in "6 Shape, 1 Cast"
 
 
 def estimate_gpu_memory(file_bytes: int) -> int:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import sys
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +16,7 @@ import numpy as np
 
 from idunno.base.errors import ModelFailed
 from idunno.base.malloc import give_back_free_memory
+from idunno.base.text import one_line
 from idunno.features.gpus.core.devices import DeviceUse, Gpu
 from idunno.features.gpus.core.steps import Step
 from idunno.features.gpus.runner.backend import backend_named
@@ -26,6 +29,8 @@ from idunno.runner.signatures.example import example_of, with_example
 DIFFERENCE_MAX: Final = 0.01
 """Of an output's largest value. Rounding to float16 stays below it, and a wrong kernel does not."""
 COPIES: Final = ("MemcpyFromHost", "MemcpyToHost")
+MAIN_WORK: Final = re.compile("MatMul|Gemm|Conv|Attention|Einsum|LSTM|GRU|RNN|TreeEnsemble|Classifier|Regressor")
+"""In the types of operators. A device that only scales the input of these does not run a model."""
 
 
 @contextmanager
@@ -54,6 +59,8 @@ class GpuSession:
         self._check(feeds)
         if self.is_comparing:
             return self._compare(names, feeds, options)
+        if self._on_cpu is not None:  # the batch-invariance check has no time to compile kernels for each shape
+            return self._on_cpu.run(names, feeds, options)
         try:
             return self._on_gpu.run(names, feeds, options)
         except Exception:
@@ -112,7 +119,7 @@ class GpuLoad:
     def __init__(self, gpu: Gpu) -> None:
         self._backend = backend_named(gpu.device.backend)
         self._session: GpuSession | None = None
-        self._providers: list[str] = []  # of each operator
+        self._on_device, self._on_cpu = Counter[str](), Counter[str]()  # operators by type
         with _step(Step.DEVICE_FILES):
             for path in gpu.files:
                 os.close(os.open(path, os.O_RDWR))
@@ -141,17 +148,21 @@ class GpuLoad:
             on_gpu = self._backend.open_session(model, options)
             if self._backend.PROVIDER not in on_gpu.get_providers():
                 raise ModelFailed(f"onnxruntime fell back to the CPU: {self._backend.FALLBACK_ADVICE}")
-            parts = on_gpu.get_provider_graph_assignment_info()
-            self._providers = [
-                part.ep_name for part in parts for node in part.get_nodes() if node.op_type not in COPIES
-            ]
-            if self._backend.PROVIDER not in self._providers:
-                raise ModelFailed(
-                    f"onnxruntime fell back to the CPU, since {self._device.name} runs none of the model's operators: "
-                    "deploy it with `--device cpu`"
-                )
+            self._count_operators(on_gpu)
         self._session = GpuSession(on_gpu, on_cpu, tables or {}, is_comparing=has_probes)
         return self._session
+
+    def _count_operators(self, session: Any) -> None:
+        for part in session.get_provider_graph_assignment_info():
+            counts = self._on_device if part.ep_name == self._backend.PROVIDER else self._on_cpu
+            counts.update(node.op_type for node in part.get_nodes() if node.op_type not in COPIES)
+        types = [*self._on_device, *self._on_cpu]
+        main = list(filter(MAIN_WORK.search, types)) or types
+        if self._on_device.keys().isdisjoint(main):
+            raise ModelFailed(
+                f"onnxruntime fell back to the CPU, since {self._device.name} runs none of the model's main operators "
+                f"({', '.join(main[:5])}): deploy it with `--device cpu`"
+            )
 
     def verify(self, model: BatchedModel, folder: Path) -> DeviceUse:
         with _step(Step.COMPARISON):
@@ -169,8 +180,9 @@ class GpuLoad:
         return DeviceUse(
             self._device.id,
             self._device.name,
-            operators_on_device=self._providers.count(self._backend.PROVIDER),
-            operators=len(self._providers),
+            operators_on_device=self._on_device.total(),
+            operators=self._on_device.total() + self._on_cpu.total(),
+            left_to_cpu=one_line(", ".join(f"{count} {name}" for name, count in self._on_cpu.most_common())),
             difference=difference,
             is_software=self._device.is_software,
             memory_bytes=0 if before is None or after is None else max(0, after - before),

@@ -12,7 +12,7 @@ from idunno.base.errors import ModelFailed
 from idunno.features.gpus.runner.sessions import GpuSession
 from idunno.runtimes.onnx.files import map_file
 from idunno.runtimes.onnx.lookups import table_lengths
-from tests.support.gpus import graph_file
+from tests.support.samples.gpus import graph_file
 
 ONES = np.ones(2)
 

@@ -13,10 +13,11 @@ import onnxruntime as ort
 import pytest
 
 import idunno
+from idunno.features.gpus.runner.sessions import MAIN_WORK
 from idunno.sandbox.child.confine import why_not
 from tests.cluster.harness import Cluster, CommandFailed
 from tests.support.encoders import embedding_model
-from tests.support.gpus import SOFTWARE, TINY, graph_file, software_device
+from tests.support.samples.gpus import SOFTWARE, TINY, graph_file, software_device
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(bool(why_not()), reason=why_not())]
 
@@ -68,7 +69,7 @@ def test_an_encoder_answers_as_on_the_cpu(cluster, tmp_path):
     np.testing.assert_allclose(
         cluster.client.predict("gpu", texts).outputs, cluster.client.predict("cpu", texts).outputs, atol=1e-4
     )
-    assert cluster.client.signature("gpu").devices["n1"].operators_on_device > 10
+    assert not MAIN_WORK.search(cluster.client.signature("gpu").devices["n1"].left_to_cpu)
     assert not cluster.client.signature("cpu").devices
     cluster.look("undeploy", "gpu")
 
@@ -76,7 +77,7 @@ def test_an_encoder_answers_as_on_the_cpu(cluster, tmp_path):
 @pytest.mark.parametrize(
     ("graph", "error"),
     [
-        ("(double[N, 2] x) => (double[N, 2] y) {y = Neg(x)}", "runs none of the model's operators"),
+        ("(double[N, 2] x) => (double[N, 2] y) {y = Neg(x)}", "runs none of the model's main operators"),
         (
             "(float[N, 2] x) => (float[N, 2] y) {noise = RandomNormalLike <seed = 1.0> (x) y = Add(x, noise)}",
             "the outputs differ from the CPU's",

@@ -12,7 +12,7 @@ import pytest
 
 from idunno.features.gpus.service.checks import TINY_MODEL
 
-MESA = Path(__file__).parents[2] / ".venv-vulkan"
+MESA = Path(__file__).parents[3] / ".venv-vulkan"
 TINY = str(TINY_MODEL / "model.onnx")
 SOFTWARE = {"gpus": "vulkan", "gpu_memory": "1 GB", "gpu_software": True}
 """Settings of node.toml. Two models do not fit together."""
