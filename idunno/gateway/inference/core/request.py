@@ -202,8 +202,9 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     loading: bool = False
     """Workers are loading it; `state` is "undeployed" until they finish."""
     is_unloaded: bool = False
-    fits_nowhere: bool = False  # no available node has what it requires
     """It serves no requests, although processes may hold it for jobs."""
+    fits_nowhere: bool = False
+    """No available node has what it requires."""
     signature: Signature | None = msgspec.field(default=None, name="contract")
     """Only with the labels that name columns. None: not known here; each request goes as a Body."""
     digest: str = ""
