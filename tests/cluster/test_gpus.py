@@ -61,6 +61,18 @@ def test_an_onnx_model_answers_as_on_the_cpu_and_shows_its_device(cluster, tmp_p
     cluster.look("undeploy", "tiny")
 
 
+def test_a_computed_index_is_checked_by_the_cpu_or_has_a_warning(cluster, tmp_path):
+    graph = """(int64[N, 2] x) => (float[N] y) <float[3] table = {1, 2, 3}, int64 first = {0}, int64 second = {1}> {
+        user = Gather <axis = 1> (x, first) [named] a = Gather(table, user)
+        item = Gather <axis = 1> (x, second) b = Gather(table, item) y = Mul(a, b)}"""
+    cluster.look("deploy", "ids", graph_file(tmp_path / "model.onnx", graph), "--device", "gpu")
+    assert cluster.client.predict("ids", [[1, 2]]).outputs == [6]
+    with pytest.raises(idunno.IdunnoError, match="out of data bounds"):
+        cluster.client.predict("ids", [[7, 2]])
+    assert cluster.client.signature("ids").devices["n1"].unchecked_lookups == 1  # the one without a name
+    cluster.look("undeploy", "ids")
+
+
 def test_an_encoder_answers_as_on_the_cpu(cluster, tmp_path):
     folder, texts = str(embedding_model(tmp_path)), ["a cat", "a much longer text about a dog"]
     with patch("idunno.runtimes.encoder.find.REQUIREMENTS", ()):  # the nodes have its engine

@@ -102,11 +102,13 @@ def _devices(found: ModelSignature) -> Iterator[str]:
         return
     yield "device: gpu (experimental)"
     if not found.devices:
-        yield f"  no worker has it on a GPU now: see `idunno explain {found.model}`"
+        yield f"  no worker reports a GPU for it now: see `idunno explain {found.model}`"
     for worker, use in sorted(found.devices.items()):
         yield f"  {worker}: {described(use)}"
         if use.left_to_cpu:
             yield f"    on the CPU: {use.left_to_cpu}"
+        if use.unchecked_lookups:
+            yield "    warning: an index outside one of its tables gives a wrong output there, not an error"
         yield f"    it counts as {use.memory_bytes / 1e6:,.0f} MB on {use.id}"
 
 

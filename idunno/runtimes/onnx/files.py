@@ -40,7 +40,7 @@ _DIMENSION, _TENSOR_NAME = 1, 8
 _INPUT_NAME: Final = 1
 _AXES: Final = (2, 1, 2, 1)  # from an input by its type, tensor and shape
 _LENGTH: Final = 1  # of an axis
-_INPUT, _OUTPUT, _OPERATOR, _ATTRIBUTE = 1, 2, 4, 5  # of a node
+_INPUT, _OUTPUT, _NODE_NAME, _OPERATOR, _ATTRIBUTE = 1, 2, 3, 4, 5  # of a node
 _EXTERNAL_DATA: Final = 13  # of a tensor: pairs of a key and a value
 _DATA_LOCATION: Final = 14
 _EXTERNAL: Final = 1  # the value of _DATA_LOCATION for values in another file
@@ -132,6 +132,12 @@ def nodes(view: memoryview) -> Iterator[tuple[bytes, list[bytes], list[bytes], l
             elif field == _ATTRIBUTE:
                 attributes.append((first, last))
         yield operator, takes, gives, attributes
+
+
+def node_names(view: memoryview) -> Iterator[str]:
+    """In the order of `nodes`; "" for one without a name."""
+    for place in _ranges(view, 0, len(view), _GRAPH, _NODE):
+        yield "".join(str(view[at:end], errors="replace") for at, end in _ranges(view, *place, _NODE_NAME))
 
 
 def description(view: memoryview) -> str:

@@ -31,7 +31,7 @@ from idunno.runtimes.onnx.categories import categories_known
 from idunno.runtimes.onnx.data_parallel import DataParallel
 from idunno.runtimes.onnx.errors import reason
 from idunno.runtimes.onnx.files import description, map_file
-from idunno.runtimes.onnx.lookups import table_lengths
+from idunno.runtimes.onnx.lookups import find_lookups
 from idunno.runtimes.onnx.session import open_session
 from idunno.runtimes.onnx.warnings import InputWarnings
 
@@ -56,8 +56,8 @@ def _open(
         if to_gpu is None:
             return session
         with map_file(path) as view:
-            tables = table_lengths(view, (spec.name for spec in session.get_inputs()))
-        return to_gpu(session, path, options, tables=tables)
+            tables, lookups = find_lookups(view, (spec.name for spec in session.get_inputs()))
+        return to_gpu(session, path, options, tables=tables, lookups=lookups)
     except Exception as error:
         folder, name = os.path.split(path)
         raise ModelFailed(f"{name} cannot be loaded: {reason(error, folder)}") from error

@@ -48,6 +48,7 @@ class DeviceUse(msgspec.Struct, frozen=True):
     is_software: bool = False
     memory_bytes: int = 0  # from the process: as measured, or 0; from its worker: what it counts as
     left_to_cpu: Annotated[str, msgspec.Meta(max_length=500)] = ""  # as in "6 Shape, 1 Cast"
+    unchecked_lookups: int = 0  # in which an index outside its table causes no error
 
 
 def estimate_gpu_memory(file_bytes: int) -> int:

@@ -23,7 +23,8 @@ class Backend(Protocol):
 
     def load_provider(self) -> None: ...
 
-    def open_session(self, model: str | bytes, options: Any) -> Any: ...
+    def open_session(self, model: str | bytes, options: Any, cpu_nodes: list[str]) -> Any:
+        """`cpu_nodes`: the names of those to leave on the CPU, if the provider can."""
 
     def used_bytes(self, device: Device) -> int | None:
         """What all processes use of the device's memory; None: unknown."""

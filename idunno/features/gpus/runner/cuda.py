@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import os
 import sys
 import uuid
 from collections.abc import Callable
@@ -37,6 +38,8 @@ def discover() -> list[Gpu]:
         raise ModelFailed(f"{error}: install NVIDIA's driver, so that `nvidia-smi` works") from None
     if not count:
         raise ModelFailed("NVIDIA's driver finds no card: see `nvidia-smi`")
+    if not os.path.exists(f"{DEVICE_PREFIX}-uvm"):  # after a boot, the first use of CUDA creates it
+        ctypes.CDLL("libcuda.so.1").cuInit(0)  # if that fails, the node reports the missing file
     return [_card(index, driver) for index in range(count)]
 
 
@@ -69,7 +72,7 @@ def load_provider() -> None:
         raise ModelFailed(f"this onnxruntime is built without CUDA: {FALLBACK_ADVICE}")
 
 
-def open_session(model: str | bytes, options: Any) -> Any:
+def open_session(model: str | bytes, options: Any, cpu_nodes: list[str]) -> Any:
     import onnxruntime as ort
 
     return ort.InferenceSession(model, options, providers=[(PROVIDER, OPTIONS)], enable_fallback=0)

@@ -7,7 +7,7 @@ import os
 import re
 import sys
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -119,6 +119,7 @@ class GpuLoad:
     def __init__(self, gpu: Gpu) -> None:
         self._backend = backend_named(gpu.device.backend)
         self._session: GpuSession | None = None
+        self._unchecked: list[str] = []
         self._on_device, self._on_cpu = Counter[str](), Counter[str]()  # operators by type
         with _step(Step.DEVICE_FILES):
             for path in gpu.files:
@@ -140,12 +141,15 @@ class GpuLoad:
         options: Any,
         *,
         tables: Mapping[str, int] | None = None,
+        lookups: Sequence[str] = (),
         has_probes: bool = False,
     ) -> GpuSession:
-        """`has_probes`: the kind runs realistic rows of its own while it loads."""
+        """`lookups`: the nodes whose indices `tables` does not cover, and only the CPU checks.
+        `has_probes`: the kind runs realistic rows of its own while it loads."""
         with _step(Step.SESSION):
             options.add_session_config_entry("session.record_ep_graph_assignment_info", "1")
-            on_gpu = self._backend.open_session(model, options)
+            on_gpu = self._backend.open_session(model, options, list(filter(None, lookups)))
+            self._unchecked = list(lookups)
             if self._backend.PROVIDER not in on_gpu.get_providers():
                 raise ModelFailed(f"onnxruntime fell back to the CPU: {self._backend.FALLBACK_ADVICE}")
             self._count_operators(on_gpu)
@@ -156,6 +160,9 @@ class GpuLoad:
         for part in session.get_provider_graph_assignment_info():
             counts = self._on_device if part.ep_name == self._backend.PROVIDER else self._on_cpu
             counts.update(node.op_type for node in part.get_nodes() if node.op_type not in COPIES)
+            if counts is self._on_cpu:
+                checked = {node.name for node in part.get_nodes() if node.name}
+                self._unchecked = [name for name in self._unchecked if name not in checked]
         types = [*self._on_device, *self._on_cpu]
         main = list(filter(MAIN_WORK.search, types)) or types
         if self._on_device.keys().isdisjoint(main):
@@ -172,7 +179,7 @@ class GpuLoad:
             if (example := example_of(folder)) is not None:
                 with_example(model, example)
             elif not session.differences:
-                _run_synthetic(model, session)
+                _run_synthetic(model)
             difference = session.conclude()
         model.free_memory()  # of the CPU's session, before the worker measures the process
         give_back_free_memory()
@@ -183,17 +190,20 @@ class GpuLoad:
             operators_on_device=self._on_device.total(),
             operators=self._on_device.total() + self._on_cpu.total(),
             left_to_cpu=one_line(", ".join(f"{count} {name}" for name, count in self._on_cpu.most_common())),
+            unchecked_lookups=len(self._unchecked),
             difference=difference,
             is_software=self._device.is_software,
             memory_bytes=0 if before is None or after is None else max(0, after - before),
         )
 
 
-def _run_synthetic(model: BatchedModel, session: GpuSession) -> None:
+def _run_synthetic(model: BatchedModel) -> None:
+    """In two sizes, if the model takes several: a GPU chooses its kernels by shape."""
+    accepted = 0
     for rows in sample_rows(model.signature):
         try:
             call_raw(model.inner, rows, model.context())
         except ModelFailed:  # the CPU rejects rows of this length
             continue
-        if session.differences:
+        if (accepted := accepted + 1) == 2:
             return

@@ -78,12 +78,12 @@ def load_provider() -> None:
     ort.register_execution_provider_library("webgpu", onnxruntime_ep_webgpu.get_library_path())
 
 
-def open_session(model: str | bytes, options: Any) -> Any:
+def open_session(model: str | bytes, options: Any, cpu_nodes: list[str]) -> Any:
     import onnxruntime as ort
 
     devices = [device for device in ort.get_ep_devices() if device.ep_name == PROVIDER]
     # Without robustness, an index in a request could read memory outside its tensor.
-    options.add_provider_for_devices(devices[:1], {"enableRobustness": "1"})
+    options.add_provider_for_devices(devices[:1], {"enableRobustness": "1", "forceCpuNodeNames": "\n".join(cpu_nodes)})
     return ort.InferenceSession(model, options, enable_fallback=0)
 
 

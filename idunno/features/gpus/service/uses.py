@@ -12,7 +12,7 @@ from idunno.wire.fan_out import ask_all
 from idunno.worker.hosting.host import ModelHost
 
 OWN_DEVICE: Final = Method("model.own-device", AskDevices, Devices, Role.NODE)
-ASK_S: Final = 2.0
+ASK_S: Final = 1.0
 
 
 class DeviceUses:

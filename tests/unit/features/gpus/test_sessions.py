@@ -11,7 +11,7 @@ import pytest
 from idunno.base.errors import ModelFailed
 from idunno.features.gpus.runner.sessions import GpuSession
 from idunno.runtimes.onnx.files import map_file
-from idunno.runtimes.onnx.lookups import table_lengths
+from idunno.runtimes.onnx.lookups import find_lookups
 from tests.support.samples.gpus import graph_file
 
 ONES = np.ones(2)
@@ -61,8 +61,8 @@ def test_an_index_outside_its_table_is_rejected(tmp_path):
     graph = """(int32[N] x, int64[N] column) => (float[N, 1] y, float[3, N] z) <float[3, 1] table = {1, 2, 3}>
         {wide = Cast <to = 7> (x) y = Gather(table, wide) z = Gather <axis = 1> (table, column)}"""
     with map_file(graph_file(tmp_path / "model.onnx", graph)) as view:
-        tables = table_lengths(view, ["x", "column"])
-    assert tables == {"x": 3}
+        tables, others = find_lookups(view, ["x", "column"])
+    assert (tables, others) == ({"x": 3}, [""])
     session = compared(ONES, ONES, ONES, tables=tables)
     session.run(["y"], {"x": np.array([-3, 2])})
     for index in (-4, 3):
