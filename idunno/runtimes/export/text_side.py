@@ -24,6 +24,12 @@ from idunno.runtimes.export.plans import GRAPH, TOKENIZER, WAY_OUT
 from idunno.runtimes.export.text import INPUTS, TEXT, padded
 
 TEXTS: Final = ("a cat", " A black/white  <photo> of 2 DOGS! ", "", TEXT, TEXT * 20)
+FINAL_SIGMA: Final = r"(?<=\p{L})Σ(?!\p{L})"
+"""Python gives it a lower case of its own, and tokenizers does not."""
+
+
+class _Converter(SpmConverter):  # type: ignore[misc]
+    handle_byte_fallback = True
 
 
 def convert(given: Path, made: Path, settings: Mapping[str, Any]) -> None:
@@ -58,12 +64,14 @@ def _saved(tokenizer: Any) -> str:
         return str(tokenizer.backend_tokenizer.to_str())
     # SigLIP's is written in Python. The tokenizer.json of its repositories keeps / < and >, which
     # that code removes.
-    backend = SpmConverter(tokenizer).converted()
+    backend = _Converter(tokenizer).converted()
+    lower_case = [normalizers.Replace(Regex(FINAL_SIGMA), "ς"), normalizers.Lowercase()]
     backend.normalizer = normalizers.Sequence(
         [
-            *([normalizers.Lowercase()] if getattr(tokenizer, "do_lower_case", False) else []),
+            *(lower_case if getattr(tokenizer, "do_lower_case", False) else []),
             normalizers.Replace(Regex(f"[{re.escape(string.punctuation)}]"), ""),
             normalizers.Replace(Regex(r"\s+"), " "),
+            normalizers.NFKC(),  # the converted one drops some combining marks
             backend.normalizer,
         ]
     )
