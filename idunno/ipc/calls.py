@@ -54,5 +54,6 @@ class Progress(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 encode: Final = msgspec.msgpack.Encoder().encode
+decode_opening: Final = msgspec.msgpack.Decoder(Opening).decode
 decode_poll: Final = msgspec.msgpack.Decoder(Poll).decode
 decode_progress: Final = message_decoder(msgspec.json.Decoder(list[Progress]).decode, "a response from a model")

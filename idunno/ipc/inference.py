@@ -7,11 +7,12 @@
 # Rule 3: neither side trusts the other: what comes is decoded by its type, and lengths are checked.
 from __future__ import annotations
 
-from typing import Annotated, Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
 from idunno.base.structs import message_decoder
+from idunno.models.openai import SlotReport
 
 ROWS_MAX: Final = 4_096
 """The limit on rows per request."""
@@ -69,6 +70,24 @@ Step: TypeAlias = Literal["open", "try", "next", "close"]
 """"try" is "open", but what cannot be streamed gets an ordinary response. The other two poll."""
 
 
+class Cost(NamedTuple):
+    """What speaks against giving a conversation's turn to a process, the weightiest first."""
+
+    turns_behind: int = 0
+    """The earlier turns that it would have to read."""
+    load: float = 0.0
+    """Its requests for each slot."""
+    last_new_s: float = 0.0
+    """When it last took a new conversation, from now."""
+
+
+class Offer(msgspec.Struct, frozen=True):
+    """A node opens the call only if its cost is at most `limit`. None: at any cost."""
+
+    turns: list[bytes]
+    limit: Cost | None
+
+
 class StreamRequest(BodyRequest, frozen=True, gc=False, kw_only=True, tag="stream"):
     """One step of calls (calls.py): it opens the call `stream`, or polls some."""
 
@@ -78,6 +97,7 @@ class StreamRequest(BodyRequest, frozen=True, gc=False, kw_only=True, tag="strea
     """If no poll comes within this time, its calls are closed."""
     process: int = 0
     """The number of the channel whose process has the calls. 0: the first step, for any."""
+    offer: Offer | None = None
     # Only the `compat` modules of the gateway and the runner use these.
     sequence: int = 0
     reads_progress: bool = False
@@ -134,6 +154,7 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     open_streams: int = 0
     """The number of calls open in the process after this response."""
     calls: CallLoad | None = None
+    slots: SlotReport | None = None
 
 
 BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | RowsWithOptions | BodiesWithOptions

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Annotated, Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
@@ -97,6 +97,15 @@ class Reply:
     """A warning for the client, such as that its input was truncated."""
     prompt_tokens: int = 0
     completion_tokens: int = 0
+
+
+class SlotReport(msgspec.Struct, frozen=True):
+    """The slots of a model that caches prompts."""
+
+    idle: Annotated[list[list[bytes]], msgspec.Meta(max_length=256)] = []
+    """For each idle slot, the hashes of its prompt (ipc/prompts.py)."""
+    busy: Annotated[int, msgspec.Meta(ge=0)] = 0
+    """The requests that run or wait."""
 
 
 Steps: TypeAlias = Generator[dict[str, Any] | str | msgspec.Raw | Wait | None, None, Reply]

@@ -18,7 +18,7 @@ import msgspec
 
 from idunno.base.errors import DecodeError, IdunnoError, InvalidArgument
 from idunno.base.text import join_notes, one_line
-from idunno.ipc.calls import Opening, Poll, Progress, decode_poll
+from idunno.ipc.calls import Poll, Progress, decode_opening, decode_poll
 from idunno.ipc.inference import BatchResponse, BodyRequest, CallLoad, Refusal, StreamRequest
 from idunno.ipc.packets import Bytes
 from idunno.models import options, parameters
@@ -37,7 +37,6 @@ and the client, and while they run, all threads of an engine wait for the one th
 OPENING: Final = ("open", "try")
 
 Response: TypeAlias = tuple[BatchResponse, Sequence[Bytes]]
-_decode_opening: Final = msgspec.msgpack.Decoder(Opening).decode
 _encode: Final = msgspec.json.Encoder().encode
 
 
@@ -68,7 +67,7 @@ class CallServer(Calls):
             return self._poll(request, _decoded(decode_poll, data), began_s)
         model, chosen, notes = self._model(), options.decode(request.options), dict[int, str]()
         if chosen.api:
-            handler, opening = _handler(model, chosen), _decoded(_decode_opening, data)
+            handler, opening = _handler(model, chosen), _decoded(decode_opening, data)
             self.open(request.stream, handler, _decoded(msgspec.json.decode, opening.body), opening.file)
             self._opened_s = began_s
         else:
@@ -113,7 +112,10 @@ class CallServer(Calls):
                 progress.append(Progress(number, call.events, call.ending))
             if call.ending is not None and request.step in OPENING:  # else it stays until its end has arrived
                 self.close(number)
-        return BatchResponse(request.id, [1], now_s - began_s, streamed=True, calls=load), [_encode(progress), b"\n"]
+        report = self._model().inner.slots
+        slots = None if report is None else report()
+        response = BatchResponse(request.id, [1], now_s - began_s, streamed=True, calls=load, slots=slots)
+        return response, [_encode(progress), b"\n"]
 
     def _pull(self, generator: OpenCall) -> int:
         """Make its next chunk, unless the last has not arrived. Returns the number of chunks."""

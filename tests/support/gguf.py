@@ -98,3 +98,11 @@ def write_gguf(
     writer.write_tensors_to_file()
     writer.close()
     return path
+
+
+def conversation(topic: object, turns: int, system: str = "Be brief. " * 5) -> list[dict[str, str]]:
+    """The messages of its latest turn."""
+    messages = [{"role": "system", "content": system}, {"role": "user", "content": f"{topic}? " * 15}]
+    for turn in range(1, turns):
+        messages += [{"role": "assistant", "content": "Yes."}, {"role": "user", "content": f"And {turn}?"}]
+    return messages

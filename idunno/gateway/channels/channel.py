@@ -35,6 +35,7 @@ from idunno.base.safe_logs import kind_of
 from idunno.gateway import compat
 from idunno.gateway.channels.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
 from idunno.gateway.control.messages import Predict, Predicted
+from idunno.gateway.inference.core.affinity import ProcessSlots
 from idunno.gateway.inference.core.packing import ITEM_BYTES
 from idunno.gateway.inference.core.queue import Subqueue
 from idunno.gateway.inference.core.request import (
@@ -53,6 +54,8 @@ from idunno.ipc.inference import (
     BatchRequest,
     BatchResponse,
     BodyRequest,
+    Cost,
+    Offer,
     Output,
     RowsRequest,
     StreamRequest,
@@ -94,6 +97,10 @@ class RelayedRequest(InferenceRequest):
 
     def failed(self, error: IdunnoError) -> None:
         self._reply(Predicted(self._number, code=error.code, text=str(error)), ())
+
+    def decline(self, cost: Cost) -> None:
+        self.finished = True
+        self._reply(Predicted(self._number, again=True, cost=cost), ())
 
     def on_death(self, reason: str) -> None:
         """The process died. The sender knows the requests, and retries each alone."""
@@ -162,10 +169,12 @@ class Channel:
         """Mark the batch as stuck. Returns the requests to retry; another node retries its own."""
         self.is_stuck = True
         self.latency.stuck += 1
-        first = self.in_flight[0]  # a retry is sent alone
-        # A stream is not opened twice, because nobody would close the slower one.
-        self._is_retried = not first.failed_attempts and not isinstance(first.content, StreamStep | Relayed)
+        self._is_retried = self._may_retry(self.in_flight[0])  # a retry is sent alone
         return [one for one in self.in_flight if not one.finished] if self._is_retried else []
+
+    def _may_retry(self, request: InferenceRequest) -> bool:
+        # A stream is not opened twice, because nobody would close the slower one.
+        return not request.failed_attempts and not isinstance(request.content, StreamStep | Relayed)
 
     def _send(self, message: BatchRequest, data: Sequence[Bytes]) -> None:
         raise NotImplementedError
@@ -245,6 +254,10 @@ class LocalChannel(Channel):
         self.step_sent: float | None = None  # when the last request was sent, if it was a stream step
         self.queue_until = 0.0  # until then, queued requests go before steps
         self.has_streams = False
+        self.slots = ProcessSlots()
+
+    def pending_offers(self) -> list[Offer]:
+        return [offer for step in (*self.in_flight, *self.steps) if (offer := step.offer) is not None]
 
     def fileno(self) -> int:
         return self._packets.fileno()
@@ -262,6 +275,8 @@ class LocalChannel(Channel):
                 self.crash_reason = response.died[:1000]
                 if response.id == self._batch_id and self.in_flight:  # else it is for a gateway that has ended
                     self._has_responded, self.has_streams = True, response.open_streams > 0
+                    if response.slots is not None:
+                        self.slots.on_report(response.slots, self._owner.clock())
                     self._owner.on_computed(self, response)
                     self._on_response(response, packet.head, packet.data)
         except Ended:

@@ -10,9 +10,10 @@ import msgspec
 from idunno.base.errors import ConnectionLost, DecodeError, Exhausted, NotFound, NotReady, Unavailable, from_code
 from idunno.gateway.channels.channel import Channel, ChannelOwner
 from idunno.gateway.control.messages import Predicted
+from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.replicas import Choice, Replicas
-from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE
-from idunno.gateway.inference.core.routing import PeakLatency
+from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE, InferenceRequest
+from idunno.gateway.inference.core.routing import STUCK_MIN_S, PeakLatency
 from idunno.ipc.inference import BatchRequest, BatchResponse, decode_response
 from idunno.ipc.packets import Bytes
 
@@ -46,6 +47,8 @@ class RemoteChannel(Channel):
             return super().is_overdue(peak, now, allowed_s)
         if not self.in_flight or self.is_stuck or self.is_pinned:
             return False
+        if self.in_flight[0].offer is not None and now - self._trip.sent < STUCK_MIN_S:
+            return False
         return self._replicas.is_overdue(self.choice, now - self._trip.sent, peak)
 
     def receive(self, predicted: Predicted, data: bytes | memoryview) -> None:
@@ -58,6 +61,9 @@ class RemoteChannel(Channel):
             self._replicas.on_relayed(choice, refusal, now)
         elif predicted.died or refusal is not None:
             choice.replica.link_backoff_until = now + BACKOFF_S
+        step = self.in_flight[0]
+        if predicted.cost is not None and isinstance(step, StepRequest) and step.search is not None:
+            step.search.on_declined(choice.replica.node, predicted.cost)
         if predicted.died:
             self.crash_reason = predicted.text
             self._owner.on_death(self, self._clear_batch())
@@ -70,6 +76,11 @@ class RemoteChannel(Channel):
                 self._on_response(self._with_wait_notes(decode_response(predicted.response)), predicted.response, data)
             except DecodeError as unreadable:
                 self._fail(unreadable)
+
+    def _may_retry(self, request: InferenceRequest) -> bool:
+        """Every new conversation asks this node, and no ping watches the relay. If the node has
+        opened the call after all, it expires there."""
+        return (self.choice.is_relayed and request.offer is not None) or super()._may_retry(request)
 
     def _send(self, batch: BatchRequest, data: Sequence[Bytes]) -> None:
         self._trip.worker = "" if self.choice.is_relayed else self.choice.replica.node  # "": it may refuse

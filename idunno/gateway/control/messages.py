@@ -15,6 +15,7 @@ from idunno.gateway.access.core.keys import Key
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.core.stats import Counts
+from idunno.ipc.inference import Cost
 from idunno.scheduler.api.applications import Application, ApplicationStats
 from idunno.scheduler.api.calls import Prediction, Streaming
 from idunno.scheduler.core.common.messages import Demand
@@ -289,6 +290,8 @@ class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
     """The node that served it."""
     process: int = 0
     """The number of the channel there."""
+    cost: Cost | None = None
+    """With `again`: the node declines the batch's offer."""
 
 
 FromNode: TypeAlias = (

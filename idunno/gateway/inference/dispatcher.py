@@ -103,6 +103,9 @@ class Dispatcher:
             pool = self._pool_for(request)
             if type(request) is StepRequest:
                 is_sent = pool.place_stream(request, self._loop.time())
+            elif type(request) is RelayedRequest and (offer := request.offer) is not None:
+                pool.answer_offer(request, offer, self._loop.time())
+                is_sent = True
             elif pool.is_stepwise and type(request.content) is Body:
                 self.run_in_steps(request)
                 return
@@ -426,8 +429,12 @@ class Dispatcher:
                     node = channel.choice.replica.node
                     self._suspects[node] = max(self._suspects.get(node, 0.0), now + SUSPECT_S)
                 for request in channel.mark_stuck():
-                    request.failed_attempts += 1
+                    request.failed_attempts += request.offer is None
                     self.submit(request)
+            if isinstance(channel, LocalChannel) and channel.is_stuck:
+                for step in [step for step in channel.steps if step.pin is None]:  # offers that it had taken
+                    channel.steps.remove(step)
+                    self.submit(step)
         if pool.stuck_channels() != pool.reported_stuck:
             self._announce_processes()
 

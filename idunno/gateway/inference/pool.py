@@ -4,22 +4,25 @@
 #         responds sooner than the busy processes here (core/routing.py).
 # Rule 2: without a process here, core/replicas.py chooses the node.
 # Rule 3: a request that can no longer finish before its deadline does not run.
+# Rule 4: a conversation goes to the process that has its prompt cached (core/affinity.py).
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from idunno.base.errors import DeadlineExceeded
-from idunno.gateway.channels.channel import Channel, ChannelOwner, LocalChannel, finish
+from idunno.base.errors import DeadlineExceeded, NotReady
+from idunno.gateway.channels.channel import Channel, ChannelOwner, LocalChannel, RelayedRequest, finish
 from idunno.gateway.channels.node_link import NodeLink
 from idunno.gateway.channels.outbound import OutboundPeers
 from idunno.gateway.channels.remote import RemoteChannel
 from idunno.gateway.inference.core import routing
+from idunno.gateway.inference.core.affinity import Search
 from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.queue import Queue
 from idunno.gateway.inference.core.replicas import Choice, Replica, Replicas
 from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE, Body, InferenceRequest, ModelRoute, PackedRows
+from idunno.ipc.inference import Cost, Offer
 from idunno.wire.calls import MARGIN_S
 
 DISCOVER_S: Final = 1.0
@@ -28,6 +31,8 @@ RESOLUTION_S: Final = 0.01
 """The resolution of deadlines. A quicker batch is sent without checking them."""
 BYPASS_AFTER: Final = 8
 """After this many requests in a row that arrived alone, the next one bypasses the queue."""
+STEPS_MAX: Final = 256
+"""A process for which so many steps wait takes no offer. The queue is fairer, and has a limit."""
 
 
 class ReplicaPool:
@@ -43,6 +48,7 @@ class ReplicaPool:
         self.is_stepwise = self.flush_scheduled = False
         self.reported_stuck = 0  # the number of stuck local channels, as announced to other gateways
         self.batches = 0
+        self._slots = 0  # of each process, if they cache prompts
         self.singles = 0  # consecutive batches with a single request that did not wait
         self.busy_remote: dict[Channel, None] = {}
         self._streams: list[tuple[str | None, InferenceRequest]] = []  # this gateway's streams, with their nodes
@@ -51,7 +57,8 @@ class ReplicaPool:
 
     def set_route(self, route: ModelRoute | None) -> None:
         self.route = route
-        self.queue.signature = None if route is None else route.signature
+        signature = self.queue.signature = None if route is None else route.signature
+        self._slots = signature.concurrency if signature is not None and signature.kind == "gguf" else 0
         self.is_stepwise = route is not None and route.is_stepwise
         self.replicas.update(() if route is None else route.holders, self._outbound.announced(self.key))
 
@@ -64,7 +71,9 @@ class ReplicaPool:
 
     def place_stream(self, first: StepRequest, now: float) -> bool:
         """Choose the node with the fewest of this gateway's streams for each process, since a
-        stream stays where it begins. Returns whether the step was sent to another node."""
+        stream stays where it begins. Returns whether the step is on its way."""
+        if self._slots and first.call.prefixes.key and self._place_conversation(first, now):
+            return True
         # A stream that a node has refused is placed again.
         self._streams = [
             (node, one) for node, one in self._streams if not one.finished and one is not first.call.request
@@ -79,6 +88,13 @@ class ReplicaPool:
         if node is not None:
             self.send_to(node, first, now)
         return node is not None
+
+    def answer_offer(self, step: RelayedRequest, offer: Offer, now: float) -> None:
+        """Take or decline another gateway's offer. Raises NotReady."""
+        if not self._working_channels():
+            raise NotReady(f"the processes of model {step.model} on node {self._owner.node} are busy: try again")
+        if (cost := self._offer_here(step, offer, now)) is not None:
+            step.decline(cost)
 
     def send_to(self, node: str, step: InferenceRequest, now: float) -> None:
         """Send the step of a stream to the node that has its process."""
@@ -153,6 +169,46 @@ class ReplicaPool:
                 why = f"{waited} ({why}); see `idunno explain {model}`"
             text = f"no process of model {model} responded in time: {why}"
         finish(request, DeadlineExceeded(text))
+
+    def _place_conversation(self, first: StepRequest, now: float) -> bool:
+        """Make the next offer. A declined step is submitted again. False: no node is left."""
+        if first.search is None:
+            first.search = Search(first.call.prefixes, self._nodes_to_ask())
+        while (chosen := first.search.next_offer()) is not None:
+            node, offer = chosen
+            first.set_offer(offer)
+            if node != self._owner.node:
+                self.send_to(node, first, now)
+                return True
+            if self._working_channels():
+                if (cost := self._offer_here(first, offer, now)) is None:
+                    return True
+                first.search.on_declined(node, cost)
+        first.set_offer(None)
+        return False
+
+    def _nodes_to_ask(self) -> list[str]:
+        """Those that have a process, and those of which no link tells."""
+        now = self._owner.clock()
+        self._discover(now)
+        nodes = [replica.node for replica in self.replicas.linked(now)]
+        nodes += [node for node in self.replicas.trusted(now) if self._outbound.link_to(node) is None]
+        return [*nodes, self._owner.node] if self.channels else nodes
+
+    def _working_channels(self) -> list[LocalChannel]:
+        return [one for one in self.channels.values() if not one.is_stuck and len(one.steps) < STEPS_MAX]
+
+    def _offer_here(self, step: InferenceRequest, offer: Offer, now: float) -> Cost | None:
+        """Give the step to the cheapest process, or return its cost if that is too high."""
+        clock, slots = self._owner.clock(), max(1, self._slots)
+        costs = {one: one.slots.cost(offer, one.pending_offers(), slots, clock) for one in self._working_channels()}
+        channel = min(costs, key=costs.__getitem__)
+        if not channel.slots.take(offer, costs[channel], clock):
+            return costs[channel]
+        self.batches += 1
+        channel.steps.append(step)
+        self.send_step(channel, now)
+        return None
 
     def _idle_channel(self) -> LocalChannel:
         """The idle channel with the lowest latency, which avoids a process that runs a job."""

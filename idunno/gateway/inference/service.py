@@ -164,11 +164,12 @@ class InferenceService:
         try:
             if api:
                 check_api(endpoint.route, api)
-            if endpoint.plan is not None and not request.version:
-                request.version = self.applications.next_version(endpoint.plan, partial(serves, api=api))
-            elif not request.skips_breaker:
+            rollout = None if request.version else endpoint.plan
+            if rollout is None and not request.skips_breaker:
                 endpoint.breaker.check(request.model, request.started)
             request.operation = call = self.calls.add(request, api, step)
+            if rollout is not None:
+                request.version = self.applications.next_version(rollout, partial(serves, api=api), call.prefixes.key)
         except IdunnoError as error:
             request.finished = True
             request.refuse(error)

@@ -57,6 +57,7 @@ class PredictorModel(Model):
         # A compiled model reads columns in place. A library gets a C-contiguous copy (batch_of).
         self.takes_any_strides = isinstance(predictor, RestoringPredictor)
         self.explainer = explainer_in(predictor)
+        self.slots = predictor.slots
         self._predict: Callable[[Group, CallContext], Any] = self._call_function
         if predictor.stream_only:
             self._predict = self._collect_streams

@@ -22,7 +22,7 @@ from idunno.inputs.common.values import type_of
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import BatchPolicy
 from idunno.models.kinds.interface import Truncation
-from idunno.models.openai import INVOCATIONS, ApiError, Call, Handler, Steps
+from idunno.models.openai import INVOCATIONS, ApiError, Call, Handler, SlotReport, Steps
 from idunno.models.signature import Parameter, Signature, TensorSpec
 from idunno.runner.interface.contributions import NO_EXPLAINER, Contributions
 from idunno.runner.interface.outputs import Columns
@@ -91,6 +91,8 @@ class Model(ABC):
     """Only `run` is required."""
 
     explainer = NO_EXPLAINER
+    """Internal."""
+    slots: Callable[[], SlotReport] | None = None
     """Internal."""
     inputs: Sequence[TensorSpec] = ()
     """(): model.toml specifies them."""

@@ -18,6 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import ModelFailed
+from idunno.ipc.prompts import prefixes_of
 from idunno.models.openai import COUNT_ONLY, WAIT, ApiError, Call, Wait
 from idunno.runtimes.gguf.sizes import Sizes
 from idunno.runtimes.gguf.slots import Slots, Work
@@ -59,14 +60,14 @@ class Engine:
                     f"llama.cpp cannot load {path.name}: its architecture may be too new, or memory too short for "
                     f"{sizes.slots} slots of {sizes.context} tokens; see `idunno docs chat`"
                 ) from error
-        self._slots = Slots(sizes.slots)
+        self.slots = Slots(sizes.slots)
 
     def chunks(self, body: dict[str, Any], call: Call) -> Generator[dict[str, Any] | Wait, None, None]:
         """The chunks of the response to a request with `messages` or a `prompt`. The last has its
         usage. Closing the generator cancels the request. Raises ApiError."""
         handle = self._server.handle_chat_completions if "messages" in body else self._server.handle_completions
         inside = {"stream": True, "stream_options": {"include_usage": True}, "return_progress": True}
-        content, is_open = msgspec.json.encode(body | inside), True
+        is_open = True
         arrived: deque[bytes | Exception | None] = deque()  # at most a chunk for each token of the context
 
         def receive(chunk: bytes | Exception | None) -> bool:
@@ -74,14 +75,16 @@ class Engine:
             call.wake()
             return not is_open
 
-        def run() -> None:
+        def run(slot: int) -> None:
             try:
-                handle(content, receive)
+                handle(msgspec.json.encode(body | inside | {"id_slot": slot}), receive)
                 receive(None)
             except Exception as error:  # noqa: BLE001 - the handler raises it
                 receive(error)
 
-        self._slots.add(work := Work(run, call.is_live))
+        prefixes = prefixes_of(call.body if "messages" in body else body)  # the messages as the gateway saw them
+        work = Work(run, call.is_live, prefixes, may_continue=call.is_live and not call.body.get(COUNT_ONLY))
+        self.slots.add(work)
         try:
             while True:
                 while not arrived:
@@ -101,7 +104,7 @@ class Engine:
                     return
         finally:
             is_open = False
-            self._slots.withdraw(work)
+            self.slots.withdraw(work)
 
 
 def _counted(progress: dict[str, int]) -> dict[str, Any]:

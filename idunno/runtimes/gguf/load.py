@@ -1,6 +1,7 @@
 # Loads a GGUF model (docs/guides/chat.md).
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 
 from idunno.models.kinds.interface import Predictor, Setup
@@ -27,4 +28,4 @@ def load(setup: Setup) -> Predictor:
     # Without a template, llama.cpp would assume one that the model has never seen.
     handlers = {CHAT: chat, COMPLETIONS: complete} if header.template else {COMPLETIONS: complete}
     execution = f"llama.cpp runs {parts[0].name}, with {chosen.slots} slots of {chosen.context} tokens"
-    return chat_predictor(handlers, concurrency=chosen.slots, execution=execution)
+    return replace(chat_predictor(handlers, concurrency=chosen.slots, execution=execution), slots=engine.slots.report)

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from idunno.ipc.prompts import prefixes_of
 from idunno.models.openai import EMBEDDINGS, TRANSCRIPTIONS, ApiError, Call, Reply, Steps, refuse_token_ids
 from idunno.runtimes.upstream.relay import Relay, Request
 
@@ -71,7 +72,8 @@ def request_for(model: str, endpoint: str, call: Call) -> Request:
         return Request(endpoint, *_form(body, call.file), streams, is_text)
     if streams:
         body["stream_options"] = call.body.get("stream_options", {}) | {"include_usage": True}
-    return Request(endpoint, msgspec.json.encode(body), streams=streams)
+    conversation = prefixes_of(body).key if call.is_live else b""
+    return Request(endpoint, msgspec.json.encode(body), streams=streams, conversation=conversation)
 
 
 def _form(fields: dict[str, Any], file: bytes) -> tuple[bytes, str]:

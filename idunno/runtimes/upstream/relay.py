@@ -43,6 +43,8 @@ class Request(NamedTuple):
     streams: bool = False
     is_text: bool = False
     """The response is not JSON."""
+    conversation: bytes = b""
+    """The hash of its first turn."""
 
 
 class Relay:
@@ -131,7 +133,7 @@ class Relay:
         async with self._turn(is_live=is_live):
             untried, errors = set(range(len(self._servers))), list[ApiError]()
             while untried:
-                untried.remove(server := self._balance.begin(untried, time.monotonic()))
+                untried.remove(server := self._balance.begin(untried, time.monotonic(), request.conversation))
                 try:
                     return await self._exchange(server, request, on_event)
                 except ApiError as error:

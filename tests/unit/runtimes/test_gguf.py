@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import json
 import os
+import queue
 import re
 import threading
 from functools import partial
@@ -12,6 +13,7 @@ import msgspec
 import pytest
 
 from idunno.base.errors import InvalidArgument
+from idunno.ipc.prompts import prefixes_of
 from idunno.models.kinds import find_model, select
 from idunno.models.kinds.repositories import Choices, Repository
 from idunno.models.openai import CHAT, COMPLETIONS, COUNT_ONLY, PREFILL, ApiError, Call
@@ -23,7 +25,7 @@ from idunno.runtimes.gguf import requests, sizes
 from idunno.runtimes.gguf.header import Header
 from idunno.runtimes.gguf.slots import WAITING_MAX, Slots, Work
 from idunno.runtimes.gguf.stops import until_stop
-from tests.support.gguf import CALL, END, TOOL_TEMPLATE, token, write_gguf
+from tests.support.gguf import CALL, END, TOOL_TEMPLATE, conversation, token, write_gguf
 from tests.support.python_models import Process, Served
 
 HI = [{"role": "user", "content": "hi"}]
@@ -432,7 +434,7 @@ class Held:
 
     def __init__(self, slots, is_live):
         self.began, self.released = threading.Event(), threading.Event()
-        self.work = Work(lambda: self.began.set() or self.released.wait(30), is_live)
+        self.work = Work(lambda slot: self.began.set() or self.released.wait(30), is_live)
         slots.add(self.work)
 
 
@@ -450,6 +452,37 @@ def test_live_requests_go_first_and_jobs_leave_them_a_slot():
     assert not withdrawn.began.is_set()
     second_job.released.set()
     last.released.set()
+
+
+@pytest.mark.parametrize("ending", [{}, {"stop": "a", "logit_bias": {str(token("a")): 100}}], ids=["length", "stop"])
+def test_conversations_with_one_system_prompt_keep_their_slots(tiny, ending):
+    before = {f"{topic}{len(ending)}": 0 for topic in "ab"}
+    for turn in (1, 2, 3):
+        for topic in sorted(before, reverse=turn == 2):
+            usage = tiny.call(CHAT, messages=conversation(topic, turn), **GREEDY, **ending)["usage"]
+            assert usage["prompt_tokens_details"]["cached_tokens"] >= before[topic]
+            before[topic] = usage["prompt_tokens"]
+
+
+def slot_for(slots, messages, **more):
+    given = queue.SimpleQueue()
+    slots.add(work := Work(given.put, True, prefixes_of({"messages": messages}), **more))
+    number = given.get(timeout=30)
+    slots.withdraw(work)
+    return number
+
+
+def test_counting_and_jobs_replace_each_others_prompts():
+    slots = Slots(4)
+    assert [slot_for(slots, conversation(topic, 1)) for topic in "ab"] == [0, 1]
+    assert {slot_for(slots, conversation(topic, 1), may_continue=False) for topic in range(9)} == {2}
+    assert [slot_for(slots, conversation(topic, 2)) for topic in "ba"] == [1, 0]
+
+
+def test_a_first_turn_takes_an_old_slot_with_its_system_prompt():
+    slots = Slots(4)
+    taken = [slot_for(slots, conversation(topic, 1, system)) for topic, system in enumerate("xyxyyy")]
+    assert taken == [0, 1, 2, 3, 1, 0]
 
 
 def test_the_queue_is_bounded():

@@ -22,6 +22,7 @@ from idunno.runner.load import load_model
 from idunno.runtimes.upstream import relay
 from idunno.runtimes.upstream.balance import PAUSE_S, Balance
 from idunno.runtimes.upstream.responses import Events
+from tests.support.gguf import conversation
 from tests.support.python_models import Process
 from tests.support.samples.openai_servers import USAGE, Server, chunk, event
 
@@ -228,7 +229,7 @@ def test_an_error_of_the_client_is_passed_on_without_key_and_address(servers, lo
     failure = ask(model)[1].failure
     assert (failure.status, failure.code, failure.param, b.seen) == (400, "context_length_exceeded", "[key]", [])
     assert failure.message == "server 1 of 2 responded with 400: [address]/v1 got [key]"
-    b.respond = lambda it: it.stream(event(chunk(KEY)).replace(b"sk", b"\\u0073k"), event(b"[DONE]"))
+    a.respond = lambda it: it.stream(event(chunk(KEY)).replace(b"sk", b"\\u0073k"), event(b"[DONE]"))
     assert ask(model, stream=True)[0] == [chunk("[key]") | {"model": "ours"}]
 
 
@@ -240,6 +241,25 @@ def test_a_failed_server_is_paused_tried_once_and_taken_back():
     assert [balance.begin(both, 10 + PAUSE_S * share) for share in (0.9, 1, 1.1, 2.9)] == [0, 1, 0, 0]
     balance.on_response(1)
     assert [balance.begin(both, 13) for _ in range(3)] == [1, 1, 1]
+
+
+def test_every_worker_sends_a_conversation_to_the_same_server(servers, load):
+    workers, used = [load(servers), load(servers)], []
+    for topic in range(8):
+        asked = [answer(workers[turn % 2], messages=conversation(topic, turn)) for turn in (1, 2, 3)]
+        used += {response["choices"][0]["message"]["content"] for response in asked}
+    assert (len(used), set(used)) == (8, {"from a", "from b"})
+
+
+def test_a_conversation_leaves_a_server_only_while_it_is_overloaded_or_paused():
+    balance = Balance(3)
+    chosen = [balance.begin(range(3), 0, b"same") for _ in range(5)]
+    assert chosen[0] == chosen[1] != chosen[2] == chosen[3]
+    assert set(chosen) == {0, 1, 2}
+    for server in chosen:
+        balance.end(server)
+    balance.on_failure(chosen[0], 0)
+    assert [balance.begin(range(3), now_s, b"same") for now_s in (0, PAUSE_S)] == [chosen[2], chosen[0]]
 
 
 def test_silence_ends_a_request_and_is_not_retried(servers, load):

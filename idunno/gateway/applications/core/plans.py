@@ -5,8 +5,11 @@
 # Rule 2: a variant keeps its statistics as long as its stage names it.
 # Rule 3: a rollout with a rule shuffles the turns. Otherwise a client that goes through ten shops
 #         would give a canary of 10 % always the same one, and its accuracy would be that shop's.
+# Rule 4: a conversation stays with one version, which has its prompt cached, within LEAD_MAX.
 from __future__ import annotations
 
+import bisect
+import itertools
 import math
 from collections import deque
 from collections.abc import Sequence
@@ -18,11 +21,15 @@ from idunno.features.canary.core.pairs import Pairs
 from idunno.gateway.applications.core.stage_rows import READ_BYTES_MAX
 from idunno.gateway.inference.core.packing import Packer, packer
 from idunno.gateway.inference.core.request import Body, ModelRoute, PackedRows
+from idunno.ipc.prompts import draw
 from idunno.scheduler.api.applications import Application, ApplicationStats, Stage, Variant, VariantStats
 
 MARGIN_S: Final = 0.003
 """A default is sent this long before the latency SLO, which is measured at the client: timers have
 millisecond resolution, and the transfer takes time too."""
+LEAD_MAX: Final = 10
+"""How many requests a version may be ahead of its share to keep its conversations. Requests that
+all begin alike look like one conversation."""
 
 
 class VariantState:
@@ -54,13 +61,21 @@ class StageState:
         self.shadows = [one for one in state if one.variant.shadow]
 
 
-def next_variant(variants: Sequence[VariantState]) -> VariantState:
-    """The next variant, by smooth weighted round robin."""
+def next_variant(variants: Sequence[VariantState], chosen: VariantState | None = None) -> VariantState:
+    """The next variant, by smooth weighted round robin. `chosen` goes out of turn."""
     for one in variants:
         one.credit += one.variant.weight
-    chosen = max(variants, key=lambda one: one.credit)
+    chosen = chosen or max(variants, key=lambda one: one.credit)
     chosen.credit -= sum(one.variant.weight for one in variants)
     return chosen
+
+
+def variant_for(conversation: bytes, variants: Sequence[VariantState]) -> VariantState:
+    """The same variant on every node, unless it is too far ahead."""
+    bounds = list(itertools.accumulate(one.variant.weight for one in variants))
+    point = draw(conversation, str(variants[-1].variant.version)) % bounds[-1]
+    own = variants[bisect.bisect(bounds, point)]
+    return next_variant(variants, own if own.credit > -LEAD_MAX * bounds[-1] else None)
 
 
 class Plan:
@@ -89,8 +104,10 @@ class Plan:
                     self.stats.variants.append(stats)
             self.stages.append(StageState(number, stage, state))
 
-    def next_of(self, variants: Sequence[VariantState]) -> VariantState:
+    def next_of(self, variants: Sequence[VariantState], conversation: bytes = b"") -> VariantState:
         """`variants`: those that serve in one of its stages."""
+        if conversation:
+            return variant_for(conversation, variants)
         if self.pairs is None:
             return next_variant(variants)
         if not self._turns:

@@ -131,9 +131,9 @@ class Applications:
         trial = route.of(route.rollout[0]) if route is not None and route.rollout and not version else None
         return [one for one in (route, trial) if one is not None]
 
-    def next_version(self, rollout: Plan, can_serve: Callable[[Signature], bool]) -> int:
+    def next_version(self, rollout: Plan, can_serve: Callable[[Signature], bool], conversation: bytes = b"") -> int:
         """The canary if it is its turn and it can serve; else 0, for the version that serves."""
-        variant = rollout.next_of(rollout.stages[0].serving).variant
+        variant = rollout.next_of(rollout.stages[0].serving, conversation).variant
         route = self.route(variant.model, variant.version)
         signature = route.signature if route is not None and route.state == "deployed" else None
         if signature is None or can_serve(signature):

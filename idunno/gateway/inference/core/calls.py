@@ -12,12 +12,14 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
+from functools import cached_property
 from typing import Final, Protocol, TypeAlias
 
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed, Unavailable
 from idunno.base.text import join_notes
+from idunno.gateway.inference.core.affinity import Search
 from idunno.gateway.inference.core.request import (
     DEADLINE_S,
     Backend,
@@ -30,10 +32,11 @@ from idunno.gateway.inference.core.request import (
     StreamStep,
     Tensor,
 )
-from idunno.ipc.calls import LOST_STREAM, Ending, Opening, Poll, Progress, decode_progress, encode
-from idunno.ipc.inference import Step, StreamRequest
+from idunno.ipc.calls import LOST_STREAM, Ending, Opening, Poll, Progress, decode_opening, decode_progress, encode
+from idunno.ipc.inference import Offer, Step, StreamRequest
+from idunno.ipc.prompts import BODY_BYTES_MAX, Prefixes, prefixes_of
 from idunno.models import options
-from idunno.models.openai import PREDICT, ApiError
+from idunno.models.openai import GENERATING, PREDICT, ApiError
 from idunno.models.signature import Signature
 
 ATTEMPTS_MAX: Final = 2
@@ -116,7 +119,7 @@ class Calls:
 class StepRequest(InferenceRequest):
     """Opens `call`, or polls the process in `key`. It has the options and timeout of `call`."""
 
-    __slots__ = ("_on_outcome", "call", "can_read_logs", "pin")
+    __slots__ = ("_on_outcome", "call", "can_read_logs", "pin", "search")
 
     def __init__(
         self, call: OpenCall, data: bytes, on_outcome: Callable[[Outcome], None], key: PollerKey | None = None
@@ -135,6 +138,12 @@ class StepRequest(InferenceRequest):
         content, deadline = StreamStep(data, body.kind, body.options, message=message), calls.clock() + call.timeout_s
         super().__init__(request.model, content, client=request.client, deadline=deadline, version=version)
         self.call, self.can_read_logs, self._on_outcome = call, request.can_read_logs, on_outcome
+        self.search: Search | None = None
+
+    def set_offer(self, offer: Offer | None) -> None:
+        assert isinstance(self.content, StreamStep)
+        message = msgspec.structs.replace(self.content.message, offer=offer)
+        self.content = msgspec.structs.replace(self.content, message=message)
 
     def withdraw(self) -> None:
         self.finished = True
@@ -167,6 +176,15 @@ class OpenCall:
         self.paused_at: float | None = None  # since then, the client has no room
         self.poller: Poller | None = None
         self._opening: StepRequest | None = None
+
+    @cached_property
+    def prefixes(self) -> Prefixes:
+        """Empty unless it is a chat or a completion."""
+        api = options.decode(self.body.options).api
+        if api not in (*GENERATING, PREDICT) or len(self.body.content) > BODY_BYTES_MAX:
+            return Prefixes()
+        opening = decode_opening(self.body.content)
+        return prefixes_of(opening.file if api == PREDICT else opening.body)
 
     def start(self) -> None:
         self.id, self._attempts = next(self.calls.ids), self._attempts + 1

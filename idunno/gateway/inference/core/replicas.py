@@ -73,6 +73,10 @@ class Replicas:
     def linked(self, now: float) -> list[Replica]:
         return [one for one in self.by_node.values() if one.is_announced and one.link_backoff_until <= now]
 
+    def trusted(self, now: float) -> list[str]:
+        """The other nodes that are neither absent nor have been silent."""
+        return [node for node in self.by_node if node != self._me and self._suspects.get(node, 0.0) <= now]
+
     def choose(self, now: float) -> Choice | None:
         """For a model that has no process on this node. None: the batch has to wait."""
         if linked := self.linked(now):

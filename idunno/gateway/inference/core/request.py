@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from idunno.base.errors import IdunnoError, Unavailable
-from idunno.ipc.inference import BatchRequest, StreamRequest
+from idunno.ipc.inference import BatchRequest, Offer, StreamRequest
 from idunno.models.signature import Signature
 from idunno.models.timeouts import TIMEOUT_MAX_S
 
@@ -171,6 +171,14 @@ class InferenceRequest:
         self.load_began = 0.0  # when a node was first asked to load the model for it
         self.finished = False  # done, failed or cancelled
         self.trip: RoundTrip | None = None  # the latest attempt
+
+    @property
+    def offer(self) -> Offer | None:
+        """Set if it opens a conversation's turn (affinity.py)."""
+        content = self.content
+        if isinstance(content, Relayed) and isinstance(content.batch, StreamRequest):
+            return content.batch.offer
+        return content.message.offer if isinstance(content, StreamStep) else None
 
     def done(self, outputs: Outputs) -> None:
         raise NotImplementedError

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import defaultdict
+from types import SimpleNamespace
 
 import msgspec
 
@@ -20,7 +21,7 @@ from tests.unit.gateway.transport import Client
 
 
 def new_process():
-    return CallServer(lambda: None, None)
+    return CallServer(lambda: SimpleNamespace(inner=SimpleNamespace(slots=None)), None)
 
 
 class Api(World):
