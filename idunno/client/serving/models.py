@@ -265,7 +265,7 @@ class Models(Base):
         for text in deploy_notices(model, signature) if signature is not None else ():
             report(text)
         before = info.replay.against if info.replay is not None else await self._predecessor(info, deadline)
-        if before and signature is not None and signature.endpoints:
+        if before and signature is not None and (signature.endpoints or signature.task):
             old = await stored_signature(self, model, before, deadline)
             if old is not None and (text := vectors_notice(model, before, old, info.version, signature)):
                 report(text)

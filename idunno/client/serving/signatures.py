@@ -193,6 +193,11 @@ def could_merge(signature: Signature) -> bool:
 
 def vectors_notice(model: str, before: int, old: Signature, version: int, new: Signature) -> str:
     """For the user who has replaced an embedding model: whether stored vectors stay usable."""
+    if old.probes and new.task and EMBEDDINGS not in new.endpoints:
+        return (
+            f"warning: version {before} embeds texts, but version {version} is for {new.task}: if `--task` is "
+            f"missing, go back with `idunno rollback {model}`"
+        )
     if not old.probes or EMBEDDINGS not in new.endpoints:
         return ""
     fits, how = vectors.comparison(old.probes, new.probes)

@@ -31,6 +31,8 @@ models, and a wrong mask or shape is far above it."""
 LOCAL: Final = {"local_files_only": True, "trust_remote_code": False}
 """For each `from_pretrained`."""
 
+transformers.logging.set_verbosity_error()  # reading SigLIP's config already warns, of ids that it never uses
+
 
 class Case(NamedTuple):
     inputs: Mapping[str, Any]
@@ -50,7 +52,6 @@ class MissingWeights(ModelFailed):
 
 def load_model(model_class: Any, folder: Path, config: Any, unused: str = "") -> Any:
     """`unused`: the name of a layer whose weights may be missing. Raises ModelFailed."""
-    transformers.logging.set_verbosity_error()
     transformers.logging.disable_progress_bar()
     print("loading the weights")
     try:

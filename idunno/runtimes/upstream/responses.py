@@ -48,6 +48,8 @@ class Events:
 def is_last_chunk(event: dict[str, Any]) -> bool:
     """Whether a stream is whole if its body ends here. `transformers serve` sends no [DONE]."""
     match event:
+        case {"usage": dict(), "choices": []}:
+            return True
         case {"usage": dict(), "choices": [{"finish_reason": str(reason)}]}:
             return bool(reason)
     return False

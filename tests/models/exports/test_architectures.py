@@ -14,8 +14,8 @@ from PIL import Image
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.files import files_in
-from idunno.models.kinds.repositories import Repository
-from idunno.runtimes.export import plans
+from idunno.models.kinds.repositories import Choices, Repository
+from idunno.runtimes.export import image_plans, plans
 from tests.models.conftest import CLOSE, furthest
 from tests.support.python_models import Served, convert
 
@@ -29,6 +29,7 @@ CLASSES = {
     "hidden": transformers.AutoModel,
     "sequence": transformers.AutoModelForSequenceClassification,
     "token": transformers.AutoModelForTokenClassification,
+    "span": transformers.AutoModelForQuestionAnswering,
 }
 SMALL = {"hidden_size": 32, "num_hidden_layers": 2, "num_attention_heads": 2, "intermediate_size": 48}
 TOKENS = {"vocab_size": 80, "bos_token_id": 0, "pad_token_id": 1, "eos_token_id": 2}
@@ -68,7 +69,8 @@ def text_model(folder, model_type, head, **more):
     transformers.PreTrainedTokenizerFast(
         tokenizer_object=backend, pad_token="<pad>", eos_token="</s>", model_input_names=names
     ).save_pretrained(folder)
-    settings = SMALL | TOKENS | {"max_position_embeddings": 130, "num_labels": 3} | TEXT_CONFIGS.get(model_type, {})
+    settings = SMALL | TOKENS | {"max_position_embeddings": 130, "num_labels": 2 if head == "span" else 3}
+    settings |= TEXT_CONFIGS.get(model_type, {})
     config = transformers.AutoConfig.for_model(model_type, **settings | more)
     model = transformers.T5EncoderModel(config) if model_type == "t5" else CLASSES[head].from_config(config)
     randomised(model).save_pretrained(folder)
@@ -97,7 +99,8 @@ def test_a_text_model_gives_in_a_batch_what_pytorch_gives_for_each_text(model_ty
     fields = {"input_ids": "ids", "attention_mask": "attention_mask", "token_type_ids": "type_ids"}
     batch = {one.name: np.array([getattr(row, fields[one.name]) for row in rows]) for one in session.get_inputs()}
     for row, output in zip(rows, session.run(None, batch)[0], strict=True):
-        expected = model(input_ids=torch.tensor([row.ids[: sum(row.attention_mask)]]))[0][0].detach()
+        outputs = model(input_ids=torch.tensor([row.ids[: sum(row.attention_mask)]]))
+        expected = (torch.stack(outputs[:2], -1) if head == "span" else outputs[0])[0].detach()
         assert furthest(output[: len(expected)], expected) < CLOSE
 
 
@@ -173,6 +176,7 @@ IMAGE_CONFIGS = {
     "convnextv2": ("ConvNext", STAGES),
     "deit": ("DeiT", VIT),
     "dinov2": ("Bit", VIT | {"image_size": 96}),
+    "dinov2_with_registers": ("Bit", VIT | {"image_size": 96}),
     "efficientnet": ("EfficientNet", {"width_coefficient": 0.1, "depth_coefficient": 0.2, "hidden_dim": 128}),
     "levit": ("Levit", {"image_size": 64, "hidden_sizes": [32, 48, 64], "depths": [1, 1, 1]}),
     "mobilenet_v1": ("MobileNetV1", {"depth_multiplier": 0.25}),
@@ -185,6 +189,7 @@ IMAGE_CONFIGS = {
     "swin": ("ViT", SWIN),
     "swinv2": ("ViT", SWIN),
     "vit": ("ViT", VIT),
+    "vit_msn": ("ViT", VIT),
 }
 
 
@@ -204,7 +209,7 @@ def images(count):
     return [Image.fromarray(rng.integers(0, 256, (6, 7, 3), np.uint8)).resize(size) for size in sizes]
 
 
-def image_model(folder, model_type, **more):
+def image_model(folder, model_type, task=image_plans.IMAGE_TASK, **more):
     name, settings = IMAGE_CONFIGS[model_type]
     processor_class = getattr(transformers, f"{name}ImageProcessorPil")
     square = {"height": 64, "width": 64}
@@ -213,24 +218,29 @@ def image_model(folder, model_type, **more):
     processor.save_pretrained(folder)
     config = transformers.AutoConfig.for_model(model_type, id2label=dict(enumerate("abcdefg")), **settings, **more)
     config.architectures = []
-    model = randomised(transformers.AutoModelForImageClassification.from_config(config))
+    head = "ForImageClassification" if task == image_plans.IMAGE_TASK else ""
+    model = randomised(getattr(transformers, f"AutoModel{head}").from_config(config))
     calibrated(model, lambda image: processor(image, return_tensors="pt")["pixel_values"][0])
     model.save_pretrained(folder)
-    return transformers.pipeline("image-classification", model, image_processor=processor)
+    return transformers.pipeline(task, model, image_processor=processor)
 
 
-def assert_as_pipeline(served, pipeline, **options):
+def outputs_of(served):
     with zipfile.ZipFile(archive := io.BytesIO(), "w") as members:
         for number, image in enumerate(images(3)):
             with members.open(f"{number}.png", "w") as member:
                 image.save(member, "PNG")
-    for ours, image in zip(served(archive.getvalue(), "zip"), images(3), strict=True):
+    return zip(served(archive.getvalue(), "zip"), images(3), strict=True)
+
+
+def assert_as_pipeline(served, pipeline, **options):
+    for ours, image in outputs_of(served):
         theirs = pipeline(image, **options)
         assert [one["label"] for one in ours] == [one["label"] for one in theirs]
         assert furthest([one["score"] for one in ours], [one["score"] for one in theirs]) < CLOSE
 
 
-@pytest.mark.parametrize("model_type", sorted(plans.IMAGE_TYPES))
+@pytest.mark.parametrize("model_type", sorted(image_plans.IMAGE_TYPES))
 def test_an_image_classifier_gives_what_the_pipeline_gives(model_type, tmp_path):
     pipeline = image_model(tmp_path / "given", model_type)
     served = Served(tmp_path / "given", tmp_path)
@@ -244,7 +254,7 @@ TIMM_MODELS = (
 )
 
 
-@pytest.mark.parametrize(("family", "name"), list(zip(plans.TIMM_FAMILIES, TIMM_MODELS.split(), strict=True)))
+@pytest.mark.parametrize(("family", "name"), list(zip(image_plans.TIMM_FAMILIES, TIMM_MODELS.split(), strict=True)))
 def test_a_classifier_of_timm_gives_what_timm_gives(family, name, tmp_path):
     assert name.startswith(family)
     timm = pytest.importorskip("timm")
@@ -272,3 +282,58 @@ def test_a_preprocessing_that_gives_other_pixels_is_refused(tmp_path, monkeypatc
     monkeypatch.setattr(transformers.ViTImageProcessorPil, "rescale", lambda self, image, *_, **__: image / 256)
     with pytest.raises(ModelFailed, match="cannot preprocess images as its ViTImageProcessor"):
         Served(tmp_path / "given", tmp_path)
+
+
+@pytest.mark.parametrize("model_type", sorted(set(image_plans.EMBEDDING_TYPES) - set(plans.TWO_SIDED)))
+def test_image_embeddings_equal_the_pipelines(model_type, tmp_path):
+    pipeline = image_model(tmp_path / "given", model_type, image_plans.EMBEDDING_TASK)
+    has_pooler = model_type not in ("poolformer", "segformer", "vit_msn")
+    served = Served(tmp_path / "given", tmp_path, choices=Choices(options={} if has_pooler else {"pooling": "mean"}))
+    assert (served.signature.task, served.signature.batched) == ("image-feature-extraction", True)
+    for ours, image in outputs_of(served):
+        theirs = np.array(pipeline(image, pool=has_pooler)[0])
+        theirs = theirs.ravel() if has_pooler else theirs.mean((1, 2) if theirs.ndim == 3 else 0)
+        assert furthest(ours, theirs) < CLOSE * max(1, abs(theirs).max())
+        assert served.signature.outputs[0].shape == (None, len(ours))
+
+
+def test_image_embeddings_never_come_from_an_untrained_pooler(tmp_path):
+    pipeline = image_model(tmp_path / "given", "vit")
+    with pytest.raises(ModelFailed, match="add `--option pooling=cls` or"):
+        Served(tmp_path / "given", tmp_path / "first", choices=Choices("embeddings"))
+    choices = Choices("embeddings", options={"pooling": "cls", "normalize": "true"})
+    for ours, image in outputs_of(Served(tmp_path / "given", tmp_path, choices=choices)):
+        theirs = pipeline.model.vit(**pipeline.image_processor(image, return_tensors="pt"))[0][0, 0].detach()
+        assert furthest(ours, theirs / theirs.norm()) < CLOSE
+
+
+@pytest.mark.parametrize(("name", "classes"), [("vit_tiny_patch16_224", 0), ("mobilenetv3_small_050", 7)])
+def test_image_embeddings_of_timm(name, classes, tmp_path):
+    timm = pytest.importorskip("timm")
+    model = randomised(timm.create_model(name, num_classes=classes))
+    steps = timm.data.create_transform(**timm.data.resolve_data_config(model=model))
+    timm.models._hub.save_for_hf(calibrated(model, steps), tmp_path / "given", safe_serialization=True)
+    model.reset_classifier(0)
+    for ours, image in outputs_of(
+        Served(tmp_path / "given", tmp_path, choices=Choices("embeddings" if classes else ""))
+    ):
+        assert furthest(ours, model(steps(image)[None])[0].detach()) < CLOSE
+
+
+@pytest.mark.parametrize("eos_token_id", [2, 513], ids=["as OpenAI's configs", "current"])
+def test_both_sides_of_clip(eos_token_id, tmp_path):
+    letters = sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet())
+    vocabulary = [*letters, *(f"{letter}</w>" for letter in letters), "<|startoftext|>", "<|endoftext|>"]
+    tokenizer = transformers.CLIPTokenizer({token: n for n, token in enumerate(vocabulary)}, [], model_max_length=77)
+    processor = transformers.CLIPProcessor(transformers.CLIPImageProcessorPil(size=64, crop_size=64), tokenizer)
+    text = SMALL | {"vocab_size": 514, "bos_token_id": 512, "eos_token_id": eos_token_id}
+    model = transformers.CLIPModel(transformers.CLIPConfig(text_config=text, vision_config=VIT, projection_dim=24))
+    for part in (randomised(model).requires_grad_(False), processor):
+        part.save_pretrained(tmp_path / "given")
+    texts, unit = [*TEXTS, "It's <|endoftext|> 42"], {"normalize": "true"}
+    theirs = model(**processor(text=texts, images=images(3), padding=True, truncation=True, return_tensors="pt"))
+    of_images = Served(tmp_path / "given", tmp_path / "images", choices=Choices(options=unit))
+    of_texts = Served(tmp_path / "given", tmp_path / "texts", choices=Choices("feature-extraction", options=unit))
+    assert furthest([ours for ours, _ in outputs_of(of_images)], theirs.image_embeds) < CLOSE
+    assert furthest(of_texts(texts), theirs.text_embeds) < CLOSE
+    assert "truncated to the limit of 77 tokens" in of_texts.note

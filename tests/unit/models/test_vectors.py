@@ -27,3 +27,11 @@ def test_slightly_different_vectors_get_no_warning():
 )
 def test_another_direction_size_or_length_is_a_warning(new):
     assert notice(OLD, new).startswith("warning")
+
+
+def test_replacing_the_text_side_by_the_image_side_gets_a_warning():
+    texts, images = (
+        Signature("encoder", (), (), probes=((1.0,),)),
+        Signature("onnx", (), (), task="image-feature-extraction"),
+    )
+    assert "`--task` is missing" in vectors_notice("m", 1, texts, 2, images)
