@@ -359,7 +359,7 @@ class Dispatcher:
         for pool in self._pools.values():
             pool.reported_stuck = pool.stuck_channels()
         processes = [(*key, len(one.channels), one.reported_stuck) for key, one in self._pools.items() if one.channels]
-        self.inbound.announce(ProcessList(processes))
+        self.inbound.announce(ProcessList(processes, weighs_offers=True))
 
     def _drop_channel(self, channel: Channel) -> None:
         """Discard a channel: its process has ended, or its node has not served the batch."""
