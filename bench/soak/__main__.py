@@ -30,14 +30,11 @@ import tempfile
 import threading
 import time
 import traceback
-import warnings
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from urllib3.exceptions import InsecureRequestWarning
-
-from bench.soak import loads
+from bench.soak import chats, datasets, loads
 from bench.soak.clients import Clients, Excused
 from bench.soak.hosts import CLIENT, OUTAGE_S, Host, enter_private_network, send, until
 from bench.soak.inputs import Inputs
@@ -70,9 +67,14 @@ class Soak:
         self.clients.key = new_token("--http", "soak")["token"]
         for host in others:
             host.create("join", first.address, "--token", token)
-            host.start()
+            self.start(host)
         until(lambda: all(map(self.clients.is_ready, self.hosts)), "all nodes")
         self.clients.command("login", first.address, "--token", new_token()["token"])
+
+    def start(self, host: Host) -> None:
+        if host.program == self.release and host.name in loads.Placed.NODES:
+            host.configure("labels", "big")
+        host.start()
 
     def checked(self, name: str, action: Callable[[], None]) -> None:
         try:
@@ -103,7 +105,7 @@ class Soak:
             self.journal.note("ORPHANS", node=host.name, pids=orphans)
         time.sleep(pause_s)
         host.program = self.release
-        host.start()
+        self.start(host)
 
     def inject(self, fault: str, host: Host) -> None:
         action = {
@@ -124,13 +126,17 @@ class Soak:
             until(partial(self.clients.is_ready, host), f"{host.name} to be ready")
         self.journal.note("ready again", node=host.name, seconds=round(time.monotonic() - undone, 1))
 
-    def upgrade(self) -> None:
-        for host in self.hosts:
+    def upgrade(self, hosts: list[Host]) -> None:
+        for host in hosts:
+            if host.program != self.release:
+                time.sleep(CALM_S)
+                self.inject("upgrade", host)
+
+    def raise_version(self) -> None:
+        if self.clients.program != self.release:
             time.sleep(CALM_S)
-            self.inject("upgrade", host)
-        time.sleep(CALM_S)
-        self.clients.program = self.release
-        self.journal.note("upgraded", response=self.clients.command("upgrade"))
+            self.clients.program = self.release
+            self.journal.note("upgraded", response=self.clients.command("upgrade"))
 
     def disturb(self, turn: int) -> None:
         """Two of three faults hit the scheduler. No process of n1 is ended, so that its memory can
@@ -152,10 +158,13 @@ class Soak:
         world, marks = self.world, {}
         self.begin(loads.Deploys(world, marks), *(loads.Online(world, host, marks) for host in self.hosts))
         self.begin(loads.Durable(world), loads.Jobs(world), loads.Dashboard(world))
-        if self.clients.program != self.release:
-            self.upgrade()
         self.begin(loads.Tables(world), loads.Feedback(world), loads.Stream(world))
-        self.begin(loads.Embeddings(world), loads.Batches(world), loads.Chat(world))
+        self.begin(loads.Embeddings(world), loads.Batches(world), chats.Chat(world))
+        self.upgrade(self.hosts[:1])
+        self.begin(chats.Responses(world), chats.Messages(world))
+        self.upgrade(self.hosts[1:])
+        self.raise_version()
+        self.begin(chats.TokenCounts(world), loads.LimitedKey(world), loads.Placed(world), datasets.Schedule(world))
         threading.Thread(target=self.sample, daemon=True).start()
         self.journal.note("all loads run")
         deadline = time.monotonic() + 60 * minutes
@@ -204,7 +213,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("minutes", type=float, help="of faults under all loads; at least 2")
     parser.add_argument("--chat", type=Path, required=True, help="a small GGUF chat model")
-    parser.add_argument("--upgrade-from", type=Path, help="the `idunno` command of an earlier release")
+    parser.add_argument("--upgrade-from", type=Path, help="the `idunno` command of the previous release")
     parser.add_argument(
         "--idunno", type=Path, default=Path(sys.executable).with_name("idunno"), help="the one under test"
     )
@@ -219,7 +228,6 @@ def main() -> int:
     ]:
         del os.environ[name]
     os.environ.update(IDUNNO_HOME=str(folder / "home"), PIP_NO_INDEX="1", PIP_FIND_LINKS=str(inputs.wheels))
-    warnings.simplefilter("ignore", InsecureRequestWarning)
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     with contextlib.ExitStack() as stack:
         settings = ["--bind", CLIENT, "--port", str(loads.REDIS_PORT), "--protected-mode", "no", "--save", ""]

@@ -40,21 +40,23 @@ class Clients:
     def send(
         self, host: Host, method: str, path: str, headers: dict | None = None, **options: Any
     ) -> requests.Response:
-        # The certificates of earlier releases name no host.
-        authority = str(self.hosts[0].directory / "ca.pem") if host.program == self.release else False
+        authority = str(self.hosts[0].directory / "ca.pem")
         timeout_s = 60 if self.journal.was_healthy(host.name, time.monotonic()) else 3
         headers = {"Authorization": f"Bearer {self.key}", **(headers or {})}
         return requests.request(
             method, host.url + path, headers=headers, verify=authority, timeout=timeout_s, **options
         )
 
-    def request(self, load: str, host: Host, method: str, path: str, **options: Any) -> requests.Response:
+    def request(
+        self, load: str, host: Host, method: str, path: str, refusal: int = 0, **options: Any
+    ) -> requests.Response:
+        """`refusal` is an error status that the caller expects."""
         began = time.monotonic()
         try:
             response = self.send(host, method, path, **options)
         except requests.RequestException as error:
             raise self.failure(host, began, path=path, error=repr(error)) from None
-        if not response.ok:
+        if not response.ok and response.status_code != refusal:
             raise self.failure(host, began, path=path, status=response.status_code, error=response.text[:500])
         if self.journal.was_healthy(host.name, began):
             self.journal.latencies[load].append(time.monotonic() - began)

@@ -19,7 +19,7 @@ CLONE_NEWNET = 0x40000000
 CLIENT = "10.77.0.100"
 NODE_PORT, HTTP_PORT = 7400, 8443
 OUTAGE_S = 15
-KINDS = {"idunno.gateway.process": "gateway", "idunno.runner": "model", "idunno.worker.child": "model"}
+KINDS = {"idunno.gateway.process": "gateway", "idunno.runner": "model"}
 
 
 def until(condition: Callable[[], object], what: str, timeout_s: float = 120) -> None:
@@ -83,10 +83,13 @@ class Host:
     def create(self, *words: str) -> dict:
         """`words` are those of `idunno init` or `idunno join`."""
         response = self.run(*words, "--dir", self.directory, "--name", self.name, "--listen", self.address)
-        settings = self.directory / "node.toml"
-        others = re.sub(r"(?m)^http = .*\n", "", settings.read_text())
-        settings.write_text(f'http = "{self.ip}:{HTTP_PORT}"\n{others}')
+        self.configure("http", f"{self.ip}:{HTTP_PORT}")
         return response
+
+    def configure(self, key: str, value: str) -> None:
+        settings = self.directory / "node.toml"
+        others = re.sub(rf"(?m)^{key} = .*\n", "", settings.read_text())
+        settings.write_text(f'{key} = "{value}"\n{others}')
 
     def start(self) -> None:
         command = [*self._inside, self.program, "node", "run", "--dir", self.directory]

@@ -92,6 +92,7 @@ class Deploys(Load):
         for name in PYTHON_MODELS:
             self.clients.command("deploy", name, python_model(self.inputs.folder, name))
         self.clients.command("deploy", "churn", self.inputs.churn)
+        self.clients.command("deploy", "chat", self.inputs.gguf, "--option", "context=256")
         self.clients.command("app", "set", "chain", "double", "plus")
 
     def step(self, turn: int) -> None:
@@ -247,33 +248,41 @@ class Batches(Load):
         self.expect_vectors(list(range(len(TEXTS))), [one["response"]["body"]["data"][0] for one in results])
 
 
-class Chat(Load):
-    """A streamed completion equals the unstreamed one, or ends with an error if a fault hits its
-    model."""
-
-    pause_s = 3
+class LimitedKey(Load):
+    """A key for one model gets that model's answers, and nothing else, at any node."""
 
     def set_up(self) -> None:
-        self.clients.command("deploy", "chat", self.inputs.gguf, "--option", "context=256")
-        messages = [{"role": "user", "content": "What is the capital of France?"}]
-        self.body = {"model": "chat", "messages": messages, "temperature": 0, "max_tokens": 7}
-        response = self.post(self.clients.healthy_host(), "/v1/chat/completions", self.body).json()
-        self.text = response["choices"][0]["message"]["content"]
+        key = self.clients.command("token", "new", "--http", "shop", "--allow", "predict", "--model", "churn")
+        self.headers = {"Authorization": f"Bearer {key['token']}"}
 
     def step(self, turn: int) -> None:
-        host, began = random.choice(self.clients.hosts), time.monotonic()
-        with self.post(host, "/v1/chat/completions", self.body | {"stream": True}, stream=True) as response:
-            try:
-                *chunks, last = [line[5:].strip() for line in response.iter_lines() if line.startswith(b"data:")]
-            except requests.RequestException as error:
-                raise self.clients.failure(host, began, error=repr(error)) from None
-        if last != b"[DONE]":
-            # Tokens that the client has cannot be taken back, so such a request is not retried.
-            if "error" in json.loads(last) and not self.journal.was_calm(began):
-                return self.journal.note("chat: ended with an error by a fault", node=host.name, error=last.decode())
-            raise self.clients.failure(host, began, error=last.decode())
-        choices = [choice for chunk in chunks for choice in json.loads(chunk)["choices"]]
-        return expect("".join(choice["delta"].get("content") or "" for choice in choices), self.text)
+        host, row = random.choice(self.clients.hosts), random.randrange(len(self.inputs.rows))
+        outputs = self.post(host, "/models/churn", [self.inputs.rows[row]], headers=self.headers).json()["outputs"]
+        self.expect_scores([row], [output["probabilities"] for output in outputs])
+        chat = {"model": "chat", "max_tokens": 1, "messages": [{"role": "user", "content": "Hello"}]}
+        path, body = (
+            ("/models/double", [[1]]),
+            ("/api/score/churn", [self.inputs.rows[row]]),
+            ("/v1/messages", chat),
+            ("/v1/responses", {"model": "chat", "input": "Hello"}),
+        )[turn % 4]
+        expect(self.post(host, path, body, headers=self.headers, refusal=403).status_code, 403, path=path)
+
+
+class Placed(Load):
+    """A model that requires a label answers at any node, and never moves to one without it."""
+
+    NODES = ("n2", "n3")
+
+    def set_up(self) -> None:
+        self.clients.command("deploy", "placed", self.inputs.folder / "plus", "--require", "big")
+
+    def step(self, turn: int) -> None:
+        outputs = self.post(random.choice(self.clients.hosts), "/models/placed", [[turn]]).json()["outputs"]
+        expect(outputs, [[turn + 1]])
+        if turn % 10 == 0:
+            (model,) = (model for model in self.clients.command("models") if model["model"] == "placed")
+            expect({worker["node"] for worker in model["workers"]} - set(self.NODES), set())
 
 
 class Stream(Load):
