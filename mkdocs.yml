@@ -39,9 +39,11 @@ nav:
           - guides/jvm-models.md
           - guides/text-encoders.md
           - guides/images.md
+          - guides/image-embeddings.md
           - guides/chat.md
           - guides/speech.md
           - guides/exports.md
+          - guides/hub-recipes.md
           - guides/own-servers.md
           - guides/canary-and-rollback.md
           - guides/pipelines.md
@@ -51,6 +53,7 @@ nav:
           - guides/http.md
           - guides/browsers.md
           - guides/openai-api.md
+          - guides/agents.md
           - guides/openai-batches.md
           - guides/open-inference-protocol.md
           - guides/python-client.md
@@ -73,6 +76,8 @@ nav:
       - Operate a cluster:
           - guides/operations.md
           - guides/sizing.md
+          - guides/unequal-machines.md
+          - guides/gpus.md
           - guides/containers.md
           - guides/kubernetes.md
           - guides/teams.md
@@ -120,6 +125,7 @@ nav:
       - reference/hub-sources.md
       - reference/hub-models.md
       - reference/chat-models.md
+      - reference/responses-and-messages.md
       - reference/rollouts.md
       - reference/input-formats.md
       - reference/jobs.md
