@@ -84,7 +84,9 @@ def prompt_tokens(message):
 
 
 def test_text_and_usage_equal_those_of_a_chat_completion(site, model):
-    chat = site.openai.chat.completions.create(model=model, messages=[{"role": "system", "content": "Be brief."}, *HELLO], **GREEDY)
+    chat = site.openai.chat.completions.create(
+        model=model, messages=[{"role": "system", "content": "Be brief."}, *HELLO], **GREEDY
+    )
     text, tokens = chat.choices[0].message.content, chat.usage.prompt_tokens
     asked = {"model": model, "instructions": "Be brief.", "input": "hello", "max_output_tokens": 12, "temperature": 0}
     events = list(site.openai.responses.create(**asked, stream=True))
@@ -133,7 +135,9 @@ def test_tool_loop_of_messages(site, model):
         asked["messages"] = [*HELLO, {"role": "assistant", "content": [call]}, {"role": "user", "content": [result]}]
         last = site.anthropic.messages.create(**asked, **sampling)
         assert last.stop_reason == "end_turn"
-        assert site.anthropic.messages.count_tokens(**asked).input_tokens == prompt_tokens(last) > prompt_tokens(message)
+        assert (
+            site.anthropic.messages.count_tokens(**asked).input_tokens == prompt_tokens(last) > prompt_tokens(message)
+        )
 
 
 def test_tool_loop_of_the_agents_sdk(site, model):

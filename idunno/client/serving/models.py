@@ -208,7 +208,9 @@ class Models(Base):
                 source, fingerprint = await sources.provenance(resolved, found, api, choices)
             if found.machine_version:
                 await self._check_upgraded(found.machine_version, "this model's task")
-            stated = await needs.of_model(self, model, given, found, inherit=resolved.inherits_needs)
+            stated = await needs.of_model(
+                self, model, given, found, inherit=resolved.inherits_needs, is_remote=sources.is_remote(resolved.path)
+            )
             deadline = self._deadline(DEPLOY_S)
             for text in found.notes:
                 report(text)

@@ -162,7 +162,9 @@ def _set_batch_size(machine: MachineState, command: c.SetBatchSize, caller: Call
 
 def _promote(machine: MachineState, command: c.Promote, caller: Caller) -> Done:
     def promote() -> Done:
-        _check_rollout_fits(machine, command.model)
+        rollout = machine.registry.rollout(command.model)
+        if rollout is None or command.percent >= rollout.percent:
+            _check_rollout_fits(machine, command.model)
         return machine.emit_if(machine.registry.promote(command), e.ModelChanged(command.model))
 
     return machine.once(command, command.model, caller, promote)

@@ -24,9 +24,11 @@ async def check(client: Base, model: str, stated: StatedNeeds) -> None:
         await client._call(CHECK_NEEDS, CheckNeeds(model, stated.before(NOTHING)))
 
 
-async def of_model(client: Base, model: str, given: StatedNeeds, found: FoundModel, *, inherit: bool) -> StatedNeeds:
+async def of_model(
+    client: Base, model: str, given: StatedNeeds, found: FoundModel, *, inherit: bool, is_remote: bool
+) -> StatedNeeds:
     """`given`, which was checked, with what model.toml adds. Raises as `check` does, and
-    InvalidArgument."""
+    InvalidArgument. `is_remote`: others may have written the files."""
     stated = given
     for file in found.files:
         if file.name == model_toml.NAME:
@@ -34,6 +36,10 @@ async def of_model(client: Base, model: str, given: StatedNeeds, found: FoundMod
             stated = given.before(model_toml.read(content).needs)
     if stated.device == GPU and (why := why_not_on_gpu(found.runtime)):
         raise InvalidArgument(why)
+    if stated.device == GPU and given.device != GPU and is_remote:
+        raise InvalidArgument(
+            "its model.toml asks for a GPU, which only a local one can grant: choose `--device gpu` or `--device cpu`"
+        )
     if stated != given:
         await check(client, model, stated)
     return stated if inherit else stated.before(NOTHING)
