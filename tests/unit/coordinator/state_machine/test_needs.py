@@ -56,6 +56,7 @@ def test_a_canary_whose_node_is_away_is_not_promoted(world) -> None:
     for command in (c.Promote("digits", 100), c.JudgeRollout("digits", 2, 0, b"", b"report", promote=True)):
         with pytest.raises(Conflict, match="start n1"):
             world.do(command, SYSTEM)
+    assert world.do(c.Promote("digits", 0), SYSTEM).changed
 
 
 @pytest.mark.parametrize(
