@@ -282,7 +282,7 @@ class Placed(Load):
         expect(outputs, [[turn + 1]])
         if turn % 10 == 0:
             (model,) = (model for model in self.clients.command("models") if model["model"] == "placed")
-            expect({worker["node"] for worker in model["workers"]} - set(self.NODES), set())
+            expect(set(model["workers"]) - set(self.NODES), set())
 
 
 class Stream(Load):
