@@ -22,7 +22,7 @@ from idunno.ipc.calls import Poll, Progress, decode_opening, decode_poll
 from idunno.ipc.inference import BatchResponse, BodyRequest, CallLoad, Refusal, StreamRequest
 from idunno.ipc.packets import Bytes
 from idunno.models import options, parameters
-from idunno.models.openai import PREDICT, STREAM, ApiError, Call, Handler, Reply, Steps, status_of
+from idunno.models.openai import PREDICT, STREAM, ApiError, Call, Handler, Reply, SlotReport, Steps, status_of
 from idunno.models.signature import Signature
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.request_batch import row_error
@@ -52,6 +52,7 @@ class CallServer(Calls):
         super().__init__(on_step)
         self._model, self._run_batch, self._bodies = model, run_batch, BodyReader()
         self._opened_s = 0.0  # of the latest call
+        self._report_slots: Callable[[], SlotReport] | None = None  # kept, so that a poll needs no model
 
     def serve(self, request: StreamRequest, data: memoryview) -> Response:
         began_s = time.monotonic()
@@ -70,6 +71,7 @@ class CallServer(Calls):
             handler, opening = _handler(model, chosen), _decoded(decode_opening, data)
             self.open(request.stream, handler, _decoded(msgspec.json.decode, opening.body), opening.file)
             self._opened_s = began_s
+            self._report_slots = model.inner.slots
         else:
             context = _context(model, chosen)
             batch = self._bodies.read(request, data, model, context, chosen)
@@ -112,8 +114,7 @@ class CallServer(Calls):
                 progress.append(Progress(number, call.events, call.ending))
             if call.ending is not None and request.step in OPENING:  # else it stays until its end has arrived
                 self.close(number)
-        report = self._model().inner.slots
-        slots = None if report is None else report()
+        slots = None if self._report_slots is None else self._report_slots()
         response = BatchResponse(request.id, [1], now_s - began_s, streamed=True, calls=load, slots=slots)
         return response, [_encode(progress), b"\n"]
 

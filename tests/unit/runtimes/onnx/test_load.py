@@ -11,6 +11,7 @@ import pytest
 from onnx import TensorProto, helper
 
 from idunno.base.errors import ModelFailed
+from idunno.base.malloc import give_back_free_memory
 from idunno.inputs.common.rows import Bad, Chunk, EncodedImage
 from idunno.inputs.common.values import RowError
 from idunno.inputs.legacy.tensors import Input, layout, row
@@ -19,6 +20,7 @@ from idunno.runner.interface.model import Model
 from idunno.runner.load import load_model
 from idunno.runner.main import summary
 from idunno.runtimes.onnx.load import OnnxModel
+from idunno.runtimes.onnx.memory import free_unused
 from tests.support.samples.onnx_graphs import answers, results_of
 from tests.support.worker import EXAMPLES, add_one, png, save_model
 
@@ -275,6 +277,8 @@ def test_the_memory_of_a_large_batch_is_given_back(tmp_path: Path) -> None:
     column = (TensorProto.FLOAT, ["N", 1])
     save_model(tmp_path, [wide, total], {"x": column}, {"y": column}, [shape, axes])
     model = load_model("onnx", str(tmp_path), 1)
+    free_unused()  # or the batch would reuse what earlier tests have left
+    give_back_free_memory()
     before_mb = resident_mb()
     rows = Chunk(list(range(300)), np.ones((300, 1), np.float32))
     assert answers(model, rows)[-1] == [2**18]
