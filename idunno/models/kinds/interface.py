@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final, Literal, TypeAlias
 
 from idunno.models.kinds.repositories import Choices, Repository, Selection
-from idunno.models.openai import Handler, SlotReport
+from idunno.models.openai import Handler
 from idunno.models.signature import Column, Parameter, Signature, TensorSpec
 
 Form: TypeAlias = Literal["array", "arrays", "frame", "texts", "images", "pictures", "bytes", "values"]
@@ -181,8 +181,6 @@ class Predictor:
     samples: Mapping[str, Any] = field(default_factory=dict)
     """By column: a JSON value that the model accepts, such as a known category, for its example
     request in /docs."""
-    slots: Callable[[], SlotReport] | None = None
-    """Only for GGUF models: which prompts they have cached."""
 
 
 @dataclass(frozen=True, slots=True)

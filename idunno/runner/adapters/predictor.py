@@ -7,6 +7,7 @@ import traceback
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from copy import deepcopy
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -19,7 +20,7 @@ from idunno.inputs.tensors.feeds import Group, origin_of
 from idunno.models import parameters
 from idunno.models.invocations import encode_error
 from idunno.models.kinds.interface import IMAGE_FORMS, Predictor, RowsRejected, Truncation
-from idunno.models.openai import INVOCATIONS, PREDICT, STREAM, Call, Handler, Reply, Steps, finish
+from idunno.models.openai import INVOCATIONS, PREDICT, STREAM, Call, Handler, Reply, SlotReport, Steps, finish
 from idunno.models.signature import Signature
 from idunno.runner.adapters.batches import (
     InvalidOutput,
@@ -50,6 +51,13 @@ COLLECTED_MAX: Final = 1_000_000
 """The limit of chunks collected into one response. An endless stream must not take all memory."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CachingPredictor(Predictor):
+    """A chat model that reports which prompts it has cached."""
+
+    slots: Callable[[], SlotReport]
+
+
 class PredictorModel(Model):
     def __init__(self, predictor: Predictor, folder: Path) -> None:
         self.predictor, self._folder = predictor, folder
@@ -57,7 +65,7 @@ class PredictorModel(Model):
         # A compiled model reads columns in place. A library gets a C-contiguous copy (batch_of).
         self.takes_any_strides = isinstance(predictor, RestoringPredictor)
         self.explainer = explainer_in(predictor)
-        self.slots = predictor.slots
+        self.slots = predictor.slots if isinstance(predictor, CachingPredictor) else None
         self._predict: Callable[[Group, CallContext], Any] = self._call_function
         if predictor.stream_only:
             self._predict = self._collect_streams

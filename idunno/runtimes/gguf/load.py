@@ -1,11 +1,12 @@
 # Loads a GGUF model (docs/guides/chat.md).
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import fields
 from functools import partial
 
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.openai import CHAT, COMPLETIONS, Call, Steps
+from idunno.runner.adapters.predictor import CachingPredictor
 from idunno.runtimes.common.chat import chat_predictor
 from idunno.runtimes.gguf import requests, sizes
 from idunno.runtimes.gguf.engine import Engine
@@ -28,4 +29,6 @@ def load(setup: Setup) -> Predictor:
     # Without a template, llama.cpp would assume one that the model has never seen.
     handlers = {CHAT: chat, COMPLETIONS: complete} if header.template else {COMPLETIONS: complete}
     execution = f"llama.cpp runs {parts[0].name}, with {chosen.slots} slots of {chosen.context} tokens"
-    return replace(chat_predictor(handlers, concurrency=chosen.slots, execution=execution), slots=engine.slots.report)
+    predictor = chat_predictor(handlers, concurrency=chosen.slots, execution=execution)
+    settings = {field.name: getattr(predictor, field.name) for field in fields(predictor)}
+    return CachingPredictor(**settings, slots=engine.slots.report)
