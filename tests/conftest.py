@@ -1,7 +1,7 @@
 # `async def test_...` runs as it is, on an event loop of its own.
 #
-# A test marked `virtual_time` runs on the loop that jumps to the next timer, and one with a
-# parameter `loop` on the loop of that name.
+# A test marked `virtual_time` runs on the loop that jumps to the next timer, and one marked
+# `ticking_time` on the one whose turns also take time. A parameter `loop` names a loop.
 from __future__ import annotations
 
 import ctypes
@@ -88,6 +88,6 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         return None
     names = inspect.signature(pyfuncitem.obj).parameters
     arguments = {name: pyfuncitem.funcargs[name] for name in names}
-    virtual = pyfuncitem.get_closest_marker("virtual_time") is not None
-    run(pyfuncitem.obj(**arguments), "virtual" if virtual else arguments.get("loop", "asyncio"))
+    marked = (loop for loop in ("virtual", "ticking") if pyfuncitem.get_closest_marker(f"{loop}_time"))
+    run(pyfuncitem.obj(**arguments), next(marked, arguments.get("loop", "asyncio")))
     return True

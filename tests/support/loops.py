@@ -4,6 +4,8 @@
 #         died unobserved, a callback.
 # Rule 2: on the virtual loop no time passes: it jumps to the next timer. What waits for nothing
 #         fails instead of hanging.
+# Rule 3: on the ticking loop, which is virtual too, each turn takes TURN_S. Timers fire beside
+#         tasks that never rest, as on a real loop, but no timeout depends on the machine's load.
 from __future__ import annotations
 
 import asyncio
@@ -17,25 +19,27 @@ import uvloop
 from idunno.node.system.loop_delay import BOUNDS_MS
 
 T = TypeVar("T")
+TURN_S: Final = 50e-6
 
 
 class _Jump(selectors.SelectSelector):
     """Instead of waiting for a timer, moves the clock to it."""
 
-    def __init__(self) -> None:
+    def __init__(self, turn_s: float) -> None:
         super().__init__()
         self.now_s = 0.0
+        self._turn_s = turn_s
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         assert timeout is not None, "nothing is left to do and nothing will happen any more: the test would hang"
-        self.now_s += max(0.0, timeout)
+        self.now_s += max(self._turn_s, timeout)
         # The loop's own wake-up pipe needs no system call: its callbacks are queued directly.
         return super().select(0) if len(self.get_map()) > 1 else []
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    def __init__(self) -> None:
-        self._jump = _Jump()
+    def __init__(self, turn_s: float = 0.0) -> None:
+        self._jump = _Jump(turn_s)
         super().__init__(self._jump)
 
     def time(self) -> float:
@@ -50,6 +54,7 @@ LOOPS: Final[dict[str, Callable[[], asyncio.AbstractEventLoop]]] = {
     "asyncio": asyncio.new_event_loop,
     "uvloop": uvloop.new_event_loop,
     "virtual": VirtualLoop,
+    "ticking": lambda: VirtualLoop(TURN_S),
 }
 
 

@@ -1,5 +1,5 @@
-# The driver on a real loop: whole clusters in one process, over a network that can be cut, on disks
-# that can fail.
+# The driver: whole clusters in one process, over a network that can be cut, on disks that can
+# fail.
 from __future__ import annotations
 
 import asyncio
@@ -24,6 +24,8 @@ from idunno.consensus.core.messages import PAYLOAD_BYTES_MAX, Append, RaftEnvelo
 from idunno.consensus.driver import RaftDriver
 from tests.support.memory_disk import MemoryDisk
 from tests.unit.consensus.drivers import FAST, WAIT_S, Cluster, outcome, until
+
+pytestmark = pytest.mark.ticking_time
 
 LEFT_MS = 4_000
 

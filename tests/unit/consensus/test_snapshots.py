@@ -1,4 +1,4 @@
-# Snapshots with whole drivers on a real loop: taken, sent, installed, interrupted.
+# Snapshots with whole drivers: taken, sent, installed, interrupted.
 from __future__ import annotations
 
 import asyncio
@@ -12,6 +12,8 @@ from idunno.base.ids import NodeId
 from idunno.consensus.core.messages import Install, InstallResponse, RaftMessage
 from idunno.consensus.storage import snapshot_file as files
 from tests.unit.consensus.drivers import BIG, CONFIG, WAIT_S, Snapshotting, until
+
+pytestmark = pytest.mark.ticking_time
 
 
 @pytest.mark.slow

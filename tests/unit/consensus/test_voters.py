@@ -1,4 +1,4 @@
-# Voters join and go, one at a time, with whole drivers on a real loop.
+# Voters join and go, one at a time, with whole drivers.
 from __future__ import annotations
 
 import pytest
@@ -7,6 +7,8 @@ from idunno.base.errors import Conflict, InvalidArgument, NotLeader
 from idunno.base.ids import NodeId
 from idunno.consensus.core.voters import encode_voters
 from tests.unit.consensus.drivers import WAIT_S, Snapshotting, outcome, until
+
+pytestmark = pytest.mark.ticking_time
 
 
 @pytest.mark.slow
