@@ -15,6 +15,9 @@ import requests
 from bench.soak.hosts import Host
 from bench.soak.journal import Journal, Violation
 
+SLOW_S = 5
+"""A slower request at a healthy node is noted, to match it with a fault and the logs."""
+
 
 class Excused(Exception):
     """A request failed at a node that a fault had hit."""
@@ -59,7 +62,10 @@ class Clients:
         if not response.ok and response.status_code != refusal:
             raise self.failure(host, began, path=path, status=response.status_code, error=response.text[:500])
         if self.journal.was_healthy(host.name, began):
-            self.journal.latencies[load].append(time.monotonic() - began)
+            seconds = time.monotonic() - began
+            self.journal.latencies[load].append(seconds)
+            if seconds > SLOW_S:
+                self.journal.note("slow", during=load, node=host.name, path=path, seconds=round(seconds, 1))
         return response
 
     def failure(self, host: Host, began: float, **details: object) -> Exception:
