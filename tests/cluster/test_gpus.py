@@ -65,7 +65,13 @@ def test_a_computed_index_is_checked_by_the_cpu_or_has_a_warning(cluster, tmp_pa
     graph = """(int64[N, 2] x) => (float[N] y) <float[3] table = {1, 2, 3}, int64 first = {0}, int64 second = {1}> {
         user = Gather <axis = 1> (x, first) [named] a = Gather(table, user)
         item = Gather <axis = 1> (x, second) b = Gather(table, item) y = Mul(a, b)}"""
-    cluster.look("deploy", "ids", graph_file(tmp_path / "model.onnx", graph), "--device", "gpu")
+    file, warned = graph_file(tmp_path / "model.onnx", graph), []
+    for options in ({"device": "cpu"}, {"device": "gpu", "canary": 10}):
+        lines = []
+        cluster.client.deploy("ids", file, told=lines.append, **options)
+        warned.append(any("wrong output" in line for line in lines))
+    assert warned == [False, True]
+    cluster.look("promote", "ids")
     assert cluster.client.predict("ids", [[1, 2]]).outputs == [6]
     with pytest.raises(idunno.IdunnoError, match="out of data bounds"):
         cluster.client.predict("ids", [[7, 2]])

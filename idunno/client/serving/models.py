@@ -266,6 +266,8 @@ class Models(Base):
         signature = await stored_signature(self, info.model, info.version, deadline)
         for text in deploy_notices(model, signature) if signature is not None else ():
             report(text)
+        if text := await needs.gpu_warning(self, info, deadline):
+            report(text)
         before = info.replay.against if info.replay is not None else await self._predecessor(info, deadline)
         if before and signature is not None and (signature.endpoints or signature.task):
             old = await stored_signature(self, model, before, deadline)

@@ -6,7 +6,8 @@ import asyncio
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.connection.base import Base
+from idunno.client.connection.base import Base, Deadline
+from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.features.gpus.core.devices import why_not_on_gpu
 from idunno.features.machines.api import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
 from idunno.models import model_toml
@@ -53,3 +54,16 @@ def notice(info: ModelInfo, given: StatedNeeds, stated: StatedNeeds) -> str:
     source = "its model.toml says" if needs == stated.resolved() else "the serving version does"
     options = ["`--require none`"] * bool(needs.labels) + ["`--device cpu`"] * needs.gpu
     return f"version {info.version} requires {needs}, as {source}; to change that, deploy with {' or '.join(options)}"
+
+
+async def gpu_warning(client: Base, info: ModelInfo, deadline: Deadline) -> str:
+    """About a deployed version whose GPU takes indices that the CPU would reject; "" for others."""
+    if info.device != GPU:
+        return ""
+    uses = await client._call(MODEL_DEVICES, AskDevices(info.model, info.version), deadline)
+    if not any(use.unchecked_lookups for use in uses.by_worker.values()):
+        return ""
+    return (
+        f"on the GPU, an index outside one of the tables of version {info.version} gives a wrong output, not an error: "
+        "check indices in your client, or deploy with `--device cpu`"
+    )
