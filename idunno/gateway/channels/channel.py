@@ -253,8 +253,14 @@ class LocalChannel(Channel):
         self.steps: deque[InferenceRequest] = deque()  # stream steps that wait for this process
         self.step_sent: float | None = None  # when the last request was sent, if it was a stream step
         self.queue_until = 0.0  # until then, queued requests go before steps
-        self.has_streams = False
+        self._keep_s = 0.0  # the longest that the process keeps a stream without a poll
+        self._streams_until = -math.inf
         self.slots = ProcessSlots()
+
+    @property
+    def has_streams(self) -> bool:
+        """A process closes the streams of a lost gateway by itself, and does not report that."""
+        return self._owner.clock() < self._streams_until
 
     def pending_offers(self) -> list[Offer]:
         return [offer for step in (*self.in_flight, *self.steps) if (offer := step.offer) is not None]
@@ -274,7 +280,8 @@ class LocalChannel(Channel):
                 response = decode_response(packet.head)
                 self.crash_reason = response.died[:1000]
                 if response.id == self._batch_id and self.in_flight:  # else it is for a gateway that has ended
-                    self._has_responded, self.has_streams = True, response.open_streams > 0
+                    self._has_responded = True
+                    self._streams_until = self._owner.clock() + self._keep_s if response.open_streams else -math.inf
                     if response.slots is not None:
                         self.slots.on_report(response.slots, self._owner.clock())
                     self._owner.on_computed(self, response)
@@ -296,7 +303,8 @@ class LocalChannel(Channel):
     def _send(self, message: BatchRequest, data: Sequence[Bytes]) -> None:
         has_responded, self._has_responded, self._trip.process = self._has_responded, False, self.number
         if type(message) is StreamRequest:
-            self.has_streams = True
+            self._keep_s = max(self._keep_s, message.keep_s)
+            self._streams_until = math.inf
         try:
             sent = self._packets.send(encode(message), data, reuse_file=has_responded)
         except Ended:

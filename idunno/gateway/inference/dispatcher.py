@@ -77,7 +77,7 @@ class Dispatcher:
         self._past_batches: dict[str, int] = {}  # batches sent by deleted pools, by model
         self._peaks: defaultdict[tuple[str, int], PeakLatency] = defaultdict(PeakLatency)
         self._poison: dict[bytes, tuple[float, str]] = {}  # by request digest: expiry time, crash reason
-        self._sweep_timer: asyncio.TimerHandle | None = None  # set while any request is unfinished
+        self._sweep_timer: asyncio.TimerHandle | None = None  # set while any request or drain is unfinished
         self._suspects: dict[str, float] = {}  # the nodes that are tried last, and until when
         self._meter, self._demand_due = Meter(), 0.0
         self._refusal: IdunnoError | None = None  # of all further requests
@@ -116,8 +116,7 @@ class Dispatcher:
         except IdunnoError as error:
             finish(request, error)
             return
-        if self._sweep_timer is None:
-            self._sweep_timer = self._loop.call_later(SWEEP_S, self._sweep)
+        self._sweep_soon()
         if not is_sent and not pool.flush_scheduled:
             pool.flush_scheduled = True
             self._loop.call_soon(self._scheduled_flush, pool)  # so requests of one loop iteration share a batch
@@ -174,6 +173,7 @@ class Dispatcher:
             self._draining[number] = channel
             if channel.has_streams:
                 self._link.report_open_streams(number)
+                self._sweep_soon()
             if not channel.in_flight:
                 self.on_idle(channel)
         elif number not in self._draining:
@@ -283,8 +283,7 @@ class Dispatcher:
 
     def _submit_step(self, step: InferenceRequest, pin: Pin) -> None:
         pool = self._pool((step.model, step.version))
-        if self._sweep_timer is None:
-            self._sweep_timer = self._loop.call_later(SWEEP_S, self._sweep)
+        self._sweep_soon()
         if pin.node is not None and pin.node != self.node:
             pool.send_to(pin.node, step, self._loop.time())
             return
@@ -389,9 +388,16 @@ class Dispatcher:
         self._loop.remove_reader(channel.fileno())  # first, or a duplicated descriptor stays registered
         channel.close()
 
+    def _sweep_soon(self) -> None:
+        if self._sweep_timer is None:
+            self._sweep_timer = self._loop.call_later(SWEEP_S, self._sweep)
+
     def _sweep(self) -> None:
-        """Fail expired requests, forget unused versions, and report the demand."""
-        now, sweep_again = self._loop.time(), False
+        """Fail expired requests, forget unused versions and channels, and report the demand."""
+        for draining in list(self._draining.values()):
+            if not draining.in_flight and not draining.has_streams:  # its streams have expired
+                self._drop_channel(draining)
+        now, sweep_again = self._loop.time(), bool(self._draining)
         self._poison = {key: found for key, found in self._poison.items() if found[0] > now}
         for key, pool in list(self._pools.items()):
             if pool.channels and len(pool.idle) == len(pool.channels) and not (pool.queue or pool.busy_remote):

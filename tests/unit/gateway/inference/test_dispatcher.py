@@ -16,7 +16,7 @@ from idunno.gateway.inference.core.routing import LatencyTracker
 from idunno.gateway.inference.dispatcher import Dispatcher
 from idunno.gateway.inference.pool import BYPASS_AFTER
 from idunno.ipc.chunk_size import FIRST_ROWS
-from idunno.ipc.inference import BatchResponse, BodyRequest, Output, Refusal, RowsRequest
+from idunno.ipc.inference import BatchResponse, BodyRequest, Output, Refusal, RowsRequest, StreamRequest
 from idunno.ipc.packets import Ended, Packets, pair
 from idunno.models.timeouts import TIMED_OUT
 from tests.support.worker import until
@@ -363,6 +363,29 @@ async def test_a_channel_that_closes_answers_what_is_in_flight_and_gets_nothing_
         assert from_gateway((await w.next_packet()).head) == ChannelFree(old.number)
         w.dispatcher.drain_channel(new.number)  # idle
         assert from_gateway((await w.next_packet()).head) == ChannelFree(new.number)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_stream_whose_gateway_is_gone_holds_a_process_only_until_it_expires(is_replaced) -> None:
+    async with world() as w:
+        w.dispatcher.clock = asyncio.get_running_loop().time
+        process = Process(w)
+        opening = StreamRequest(0, "json", [1], False, 20.0, stream=7, step="open", keep_s=30.0)
+        w.tell(Predict(1, "m", 1, encode(opening)), b"1")
+        message, _ = await process.next_batch()
+        process.packets.send(encode(BatchResponse(message.id, [1], 0.001, streamed=True, open_streams=1)), [b"[]\n"])
+        assert isinstance(from_gateway((await w.next_packet()).head), Predicted)
+        await asyncio.sleep(10)
+        if is_replaced:
+            w.dispatcher.drain_channel(process.number)
+            assert from_gateway((await w.next_packet()).head) == ChannelFree(process.number, later=True)
+        await asyncio.sleep(19)
+        assert w.dispatcher.is_busy
+        await asyncio.sleep(2)
+        assert not w.dispatcher.is_busy
+        if is_replaced:
+            assert from_gateway((await w.next_packet()).head) == ChannelFree(process.number)
 
 
 async def test_a_channel_that_is_told_again_is_still_one_and_loses_no_answer() -> None:
