@@ -136,9 +136,13 @@ class RaftDriver:
         if replica is not None and replica.running and replica.snapshots is not None and self.problem is None:
             await replica.snapshots.before_stop(lambda: replica.applying.index, timeout_s)
 
+    async def hand_over(self) -> None:
+        """Give the leadership away, if it has it. It waits for at most an election timeout."""
+        if self._replica is not None:
+            await self._replica.hand_over()
+
     async def stop(self, transfer: bool) -> None:
-        """Stop. With `transfer`, hand the leadership over first, for at most an election
-        timeout."""
+        """Stop. With `transfer`, hand the leadership over first."""
         if self._replica is not None:
             await self._replica.stop(transfer)
 

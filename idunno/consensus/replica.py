@@ -136,12 +136,9 @@ class Replica:
         self._tasks.begin(self.applying.run(), "raft apply")
         self._arm()
 
-    async def stop(self, transfer: bool) -> None:
-        """Stop. With `transfer`, hand the leadership over first, for at most an election
-        timeout."""
-        if not self.running:
-            return
-        if transfer and self.core.is_leader:
+    async def hand_over(self) -> None:
+        """Give the leadership away, if it has it. It waits for at most an election timeout."""
+        if self.running and self.core.is_leader:
             self.step(Transfer())
             try:
                 async with asyncio.timeout(self._config.election_timeout_ms / 1000):
@@ -150,6 +147,13 @@ class Replica:
                         await self.role_changed.wait()
             except TimeoutError:
                 log.warning("leadership not handed over", extra={"term": self.core.term})
+
+    async def stop(self, transfer: bool) -> None:
+        """Stop. With `transfer`, hand the leadership over first."""
+        if not self.running:
+            return
+        if transfer:
+            await self.hand_over()
         self.running = False
         if self._timer is not None:
             self._timer.cancel()

@@ -168,7 +168,7 @@ class Node(Parts):
         )
 
     async def stop(self, *, hurry: bool = False) -> bool:
-        """Turn unready, finish requests, finish or return tasks, hand over leadership, announce
+        """Turn unready, hand over leadership, finish requests, finish or return tasks, announce
         `stopped`, close everything.
 
         It takes at most `config.stop_s`. Returns whether every step ended in time; if not, a
@@ -182,6 +182,8 @@ class Node(Parts):
             if self.streams is not None:  # before the drain, because their batches need the gateway
                 await steps.take("batches of streams", self.streams.keeper.drain())
             if self.serving is not None:
+                # The leader runs durable requests and batches through its own gateway.
+                await steps.take("early hand-over", self.driver.hand_over())
                 await steps.wait("requests", self.serving.drain(), self.config.drain_s)
             if self.accuracy is not None:
                 await steps.take("kept predictions", self.accuracy.drain())

@@ -49,3 +49,25 @@ def test_a_stopping_node_finishes_its_streams_and_those_of_other_nodes(tmp_path:
             events = response.read().decode()
             assert (response.status, events.count("word"), "error" in events) == (200, words, False), events
         until(lambda: cluster.living() == [other], "the end of the node", timeout_s=10)
+
+
+def test_durable_requests_are_served_while_the_leader_finishes_a_stream(tmp_path: Path) -> None:
+    (tmp_path / "writer.py").write_text(WRITER)
+    cluster = Cluster(3)
+    cluster.configure(drain_s=60)
+    with cluster:
+        cluster.look("deploy", "writer", str(tmp_path / "writer.py"), "--workers", "1")
+        cluster.look("deploy", "echo", "example:echo")
+        addresses = {member["name"]: member["http"] for member in cluster.members()}
+        leader = cluster.scheduler()
+        own, other = addresses.pop(leader), min(addresses.values())
+        with closing(http.client.HTTPConnection(own, timeout=30)) as streaming:
+            streaming.request("POST", "/models/writer", json.dumps("word " * 2000), {"Accept": "text/event-stream"})
+            with streaming.getresponse(), closing(http.client.HTTPConnection(other, timeout=20)) as durable:
+                os.kill(cluster.pid(leader), signal.SIGTERM)
+                until(lambda: refuses(own), "the closing of the port")
+                durable.request("POST", "/models/echo", json.dumps(["hello"]), {"Idempotency-Key": "once"})
+                response = json.load(durable.getresponse())
+                assert response.get("outputs") == ["b'hello'"], response
+                assert leader in cluster.living()
+        until(lambda: leader not in cluster.living(), "the end of the node")
