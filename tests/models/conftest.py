@@ -16,6 +16,7 @@ from tests.cluster.harness import Cluster
 from tests.models import hub_table
 
 os.environ["MLFLOW_DISABLE_TELEMETRY"] = os.environ["HF_HUB_DISABLE_TELEMETRY"] = "true"
+os.environ["OPENAI_AGENTS_DISABLE_TRACING"] = "1"
 
 CLOSE = 1e-4
 """The largest difference of any value."""
