@@ -42,8 +42,9 @@ async def check(listen: str, address: str, token: str = "node") -> None:
         await server.close(0.0)
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only where both protocols must fail: on a busy machine, one that works may take longer."""
     monkeypatch.setattr(address_check, "TRY_S", 0.3)
     monkeypatch.setattr(address_check, "UDP_AGAIN_S", 0.1)
 
@@ -54,6 +55,7 @@ def test_an_address_that_is_reached_both_ways_is_accepted_and_the_port_is_free_a
         asyncio.run(check(address, address))
 
 
+@pytest.mark.usefixtures("impatient")
 def test_an_address_where_nobody_listens_is_refused() -> None:
     with pytest.raises(Unavailable, match=r"neither over TCP .* nor over UDP .*--advertise"):
         asyncio.run(check(f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"))
