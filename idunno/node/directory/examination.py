@@ -14,6 +14,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -26,21 +27,24 @@ from idunno.base.open_files import shortage
 from idunno.base.os_errors import reason
 from idunno.base.version import VERSION
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
-from idunno.features.doctor.core.findings import Facts, TreeKernel
+from idunno.features.doctor.core.findings import Facts, SandboxTrial, TreeKernel
 from idunno.ipc.spawn import child_environment, ending
 from idunno.node.directory.config import NodeConfig
+from idunno.node.directory.identity import IDENTITY_FILE
 
 TEST_BYTES: Final = 8 * 1024 * 1024
 PIECE_BYTES: Final = 2 * 1024 * 1024
 SYNCS: Final = 9
 PART_S: Final = 1.0
 """The time limit of each half of the disk test."""
-KERNEL_S: Final = 5.0
-"""The time limit for loading the tree kernel. A node has 10 s for all its tests."""
+CHILD_S: Final = 5.0
+"""The time limit for loading the tree kernel and, meanwhile, trying the sandbox. A node has 10 s
+for all its tests."""
+PYTHON: Final = (sys.executable, "-P", "-m")
 
 
 def examine(directory: Path, config: NodeConfig) -> Facts:
-    from idunno.sandbox.child.confine import forbids_moves  # it needs ctypes
+    from idunno.sandbox.child.confine import forbids_moves, why_not  # it needs ctypes
 
     space = os.statvfs(directory)
     facts = Facts(
@@ -54,8 +58,13 @@ def examine(directory: Path, config: NodeConfig) -> Facts:
         shortage=shortage(),
         key_faults=list(_key_faults(directory)),
         sandbox_forbids_moves=config.sandbox and forbids_moves(),
-        tree_kernel=_tree_kernel(),
+        is_noexec=bool(space.f_flag & os.ST_NOEXEC),
     )
+    with ThreadPoolExecutor(1) as pool:
+        kernel = pool.submit(_tree_kernel)
+        if config.sandbox and not why_not():
+            facts.sandbox_trial = _try_sandbox(directory)
+        facts.tree_kernel = kernel.result()
     try:
         facts.sync_ms, facts.write_mb_per_s = _test_disk(directory, is_full=facts.free_bytes < 16 * TEST_BYTES)
     except OSError as error:
@@ -89,25 +98,43 @@ def _test_disk(directory: Path, *, is_full: bool) -> tuple[float, float]:
         return sync_s * 1000, PIECE_BYTES / 1e6 / seconds(os.urandom(PIECE_BYTES), TEST_BYTES // PIECE_BYTES)
 
 
+def _run(module: str, *arguments: str) -> subprocess.CompletedProcess[bytes]:
+    """Raises OSError, TimeoutExpired."""
+    return subprocess.run(
+        [*PYTHON, module, *arguments],
+        env=child_environment(os.environ),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        timeout=CHILD_S,
+    )
+
+
+def _try_sandbox(directory: Path) -> SandboxTrial:
+    """A kernel may have Landlock and still deny what its rules allow, on some file systems."""
+    try:
+        done = _run("idunno.sandbox.child.trial", os.path.realpath(directory / IDENTITY_FILE))
+    except subprocess.TimeoutExpired:
+        return SandboxTrial(f"its process did not finish in {CHILD_S:g} s", has_run=False)
+    except OSError as error:
+        return SandboxTrial(reason(error), has_run=False)
+    if done.returncode == 0:
+        return SandboxTrial()
+    last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+    return SandboxTrial(last_line or f"a process in it ends with {ending(done.returncode)}")
+
+
 def _tree_kernel() -> TreeKernel:
     """Another process loads it, because a damaged library would crash the node."""
-    python = [sys.executable, "-P", "-m"]
     try:
-        done = subprocess.run(
-            [*python, "idunno.runtimes.trees.library"],
-            env=child_environment(os.environ),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=KERNEL_S,
-        )
+        done = _run("idunno.runtimes.trees.library")
         if done.returncode == 0:
             return msgspec.json.decode(done.stdout, type=TreeKernel)
         why = f"loading it ends with {ending(done.returncode)}"
     except subprocess.TimeoutExpired:
-        return TreeKernel(why_missing=f"it did not load in {KERNEL_S:g} s", next="run `idunno doctor` again")
+        return TreeKernel(why_missing=f"it did not load in {CHILD_S:g} s", next="run `idunno doctor` again")
     except OSError as error:
         return TreeKernel(why_missing=f"it was not checked: {reason(error)}", next="run `idunno doctor` again")
-    command = shlex.join([*python, "idunno.runtimes.trees.build"])
+    command = shlex.join([*PYTHON, "idunno.runtimes.trees.build"])
     return TreeKernel(why_missing=why, next=f"build it again with `{command}`, then restart the node")
 
 

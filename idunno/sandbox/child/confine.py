@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import fcntl
 import os
 import stat
 import struct
 import sys
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
+from idunno.base.open_files import USUAL_MAX
 from idunno.sandbox.child import system_calls
 
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
@@ -124,10 +127,21 @@ def _restrict_files(
         if not stat.S_ISDIR(os.fstat(fd).st_mode):
             rights &= _READ_FILE | _WRITE_FILE | _IOCTL_DEV
         _call("syscall", _ADD_RULE, ruleset, 1, struct.pack("=Qi", rights, fd), 0)
-        if not path.startswith("/proc/"):  # procfs may forget an inode, and its rule, unless it is held
-            os.close(fd)
+        _hold(fd)
     _call("syscall", _RESTRICT_SELF, ruleset, 0)
     os.close(ruleset)
+
+
+def _hold(fd: int) -> None:
+    """Keep the path of a rule open for good. A rule belongs to an inode, and 9p and procfs make a
+    new one for a path that nobody holds. An O_PATH descriptor grants nothing: it cannot be read,
+    and Landlock checks whatever is opened through it.
+
+    It moves above the numbers that the process may use, if the limit has room for it there.
+    """
+    with suppress(OSError):
+        fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, USUAL_MAX)
+        os.close(fd)
 
 
 def _drop_capabilities() -> None:

@@ -61,7 +61,6 @@ def launch() -> None:
     from idunno.sandbox.child.confine import confine
 
     die_with(plan.parent)
-    lower_limit()
     for name in SANDBOXED:
         _compile(os.path.join(package, name))
     if plan.is_confined:
@@ -86,6 +85,7 @@ def launch() -> None:
             devices=plan.devices,
             is_nvidia=plan.is_nvidia,
         )
+    lower_limit()  # only now, because `confine` holds descriptors above it
     if plan.environment:
         os.environ[PACKAGES] = plan.environment
         packages.use_libraries(plan.environment, plan.write)

@@ -16,7 +16,11 @@ from pathlib import Path
 
 import pytest
 
+from idunno.base.open_files import USUAL_MAX, raise_limit
+from idunno.features.doctor.core.findings import of_machines
 from idunno.features.gpus.core.devices import Device, Gpu
+from idunno.node.directory.config import NodeConfig
+from idunno.node.directory.examination import examine
 from idunno.runtimes.trees import build
 from idunno.sandbox.child import confine, system_calls
 from idunno.sandbox.child.packages import LIBRARIES
@@ -107,6 +111,67 @@ async def test_what_harms_a_node_without_the_sandbox_is_refused_in_it(tmp_path, 
     assert (tmp_path / "node" / "weights").read_text() == "secret"
     assert await tried(tmp_path, lines, is_on=False) == dict.fromkeys(lines, "done")
     assert not list((tmp_path / "node" / "sandboxes").iterdir())
+
+
+HELD = """
+held = {
+    os.readlink(link): int(name)
+    for name in os.listdir("/proc/self/fd")
+    if os.path.exists(link := f"/proc/self/fd/{name}") and fcntl.fcntl(int(name), fcntl.F_GETFL) & os.O_PATH
+}
+folder = held[os.path.realpath(given)]
+"""
+
+
+async def test_allowed_paths_are_held_open_for_9p_and_their_descriptors_grant_nothing(tmp_path, node):
+    weights = str(tmp_path / "node" / "weights")
+    done = [
+        "assert {os.environ['HOME'], os.path.dirname(__file__), '/usr/lib'} <= set(held)",
+        "os.open('weights', os.O_RDONLY, dir_fd=folder)",
+        "os.stat('../../../node.key', dir_fd=folder)",
+    ]
+    refused = [
+        "os.open('../../../node.key', os.O_RDONLY, dir_fd=folder)",
+        "open(f'/proc/self/fd/{folder}/../../../node.key')",
+        "os.open('weights', os.O_WRONLY, dir_fd=folder)",
+        "os.unlink('weights', dir_fd=folder)",
+        f"os.write(held[{weights!r}], b'x')",
+        f"open('/proc/self/fd/%d' % held[{weights!r}], 'a')",
+    ]
+    outcomes = await tried(tmp_path, [HELD + line for line in done + refused], read=[weights])
+    assert list(outcomes.values()) == ["done"] * len(done) + ["refused"] * len(refused)
+
+
+async def test_held_paths_do_not_count_towards_the_files_that_a_model_may_open(tmp_path, node):
+    raise_limit()  # as a node does
+    lines = [
+        f"assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == {USUAL_MAX}",
+        f"[open(os.devnull) for _ in range({USUAL_MAX - 10})]",
+    ]
+    assert await tried(tmp_path, lines, read=["/usr/lib"] * USUAL_MAX) == dict.fromkeys(lines, "done")
+
+
+def test_doctor_names_a_file_that_the_sandbox_denies_despite_its_rule(tmp_path, monkeypatch):
+    directory, site = tmp_path / "node", tmp_path / "site"
+    for folder in (directory, site):
+        folder.mkdir()
+    (directory / "identity.json").write_text("{}")
+
+    def findings(**settings):
+        facts = examine(directory, NodeConfig(name="n1", listen="127.0.0.1:7400", **settings))
+        facts.sandbox_forbids_moves = False
+        return [one for one in of_machines([facts]) if one.check == "sandbox"]
+
+    assert [one.level for one in findings()] == ["ok"]
+    assert os.listdir(directory) == ["identity.json"]
+    (site / "sitecustomize.py").write_text(  # the rule lands on another inode
+        f"import os; real = os.open; os.open = lambda path, *rest: real(path.replace({str(directory)!r}, '/usr'), *rest)"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(site))
+    (found,) = findings()
+    assert found.level == "problem"
+    assert str(directory) in found.text
+    assert findings(sandbox=False) == []
 
 
 async def test_an_installer_reaches_ports_but_not_the_local_socket(tmp_path, node):

@@ -33,6 +33,13 @@ class TreeKernel(msgspec.Struct, frozen=True):
     next: str = ""
 
 
+class SandboxTrial(msgspec.Struct, frozen=True):
+    """The outcome of idunno/sandbox/child/trial.py."""
+
+    error: str = ""
+    has_run: bool = True
+
+
 class Facts(msgspec.Struct, kw_only=True):
     """What was measured on one node's machine. It is sent between nodes."""
 
@@ -51,6 +58,8 @@ class Facts(msgspec.Struct, kw_only=True):
     http_certificate_days: float | None = None  # until it expires
     http: dict[str, str] = {}  # why each address gives no response; "" if it gives one
     sandbox_forbids_moves: bool = False
+    sandbox_trial: SandboxTrial | None = None  # None: it has no sandbox, or is older than 0.5.0
+    is_noexec: bool = False  # the mount of its directory
     tree_kernel: TreeKernel | None = None  # None: a release without one
 
 
@@ -83,6 +92,7 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
         f"and writes reach at least {min(one.write_mb_per_s for one in tested):.0f} MB/s"
     )
     addresses = sum(len(one.http) for one in machines)
+    sandboxed = [one.node for one in machines if one.sandbox_trial is not None]
     return [
         *(each(_http) or (_ok("http", f"{addresses} of {addresses} addresses respond") if addresses else ())),
         *(each(_space) or _ok("disk space", f"at least {_gb(min(one.free_bytes for one in machines))} are free")),
@@ -93,7 +103,7 @@ def of_machines(machines: Sequence[Facts], *, machine_version: int = 0) -> list[
             each(_certificates)
             or _ok("certificates", "they match their keys and the cluster's CA, and keys are private")
         ),
-        *each(_sandbox),
+        *(each(_sandbox) or (_ok("sandbox", f"a read in it works on {some_of(sandboxed)}") if sandboxed else ())),
         *_tree_kernels(machines),
     ]
 
@@ -140,6 +150,15 @@ def _files(one: Facts) -> Iterator[Finding]:
 
 
 def _sandbox(one: Facts) -> Iterator[Finding]:
+    trial = one.sandbox_trial or SandboxTrial()
+    if not trial.has_run:
+        yield Finding("sandbox", "warning", f"it was not tried: {trial.error}", "run `idunno doctor` again", one.node)
+    elif trial.error:
+        step = "keep Python, idunno and the node's directory on a local Linux file system; see `idunno docs sandbox`"
+        yield Finding("sandbox", "problem", trial.error, step, one.node)
+    if one.is_noexec:
+        text = "its directory is mounted noexec, so models cannot load compiled packages of their own"
+        yield Finding("sandbox", "warning", text, "move the directory, or mount it with `exec`", one.node)
     if one.sandbox_forbids_moves:
         text = "on its kernel, models and trainings cannot move files between folders, as saving a SavedModel does"
         yield Finding("sandbox", "warning", text, "if they need to, install Linux 5.19 or later", one.node)

@@ -4,7 +4,7 @@ import socket
 import msgspec
 import pytest
 
-from idunno.features.doctor.core.findings import Clock, Link, TreeKernel, of_clocks, of_links, of_machines
+from idunno.features.doctor.core.findings import Clock, Link, SandboxTrial, TreeKernel, of_clocks, of_links, of_machines
 from idunno.node.admin.init_and_join import init
 from idunno.node.admin.stopped_nodes import check_directory
 from tests.cluster.harness import free_ports
@@ -19,6 +19,9 @@ from tests.unit.features.doctor.support import WELL, faults
         ({"sync_ms": 200.0}, "disk speed", "warning", "200 ms"),
         ({"write_mb_per_s": 3.0}, "disk speed", "warning", "3.0 MB/s"),
         ({"disk_error": "Read-only file system"}, "disk speed", "problem", "Read-only"),
+        ({"sandbox_trial": SandboxTrial("/mnt/c/a cannot be read")}, "sandbox", "problem", "/mnt/c/a"),
+        ({"sandbox_trial": SandboxTrial("too slow", has_run=False)}, "sandbox", "warning", "too slow"),
+        ({"is_noexec": True}, "sandbox", "warning", "noexec"),
         ({"sandbox_forbids_moves": True}, "sandbox", "warning", "cannot move files"),
         ({"tree_kernel": TreeKernel(why_missing="not built", next="build it")}, "tree kernel", "warning", "not built"),
         ({"files_max": 1024}, "file limits", "warning", "1,024"),
