@@ -93,6 +93,25 @@ def test_without_a_working_compiler_the_wheel_is_pure(trees, monkeypatch, capsys
     assert "without its tree kernel" in capsys.readouterr().err
 
 
+@pytest.mark.slow
+def test_on_a_noexec_mount_a_wheel_gets_the_kernel_and_a_build_in_place_names_the_cause(trees, tmp_path):
+    (mount := tmp_path / "tmp").mkdir()
+
+    def on_mount(*command):
+        """In a copy of the project, as pip unpacks a source archive into TMPDIR."""
+        script = 'mount -t tmpfs -o noexec none "$TMPDIR" && cp -r . "$TMPDIR" && cd "$TMPDIR" && exec "$@"'
+        unshare = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, "-"]
+        return subprocess.run([*unshare, *command], env=os.environ | {"TMPDIR": mount}, capture_output=True, text=True)
+
+    if not shutil.which("unshare") or on_mount("true").returncode:
+        pytest.skip("this user cannot have a mount namespace")
+    on_mount(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", tmp_path).check_returncode()
+    with zipfile.ZipFile(*tmp_path.glob("*.whl")) as archive:
+        archive.extract(f"{TREES}/{build.library_path().name}")
+    assert library.load().variants() == b"first plain"
+    assert "mounted noexec" in on_mount(sys.executable, "-I", f"{TREES}/build.py").stderr
+
+
 def test_a_source_archive_has_what_builds_the_kernel_but_no_library(trees):
     with tarfile.open(f"dist/{backend.build_sdist('dist')}") as archive:
         names = {name.partition("/")[2] for name in archive.getnames()}

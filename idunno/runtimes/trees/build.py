@@ -52,17 +52,23 @@ def build(target: Path, *, compiler: str | None = None, flags: Sequence[str] = (
     done = _run(command)
     if done.returncode != 0:
         raise BuildError(f"{shlex.join(command)} exited with code {done.returncode}\n{done.stderr}".rstrip())
+    if not target.exists():
+        raise BuildError(f"{shlex.join(command)} wrote no library")
 
 
 def build_into(folder: Path) -> Path:
-    """Puts a library that loads on this machine into `folder`, and removes those of other sources.
-    Returns its path, or raises BuildError. Other processes see the whole file or none."""
+    """Puts the library into `folder`, and removes those of other sources. Returns its path, or
+    raises BuildError. Other processes see the whole file or none.
+
+    The library must load on this machine, unless nothing loads from `folder`: hardened servers
+    mount /tmp noexec, and a wheel is only packed there.
+    """
     target = folder / library_path().name
     try:
         with tempfile.TemporaryDirectory(prefix=".build-", dir=folder) as scratch:
             built = Path(scratch, target.name)
             build(built)
-            if why := _why_unusable(built):
+            if not _is_noexec(folder) and (why := _why_unusable(built)):
                 raise BuildError(f"the C compiler made no library that loads on this machine: {why}")
             with built.open("rb") as file:
                 os.fsync(file.fileno())  # or a power cut could leave a truncated library
@@ -77,6 +83,8 @@ def build_into(folder: Path) -> Path:
 
 def install() -> Path:
     """Builds the kernel beside its sources, unless one that loads is there. Raises BuildError."""
+    if _is_noexec(FOLDER):
+        raise BuildError(f"{FOLDER} is mounted noexec, so no library loads from it: install idunno elsewhere")
     path = library_path()
     return build_into(FOLDER) if _why_unusable(path) else path
 
@@ -91,6 +99,10 @@ def _compiler_command(compiler: str | None) -> list[str]:
         raise BuildError(f"the C compiler {named!r} is not a command: {error}") from error
     # CC may carry what CFLAGS would, as in "gcc -march=native".
     return [program, *(word for word in arguments if not TUNING_FLAG.fullmatch(word))]
+
+
+def _is_noexec(folder: Path) -> bool:
+    return sys.platform == "linux" and bool(os.statvfs(folder).f_flag & os.ST_NOEXEC)
 
 
 def _why_unusable(library: Path) -> str:
