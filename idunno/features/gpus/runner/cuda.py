@@ -19,6 +19,9 @@ FALLBACK_ADVICE: Final = (
     'cuda_packages = "DIR" in node.toml'
 )
 DEVICE_PREFIX: Final = "/dev/nvidia"
+WSL_DEVICE: Final = "/dev/dxg"
+"""Under WSL2 all cards share this file, so the sandbox cannot give a model just one."""
+WSL_PROBLEM: Final = "CUDA is not supported under WSL2: run the node on Linux itself, or see `idunno docs own-servers`"
 OPTIONS: Final = {
     "use_tf32": "0",  # it would round the operands of float32 products to 10 bits
     "arena_extend_strategy": "kSameAsRequested",  # not doubling: other models share the card
@@ -27,6 +30,8 @@ OPTIONS: Final = {
 
 
 def discover() -> list[Gpu]:
+    if os.path.exists(WSL_DEVICE) and not os.path.exists(f"{DEVICE_PREFIX}ctl"):
+        raise ModelFailed(WSL_PROBLEM)
     if find_spec("pynvml") is None:
         raise ModelFailed("nvidia-ml-py is not installed: install idunno with the extra `cuda`")
     import pynvml
@@ -100,14 +105,18 @@ def _card(index: int, driver: str) -> Gpu:
 
     try:
         handle = pynvml.nvmlDeviceGetHandleByIndex(index)
-        identity, minor = pynvml.nvmlDeviceGetUUID(handle), pynvml.nvmlDeviceGetMinorNumber(handle)
+        identity = pynvml.nvmlDeviceGetUUID(handle)
+        minor = optional(lambda: pynvml.nvmlDeviceGetMinorNumber(handle))
         name = optional(lambda: pynvml.nvmlDeviceGetName(handle)) or f"card {index}"
         size = optional(lambda: pynvml.nvmlDeviceGetMemoryInfo(handle).total) or 0
         is_mig = optional(lambda: pynvml.nvmlDeviceGetMigMode(handle)[0])
     except pynvml.NVMLError as error:
         return Gpu(Device(f"{CUDA}:{index}", f"card {index}", CUDA, 0), driver, problem=f"{error}: see `nvidia-smi`")
+    device = Device(f"{CUDA}:{identity}", name, CUDA, size)
+    if minor is None:
+        return Gpu(device, driver, problem=f"its driver gives it no device file. {WSL_PROBLEM}")
     return Gpu(
-        Device(f"{CUDA}:{identity}", name, CUDA, size),
+        device,
         driver,
         files=tuple(f"{DEVICE_PREFIX}{suffix}" for suffix in ("ctl", "-uvm", "-uvm-tools", minor)),
         is_nvidia=True,
