@@ -18,6 +18,7 @@ import msgspec
 
 from idunno.base.errors import InvalidArgument, Unavailable, from_code
 from idunno.client.files.transfer import Progress
+from idunno.client.sources import databricks
 from idunno.client.sources.provenance import Resolved
 
 PREFIXES: Final = ("models:", "runs:")
@@ -55,8 +56,6 @@ async def resolve(uri: str, stall_s: float) -> Resolved:
         )
     if importlib.util.find_spec("mlflow") is None:
         raise InvalidArgument(f"{uri} needs an extra: pip install 'idunno[mlflow]'")
-    if not (os.environ.get("MLFLOW_TRACKING_URI") or os.environ.get("MLFLOW_REGISTRY_URI")):
-        raise InvalidArgument(f"{uri} is in MLflow: set MLFLOW_TRACKING_URI, or call mlflow.set_tracking_uri")
     response = await _ask(uri, None, stall_s, None)
     return Resolved(response.path, response.source, response.identity, response.followed)
 
@@ -66,13 +65,26 @@ async def download(uri: str, folder: Path, stall_s: float, progress: Progress | 
     return Path((await _ask(uri, folder, stall_s, progress)).path)
 
 
+async def _child_environment(uri: str) -> dict[str, str]:
+    named = URI.fullmatch(uri)
+    try:
+        async with asyncio.timeout(STALL_S):
+            credentials = await asyncio.to_thread(databricks.child_variables, of_registry=bool(named and named["name"]))
+    except TimeoutError:
+        raise Unavailable(f"Databricks has given no credentials for {uri} in {STALL_S:g} s: try again") from None
+    variables = {**DEFAULTS, **os.environ, **credentials, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
+    if not (variables.get("MLFLOW_TRACKING_URI") or variables.get("MLFLOW_REGISTRY_URI")):
+        raise InvalidArgument(f"{uri} is in MLflow: set MLFLOW_TRACKING_URI, or call mlflow.set_tracking_uri")
+    return variables
+
+
 async def _ask(uri: str, folder: Path | None, stall_s: float, progress: Progress | None) -> Response:
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-P", "-m", "idunno.client.sources.mlflow_process", uri, folder or ""),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.DEVNULL,  # its warnings quote URLs with their passwords
-        env={**DEFAULTS, **os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
+        env=await _child_environment(uri),
         start_new_session=True,  # Ctrl-C reaches it only through this process
     )
     assert process.stdout is not None

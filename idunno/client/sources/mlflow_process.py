@@ -15,7 +15,13 @@ from idunno.base.errors import IdunnoError, InvalidArgument, NotFound, Permissio
 from idunno.base.text import one_line
 from idunno.client.sources.mlflow import URI, Response
 
-SECRETS: Final = ("MLFLOW_TRACKING_PASSWORD", "MLFLOW_TRACKING_TOKEN", "DATABRICKS_TOKEN")
+SECRETS: Final = (
+    "MLFLOW_TRACKING_PASSWORD",
+    "MLFLOW_TRACKING_TOKEN",
+    "DATABRICKS_TOKEN",
+    "DATABRICKS_PASSWORD",
+    "DATABRICKS_CLIENT_SECRET",
+)
 
 
 def resolve(client: Any, uri: str) -> Response:
@@ -27,6 +33,8 @@ def resolve(client: Any, uri: str) -> Response:
         _check_ready(source, version.status)
         # Numbers start again if the model is deleted, and are the same in another registry.
         return Response(source, source, f"{source} {version.creation_timestamp}", "" if named["version"] else uri)
+    if named["logged"] and not hasattr(client, "get_logged_model"):
+        raise InvalidArgument(f"{uri} is a logged model, which MLflow 2 cannot read: install MLflow 3")
     logged = client.get_logged_model(named["logged"]) if named["logged"] else _logged_by_run(client, named)
     if logged is None:  # plain artifacts, which can be overwritten
         return Response(uri, uri)
@@ -47,7 +55,7 @@ def _registered(client: Any, named: re.Match[str]) -> Any:
 
 def _logged_by_run(client: Any, named: re.Match[str]) -> Any:
     """The newest of that name. MLflow's download of a runs:/ URI finds it too, but hides errors."""
-    outputs = client.get_run(named["run"]).outputs
+    outputs = getattr(client.get_run(named["run"]), "outputs", None)  # MLflow 2 has none
     models = []
     for output in outputs.model_outputs if outputs else ():
         try:

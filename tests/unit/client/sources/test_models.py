@@ -3,11 +3,12 @@ from __future__ import annotations
 import asyncio
 import socket
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from idunno.base.errors import InvalidArgument, PermissionDenied, Unavailable
-from idunno.client.sources import mlflow
+from idunno.client.sources import mlflow, mlflow_process
 from idunno.client.sources.mlflow_process import failure
 from idunno.client.sources.models import is_remote, resolve
 
@@ -44,3 +45,10 @@ def test_errors_have_no_secrets(monkeypatch):
     reported = failure("models:/churn/1", error)
     assert isinstance(reported, PermissionDenied)
     assert "secret" not in str(reported)
+
+
+def test_mlflow_2_has_artifacts_of_runs_but_no_logged_models():
+    client = SimpleNamespace(get_run=lambda run: SimpleNamespace())
+    assert mlflow_process.resolve(client, "runs:/1/model").path == "runs:/1/model"
+    with pytest.raises(InvalidArgument, match="MLflow 3"):
+        mlflow_process.resolve(client, "models:/m-1")
