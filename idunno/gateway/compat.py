@@ -1,6 +1,6 @@
 """What the gateway does only for nodes of earlier releases, and for signatures that they stored.
 
-A process of the previous release (0.3.0) opens a generator as this release does. But it reads no
+A process of release 0.3.0 opens a generator as this release does. But it reads no
 Poll, and sends no Progress.
 """
 

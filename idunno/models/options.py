@@ -47,7 +47,7 @@ NO_OPTIONS: Final = Options()
 
 def typed_kind(kind: str, types: Sequence[str]) -> str:
     """The kind of a JSON body that was made of tensors, with the type of each of the model's
-    columns. It is no option, because the previous release refuses unknown options, and takes an
+    columns. It is no option, because release 0.3.0 refuses unknown options, and takes an
     unknown kind for a hint to ignore."""
     return f"{kind}:{','.join(types)}"
 

@@ -1,4 +1,4 @@
-"""Streams from a generator to a gateway of the previous release (0.3.0).
+"""Streams from a generator to a gateway of release 0.3.0.
 
 That gateway opens a generator as this release does. But it sends no Poll, and reads no Progress:
 each step names one chunk, and gets it, or no row at the end.

@@ -28,7 +28,7 @@ class Predictor:
     """
 
     def __init__(self, backend: Backend | Cluster, plan: Plan, form: Form | None) -> None:
-        """`form`: None for the one that the signature declares. Pickles of the previous release
+        """`form`: None for the one that the signature declares. Pickles of release 0.3.0
         have a Cluster."""
         from idunno.client.engines.scoring import Scoring
 

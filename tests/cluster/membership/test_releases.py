@@ -1,8 +1,8 @@
 # Two releases in one cluster of real processes: node by node to the new one, one back, each side
 # leading; then `idunno upgrade`. A job of the old client is unfinished all that time.
 #
-# The old release is taken from the repository's history: the last commit of the machine version
-# before, or the one that IDUNNO_OLD_COMMIT names.
+# The old releases are taken from the repository's history: the previous one, and the last commit of
+# the machine version before, or the one that IDUNNO_OLD_COMMIT names.
 from __future__ import annotations
 
 import itertools
@@ -24,6 +24,7 @@ from tests.cluster.harness import TOP, Cluster, CommandFailed, until
 
 pytestmark = pytest.mark.cluster
 
+PREVIOUS, PREVIOUS_COMMIT = "0.4.0", "5eb4f59e046e353c9e367288d37c86a4d3d7a3bb"
 LAST_COMMIT_BEFORE = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
 """The last one on main of machine version 6: release 0.3.0."""
 assert STATE_MACHINE_VERSION == 7, "a new machine version: LAST_COMMIT_BEFORE is another one now"
@@ -40,9 +41,8 @@ def git(*words: str) -> bytes:
     return done.stdout
 
 
-def old_release(directory: Path) -> Path:
+def old_release(directory: Path, commit: str) -> Path:
     """The older release, unpacked."""
-    commit = os.environ.get("IDUNNO_OLD_COMMIT", LAST_COMMIT_BEFORE)
     archive = git("archive", commit, "idunno")
     directory.mkdir()
     subprocess.run(["tar", "-x", "-C", str(directory)], input=archive, check=True)
@@ -160,8 +160,41 @@ def check_jobs_after_upgrade(cluster: Mixed, lake: Path, job: str) -> None:
     assert (lake / "scores" / "_SUCCESS").exists()
 
 
+def check_both_clients(cluster: Mixed, releases: list[str]) -> None:
+    for name in ("n1", "n3"):
+        where = str(cluster.directory / name)
+        assert [row["version"] for row in cluster.json("members", where=where)] == releases
+        assert cluster.json("predict", "double", "[4, 0]", where=where)["outputs"] == [8]
+        assert json.loads(cluster.old_command("predict", "double", "[4, 0]", "--json", "--cluster", where))[
+            "outputs"
+        ] == [8]
+        with idunno.connect(where) as client:
+            found = {one.check: one.level for one in client.check()}
+        assert (found["nodes"], found["versions"]) == ("ok", "warning")
+
+
+def test_nodes_and_clients_of_the_previous_release_run_beside_this_one(tmp_path: Path) -> None:
+    old = old_release(tmp_path / "old", PREVIOUS_COMMIT)
+    lake = tmp_path.resolve() / "lake"
+    lake.mkdir()
+    with Mixed(3, old) as cluster:
+        job = begin_job(cluster, tmp_path)
+        cluster.restart("n1", TOP)
+        cluster.led_by(["n2", "n3"], TOP)
+        advance(cluster, job, "n1")
+        cluster.restart("n2", TOP)
+        cluster.led_by(["n1", "n2"], old)
+        advance(cluster, job, "n3")
+        check_jobs_after_upgrade(cluster, lake, job)  # both have the same machine version
+        cluster.command("deploy", "double", str(tmp_path / "double.py"), "--workers", "3")
+        check_both_clients(cluster, [VERSION, VERSION, PREVIOUS])
+        cluster.restart("n2", old)  # and back
+        cluster.led_by(["n2", "n3"], TOP)
+        check_both_clients(cluster, [VERSION, PREVIOUS, PREVIOUS])
+
+
 def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path) -> None:
-    old = old_release(tmp_path / "old")
+    old = old_release(tmp_path / "old", os.environ.get("IDUNNO_OLD_COMMIT", LAST_COMMIT_BEFORE))
     written: dict[str, bytes] = {}
     cluster = Mixed(3, old)
     lake = tmp_path.resolve() / "lake"

@@ -35,13 +35,24 @@ DIGESTS_6 = {
     3000: "ed576589b003f2dd76ced2187efa2dc62ba78fd85e941957ed2651ff821c8cff",
     3284: "2f9ee6635af30558aa88d0946f1b5ac19e039f26368be98e71086d4718e538e8",
 }
+LOG_7 = LOG.with_name("version-7.log.xz")
+"""A random history by release 0.4.0, up to version 7."""
+DIGESTS_7 = {
+    1000: "395ef96bb5ddacb2a67e5f951fe4090fee59d489bd2441a81fad531cbaaed1bf",
+    2000: "5b36e2a83f514be73230ad269235cfb2090eceeac48883a078d84f4daa27cdf5",
+    3034: "8537166ebfebe791530ecab306f2e6f0e494db4da223b250a430eaa8265697a6",
+}
 
 
 def _log(path: Path = LOG) -> list[bytes]:
     return msgspec.msgpack.decode(lzma.decompress(path.read_bytes()), type=list[bytes])
 
 
-@pytest.mark.parametrize(("path", "digests", "version"), [(LOG, DIGESTS, 4), (LOG_6, DIGESTS_6, 6)], ids=["4", "6"])
+@pytest.mark.parametrize(
+    ("path", "digests", "version"),
+    [(LOG, DIGESTS, 4), (LOG_6, DIGESTS_6, 6), (LOG_7, DIGESTS_7, 7)],
+    ids=["4", "6", "7"],
+)
 def test_a_log_makes_the_machine_that_its_own_release_made(path, digests, version) -> None:
     whole, restored = ClusterStateMachine(), ClusterStateMachine()
     for index, payload in enumerate(_log(path), 1):

@@ -1,4 +1,4 @@
-# A generator's stream, advanced as a gateway of the previous release does it.
+# A generator's stream, advanced as a gateway of release 0.3.0 does it.
 from __future__ import annotations
 
 import json

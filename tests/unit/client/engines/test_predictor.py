@@ -171,7 +171,7 @@ def test_a_random_output_is_not_taken_for_rows_that_interact_and_hides_none():
 
 @pytest.mark.parametrize("rows", [[0.5, 0.25], [float("nan"), float("-inf")]])
 def test_tensors_json_and_a_mix_of_both_give_the_same_table(rows):
-    """Nodes of the previous release return JSON."""
+    """Nodes of release 0.3.0 return JSON."""
     declared = signature(TensorSpec("label", TEXT, (None,), 0), SCORES, kind="xgboost", labels=tuple("abc"))
     outputs = {"label": np.array(["a", 'b"]\n['], object), "scores": np.array([[one, 0.1, 1] for one in rows], "f4")}
     heads, parts = zip(*(encode_output(*pair) for pair in outputs.items()), strict=True)

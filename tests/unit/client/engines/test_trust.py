@@ -21,7 +21,7 @@ def pin(monkeypatch):
         content = json.dumps({"entry": entry, "api": api}).encode()
         files = [FileVersion("model.bin", "a", 1), FileVersion(ENTRY, "b", 1)]
         blocks = [[("0" * 64, 1)], [(block_id(content), len(content))]]
-        # A node of the previous release reports neither the kind nor the authors.
+        # A node of release 0.3.0 reports neither the kind nor the authors.
         reported = {} if others is None else {"runtime": kind, "other_authors": others}
         stored = StoredModel(ModelSettings("m", 1), "me", files, blocks, **reported)
 

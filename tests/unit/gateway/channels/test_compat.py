@@ -1,4 +1,4 @@
-# A gateway that streams from a generator in a process of the previous release.
+# A gateway that streams from a generator in a process of release 0.3.0.
 from __future__ import annotations
 
 import asyncio
