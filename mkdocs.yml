@@ -153,5 +153,6 @@ nav:
       - internals/membership.md
       - internals/wire.md
       - internals/simulation.md
+      - internals/releases.md
       - internals/decisions/index.md
       - internals/proofs/forgetful-disks.md

@@ -68,3 +68,16 @@ def test_without_a_working_compiler_the_kernel_is_added_later(checkout, python, 
     command = report(python)["next"].split("`")[1]
     subprocess.run(command, shell=True, check=True, cwd=checkout, timeout=INSTALL_S)
     assert report(python)["variant"]
+
+
+def test_the_wheel_of_a_release_is_manylinux_and_never_lacks_the_kernel(checkout, python):
+    script = checkout / "scripts/wheel"
+    failed = subprocess.run(script, env=os.environ | {"CC": "false"}, capture_output=True, text=True, timeout=INSTALL_S)
+    assert failed.returncode == 1
+    assert "no tree kernel" in failed.stderr
+    assert not (checkout / "dist").exists()
+
+    run(script, timeout_s=INSTALL_S)
+    (wheel,) = checkout.glob("dist/*-py3-none-manylinux_2_27_*.whl")
+    install(python, wheel, PATH="/nowhere")
+    assert report(python)["variant"]

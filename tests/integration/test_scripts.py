@@ -59,3 +59,15 @@ def test_run_process_leaves_the_nodes_of_a_cluster_that_was_deleted_alone(
         (tmp_path / name).mkdir()
         write_identity(tmp_path / name, Identity(1, cluster, new_node_id()))
     assert run_process() == (0, ["node run --shell --dir process2"])
+
+
+@pytest.mark.parametrize(("extras", "is_pinned"), [("", True), ("test,docs", True), ("models", False)])
+def test_the_constraints_reach_the_install_but_no_node(venv: Path, extras: str, is_pinned: bool) -> None:
+    (venv / ".installed").unlink()
+    (venv / "bin" / "python").write_text('#!/bin/sh\necho "$@" >&2\n')
+    variables = {"PATH": "/usr/bin:/bin", "IDUNNO_VENV": str(venv), "extras": extras}
+    command = ["bash", "-euc", "source scripts/environment; env"]
+    done = subprocess.run(command, cwd=TOP, env=variables, capture_output=True, text=True, check=True)
+    assert "pip install" in done.stderr
+    assert ("constraints.txt" in done.stderr) == is_pinned
+    assert "constraints.txt" not in done.stdout
