@@ -126,6 +126,7 @@ nav:
       - reference/hub-models.md
       - reference/chat-models.md
       - reference/responses-and-messages.md
+      - reference/chat-compatibility.md
       - reference/rollouts.md
       - reference/input-formats.md
       - reference/jobs.md

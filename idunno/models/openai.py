@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, TypeAlias, TypeVar
@@ -48,6 +49,12 @@ STREAM: Final = "stream"
 """In place of an endpoint: the output of one row, in chunks."""
 INVOCATIONS: Final = "invocations"
 """In place of an endpoint: MLflow's, whose body is the call's file."""
+TOO_LONG: Final = re.compile(
+    r"maximum (context|model|prompt) length|(prompt|input)( \(\d+ tokens\))? is too long|`inputs` must have less than"
+    r"|(exceed|longer than|greater than|larger than).{0,40}(context (length|size|window)|maximum allowed length)",
+    re.IGNORECASE,
+)
+"""How servers say that a request does not fit their context."""
 
 _CODES: Final = {one.http_status: one.code for one in (NotFound, TooLarge, Exhausted, NotReady, DeadlineExceeded)}
 T = TypeVar("T")

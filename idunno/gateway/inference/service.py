@@ -245,7 +245,17 @@ class ClientRequest(InferenceRequest):
     """A request of a client. Its transport implements `respond` and `refuse`, of which exactly one
     is called, and `send_chunk` if it can stream."""
 
-    __slots__ = ("began", "caller", "endpoint", "number", "operation", "service", "started", "traceparent")
+    __slots__ = (
+        "began",
+        "caller",
+        "endpoint",
+        "has_streamed",
+        "number",
+        "operation",
+        "service",
+        "started",
+        "traceparent",
+    )
 
     skips_breaker = False
 
@@ -266,6 +276,7 @@ class ClientRequest(InferenceRequest):
         self.service, self.endpoint = service, endpoint
         self.caller, self.began, self.traceparent = caller, began, traceparent
         self.number = 0  # in the history, which derives the request's id from it
+        self.has_streamed = False
         self.operation: Run | OpenCall | None = None
         # Calling the base class would take a twentieth of a small request's time.
         self.model, self.content, self.version, self.values = endpoint.route.model, content, version, values
@@ -299,7 +310,7 @@ class ClientRequest(InferenceRequest):
 
     def cancel(self) -> None:
         """The client has gone."""
-        if not self.number and not self.finished:  # a client may stop a stream that works
+        if not self.has_streamed and not self.finished:  # a client may stop a stream that works
             self._pair(None)
         operation, self.operation = self.operation, None
         if operation is None:
@@ -310,8 +321,9 @@ class ClientRequest(InferenceRequest):
     # -- what the service calls --------------------------------------------------------------------
 
     def chunk(self, value: bytes) -> bool:
-        if not self.number:
-            self.number = self.service.history.next_number()
+        if not self.has_streamed:
+            self.has_streamed = True
+            self.number = self.number or self.service.history.next_number()
             self.endpoint.breaker.record_success()
             if type(self.operation) is OpenCall:
                 self.endpoint.stats.add_first_token(self.service.clock() - self.started)
@@ -353,12 +365,12 @@ class ClientRequest(InferenceRequest):
         except IdunnoError as again:
             error = again
         # Once a chunk is sent, the model has worked, and the failure may be the client's.
-        endpoint, now, has_streamed = self.endpoint, self.service.clock(), bool(self.number)
+        endpoint, now = self.endpoint, self.service.clock()
         history = self.service.history
         order = history.next_number()
         self.number = self.number or order
         endpoint.stats.add_failure(now - self.started, error.code)
-        counts = not (has_streamed or self.is_background)
+        counts = not (self.has_streamed or self.is_background)
         if counts and endpoint.breaker.record_failure(error, now - self.started, now):
             log.warning("model keeps failing: circuit breaker open", extra={"model": self.model, "code": error.code})
         self.refuse(error)

@@ -5,6 +5,7 @@
 # Rule 2: every request is streamed inside, because only the callback for a chunk can cancel it.
 # Rule 3: the weights are read, not mapped. Each token needs all of them, so they must count as
 #         this process's memory.
+# Rule 4: a request that the template refuses is repaired in its slot, and does not wait again.
 from __future__ import annotations
 
 import os
@@ -20,6 +21,7 @@ import msgspec
 from idunno.base.errors import ModelFailed
 from idunno.ipc.prompts import prefixes_of
 from idunno.models.openai import COUNT_ONLY, WAIT, ApiError, Call, Wait
+from idunno.runtimes.common.repairs import ChatRequest, without_trace
 from idunno.runtimes.gguf.sizes import Sizes
 from idunno.runtimes.gguf.slots import Slots, Work
 
@@ -28,6 +30,7 @@ BATCH_TOKENS: Final = 32
 step, and on a CPU larger ones are hardly faster."""
 CHECKPOINTS: Final = 2
 """The copies of a slot's state that recurrent and sliding-window models keep, to reuse a prompt."""
+TEMPLATE_REFUSES: Final = "the model's chat template fails on this request: "
 _ERRORS_ONLY: Final = 1
 
 
@@ -64,10 +67,11 @@ class Engine:
 
     def chunks(self, body: dict[str, Any], call: Call) -> Generator[dict[str, Any] | Wait, None, None]:
         """The chunks of the response to a request with `messages` or a `prompt`. The last has its
-        usage. Closing the generator cancels the request. Raises ApiError."""
+        usage, and one with a `note` says how the request was repaired. Closing the generator
+        cancels the request. Raises ApiError."""
         handle = self._server.handle_chat_completions if "messages" in body else self._server.handle_completions
         inside = {"stream": True, "stream_options": {"include_usage": True}, "return_progress": True}
-        is_open = True
+        request, is_open = ChatRequest(body), True
         arrived: deque[bytes | Exception | None] = deque()  # at most a chunk for each token of the context
 
         def receive(chunk: bytes | Exception | None) -> bool:
@@ -75,9 +79,20 @@ class Engine:
             call.wake()
             return not is_open
 
+        def send(slot: int) -> None:
+            while True:
+                if request.note:
+                    receive(msgspec.json.encode({"choices": [], "note": request.note}))
+                try:
+                    handle(msgspec.json.encode(request.body | inside | {"id_slot": slot}), receive)
+                    return
+                except Exception as error:
+                    if not (is_open and _is_of_template(error) and request.repair(_refusal(error))):
+                        raise
+
         def run(slot: int) -> None:
             try:
-                handle(msgspec.json.encode(body | inside | {"id_slot": slot}), receive)
+                send(slot)
                 receive(None)
             except Exception as error:  # noqa: BLE001 - the handler raises it
                 receive(error)
@@ -92,7 +107,7 @@ class Engine:
                 if (next_one := arrived.popleft()) is None:
                     raise ApiError("llama.cpp ended the response before its last chunk", 500)
                 if isinstance(next_one, Exception):  # from the template, the schema or the grammar
-                    raise ApiError(f"the model refuses this request: {next_one}") from next_one
+                    raise _refusal(next_one) from next_one
                 chunk = msgspec.json.decode(next_one)
                 if "error" in chunk:
                     raise _error(chunk["error"], "messages" if "messages" in body else "prompt")
@@ -105,6 +120,17 @@ class Engine:
         finally:
             is_open = False
             self.slots.withdraw(work)
+
+
+def _is_of_template(error: Exception) -> bool:
+    """These come before any chunk."""
+    return without_trace(str(error)) != str(error)
+
+
+def _refusal(error: Exception) -> ApiError:
+    if _is_of_template(error):
+        return ApiError(f"{TEMPLATE_REFUSES}{without_trace(str(error))}")
+    return ApiError(f"the model refuses this request: {error}")
 
 
 def _counted(progress: dict[str, int]) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.openai import CHAT, COMPLETIONS, Call, Steps
 from idunno.runner.adapters.predictor import CachingPredictor
 from idunno.runtimes.common.chat import chat_predictor
+from idunno.runtimes.common.demands import Demands
 from idunno.runtimes.gguf import requests, sizes
 from idunno.runtimes.gguf.engine import Engine
 from idunno.runtimes.gguf.header import generator_header
@@ -21,7 +22,8 @@ def load(setup: Setup) -> Predictor:
     engine = Engine(parts[0], chosen, setup.threads)
 
     def chat(call: Call) -> Steps:
-        return (yield from respond(requests.chat(call, header), partial(engine.chunks, call=call)))
+        steps = respond(requests.chat(call, header), partial(engine.chunks, call=call))
+        return (yield from Demands(call.body).enforce(steps))  # llama.cpp does not hold every template to them
 
     def complete(call: Call) -> Steps:
         return (yield from respond(requests.completion(call), partial(engine.chunks, call=call)))

@@ -17,6 +17,7 @@ from idunno.base.text import join_notes
 from idunno.models import request_fields
 from idunno.models.columns import listed
 from idunno.models.openai import PREFILL, ApiError, Call
+from idunno.runtimes.common import repairs
 from idunno.runtimes.gguf import schemas
 from idunno.runtimes.gguf.header import Header
 
@@ -43,6 +44,8 @@ Penalty = Annotated[float, Meta(ge=-2, le=2)]
 Stop = Annotated[str, Meta(max_length=1000)]
 _reads_tools: Final = re.compile(r"""{[{%][^}]*(?<!['".\w])tools\b""").search
 """Only the variable counts: Phi-4's template reads message['tools'], which no client sends."""
+_reads_first_call: Final = re.compile(r"""tool_calls(['"]\])?\[0\]""").search
+_reads_each_call: Final = re.compile(r"\bfor\s+\w+\s+in\s[^%]*tool_calls").search
 
 
 class Sampling(Struct, omit_defaults=True):
@@ -169,7 +172,11 @@ def chat(call: Call, header: Header) -> Generation:
     """Raises ApiError."""
     call = _checked(call)
     asked = call.read(_Chat)
-    body, notes = {"messages": list(map(_message, asked.messages)), **_tools(asked, header)}, []
+    request = repairs.ChatRequest({"messages": msgspec.to_builtins(asked.messages)})
+    request.rewrite(repairs.IMAGES)
+    if _reads_first_call(header.tool_template) and not _reads_each_call(header.tool_template):
+        request.rewrite(repairs.SINGLE_CALLS)  # gpt-oss's template would omit the others, without an error
+    body, notes = {"messages": list(map(_message, request.body["messages"])), **_tools(asked, header)}, [request.note]
     if (schema := _schema(asked.response_format)) is not None:
         schema, ignored = schemas.for_response(schema)
         body["response_format"] = {"type": "json_schema", "json_schema": {"schema": schema}}
@@ -187,6 +194,8 @@ def chat(call: Call, header: Header) -> Generation:
         if "reasoning_effort" not in header.template:
             raise ApiError("the model's chat template has no reasoning_effort: omit it", param="reasoning_effort")
         variables["reasoning_effort"] = asked.reasoning_effort
+    if asked.reasoning_effort == "none":  # which few templates have
+        variables.setdefault("enable_thinking", False)
     if not all(request_fields.is_empty(call.body.get(name)) for name in ("thinking", "reasoning")):
         variables.setdefault("enable_thinking", False)  # only the values that turn it off get here
     if (thinks := asked.think if asked.enable_thinking is None else asked.enable_thinking) is not None:
@@ -244,7 +253,8 @@ def _choices(call: Call, prompts: list[dict[str, Any]], tokens: int | None) -> G
     return Generation(common, [prompt | shared | seed for prompt in prompts for seed in seeds])
 
 
-def _message(message: _Message) -> _Message:
+def _message(fields: dict[str, Any]) -> dict[str, Any]:
+    message = msgspec.convert(fields, _Message)
     content = message.content
     if isinstance(content, list):
         if other := [part.type for part in content if part.type != "text" or part.text is None]:
@@ -253,7 +263,7 @@ def _message(message: _Message) -> _Message:
     if content is None and not message.tool_calls:
         raise ApiError(f"a message of the role {message.role} has no content", param="messages")
     role = "system" if message.role == "developer" else message.role
-    return msgspec.structs.replace(message, role=role, content=content or "", tool_calls=message.tool_calls or None)
+    return {name: value for name, value in fields.items() if value != []} | {"role": role, "content": content or ""}
 
 
 def _tools(asked: _Chat, header: Header) -> dict[str, Any]:

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 
+from idunno.base.text import join_notes
 from idunno.models.openai import WAIT, Reply, Steps
 from idunno.runtimes.gguf.requests import Generation
 from idunno.runtimes.gguf.stops import Chunks, Json, until_stop
@@ -35,8 +36,10 @@ def respond(generation: Generation, chunks: Callable[[Json], Chunks]) -> Steps:
             for chunk in arriving:
                 if chunk is WAIT:
                     yield WAIT
-                elif body.get("parallel_tool_calls") is False and _is_further_call(chunk):
-                    yield None  # llama.cpp does not hold every template to one call
+                    continue
+                if "note" in chunk:
+                    note = join_notes(generation.note, chunk["note"])
+                    unsent = {"note": note}
                 elif not asked.stream:
                     parts += chunk["choices"]
                 elif chunk["choices"]:
@@ -56,10 +59,6 @@ def respond(generation: Generation, chunks: Callable[[Json], Chunks]) -> Steps:
     if asked.stream and asked.stream_options.include_usage:
         yield event | {"choices": [], "usage": usage}
     return Reply(None if asked.stream else head | {"choices": choices, "usage": usage}, note, read, written)
-
-
-def _is_further_call(chunk: Json) -> bool:
-    return any(piece["index"] for choice in chunk["choices"] for piece in choice["delta"].get("tool_calls", ()))
 
 
 def _message(parts: Sequence[Json]) -> Json:

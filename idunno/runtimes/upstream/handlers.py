@@ -1,11 +1,13 @@
 # Passes a request of the OpenAI API on to a server, and its response back.
 #
 # Rule 1: only the model's name changes, in both directions. The server judges all other fields.
+#         But a chat is repaired if it is refused, and its response is held against it.
 # Rule 2: a stream's usage is always requested, to count tokens. Only a client that has asked for it
 #         gets it.
 from __future__ import annotations
 
 import base64
+import dataclasses
 import os
 import re
 import struct
@@ -15,7 +17,9 @@ from typing import Any, Final
 import msgspec
 
 from idunno.ipc.prompts import prefixes_of
-from idunno.models.openai import EMBEDDINGS, TRANSCRIPTIONS, ApiError, Call, Reply, Steps, refuse_token_ids
+from idunno.models.openai import CHAT, EMBEDDINGS, TRANSCRIPTIONS, ApiError, Call, Reply, Steps, refuse_token_ids
+from idunno.runtimes.common.demands import Demands, with_allowed_tools
+from idunno.runtimes.common.repairs import ChatRequest
 from idunno.runtimes.upstream.relay import Relay, Request
 
 SUFFIXES: Final = {b"RIFF": "wav", b"fLaC": "flac", b"OggS": "ogg", b"\x1aE\xdf\xa3": "webm", b"ftyp": "m4a"}
@@ -33,6 +37,24 @@ class _Streaming(msgspec.Struct):
 
 def handle(relay: Relay, model: str, endpoint: str, call: Call) -> Steps:
     """`model`: its name on the servers."""
+    return _chat(relay, model, call) if endpoint == CHAT else _exchange(relay, model, endpoint, call)
+
+
+def _chat(relay: Relay, model: str, call: Call) -> Steps:
+    request = ChatRequest(with_allowed_tools(call.body))
+    request.add_spellings()
+    while True:
+        demands = Demands(call.body, request.note)
+        try:
+            return (
+                yield from demands.enforce(_exchange(relay, model, CHAT, dataclasses.replace(call, body=request.body)))
+            )
+        except ApiError as error:
+            if demands.has_events or not request.repair(error):
+                raise
+
+
+def _exchange(relay: Relay, model: str, endpoint: str, call: Call) -> Steps:
     asked, usage = call.read(_Streaming), None
     hides_usage = endpoint != TRANSCRIPTIONS and not (asked.stream_options and asked.stream_options.include_usage)
 

@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from idunno.models.kinds.upstream import Upstream, read_address
 from idunno.models.openai import WAIT, ApiError, Call, Wait
+from idunno.runtimes.common.repairs import is_refusal
 from idunno.runtimes.upstream.balance import Balance
 from idunno.runtimes.upstream.connections import Broken, Connection, Connections, Silent
 from idunno.runtimes.upstream.responses import Events, Reader, is_last_chunk
@@ -137,7 +138,8 @@ class Relay:
                 try:
                     return await self._exchange(server, request, on_event)
                 except ApiError as error:
-                    if error.http_status < 500 and error.http_status not in (404, 429):  # 404: it lacks the model
+                    is_at_fault = error.http_status >= 500 or error.http_status in (404, 429)  # 404: it lacks the model
+                    if is_refusal(error) or not is_at_fault:
                         raise
                     self._balance.on_failure(server, time.monotonic())
                     if has_begun or error.api_code == "upstream_timeout":

@@ -14,7 +14,7 @@ from idunno.gateway.http.request import Request
 from idunno.gateway.protocols.chat_apis.core.message_writer import error_body
 from idunno.gateway.protocols.chat_apis.core.requests import STATELESS
 from idunno.gateway.protocols.openai import errors as openai_errors
-from idunno.models.openai import ApiError
+from idunno.models.openai import TOO_LONG, ApiError
 
 _NOT_SERVED: Final = {
     "/v1/responses/input_tokens": "use /v1/messages/count_tokens",
@@ -23,7 +23,6 @@ _NOT_SERVED: Final = {
     "/v1/messages/batches": "use /v1/batches with chat completions",
     "/v1/v1/": "this client adds /v1 itself, so omit it from the base URL",
 }
-_TOO_LONG: Final = re.compile(r"maximum context length is|exceeds the available context size")
 _PROMPT_TOKENS: Final = re.compile(r"(?:the prompt alone has |request \()([0-9]{1,10})(?:: | tokens\) exceeds)")
 """In the words of GGUF models and llama-server. vLLM's number may be only a lower bound."""
 
@@ -46,7 +45,7 @@ def reworded(error: IdunnoError, fields: Mapping[str, str]) -> IdunnoError:
     if not isinstance(error, ApiError):
         return error
     message, code = str(error), error.api_code
-    if code == "context_length_exceeded" or _TOO_LONG.search(message):
+    if code == "context_length_exceeded" or TOO_LONG.search(message):
         # Agents shorten their conversation at these words, or at this code.
         message, code = f"prompt is too long: {message}", "context_length_exceeded"
     message = message.replace("response_format", fields["response_format"])
@@ -55,5 +54,5 @@ def reworded(error: IdunnoError, fields: Mapping[str, str]) -> IdunnoError:
 
 def tokens_in(error: IdunnoError) -> int:
     """The length of a prompt that was refused as too long, or 0 if the error does not state it."""
-    match = _TOO_LONG.search(str(error)) and _PROMPT_TOKENS.search(str(error))
+    match = TOO_LONG.search(str(error)) and _PROMPT_TOKENS.search(str(error))
     return int(match[1]) if match else 0

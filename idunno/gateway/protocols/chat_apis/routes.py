@@ -1,7 +1,8 @@
 """OpenAI's Responses API and Anthropic's Messages API, as translations of chat completions.
 
 Rule 1: a request is submitted like any chat completion, and streams only if the client does.
-Rule 2: the status is sent with the first event. A later failure is an error event.
+Rule 2: the status is sent with the first event, which may be a ping. A later failure is an error
+        event.
 Rule 3: a count of tokens is the model's own.
 """
 
@@ -17,6 +18,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import IdunnoError, TooLarge
+from idunno.base.text import join_notes
 from idunno.gateway import compat
 from idunno.gateway.http.request import JSON, Request
 from idunno.gateway.http.router import FOR_PREDICT, HttpRoute
@@ -31,7 +33,7 @@ from idunno.gateway.protocols.chat_apis.core.requests import Json, read
 from idunno.gateway.protocols.chat_apis.core.response_writer import ResponseWriter
 from idunno.gateway.protocols.common.notes import set_note
 from idunno.gateway.protocols.common.predictions import wait_for_signature
-from idunno.gateway.protocols.openai.routes import BOM, ApiCall, model_in, resolve
+from idunno.gateway.protocols.openai.routes import BOM, ApiCall, ChatCall, model_in, resolve
 from idunno.ipc.calls import Ending, Opening
 from idunno.models.openai import CHAT, COUNT_ONLY, COUNT_TOKENS, MESSAGES, RESPONSES, ApiError
 from idunno.wire.calls import Role
@@ -40,8 +42,6 @@ BODY_BYTES_MAX: Final = 32 * 2**20
 BRACKETS_MAX: Final = 50_000
 COMMAS_MAX: Final = 500_000
 """Others wait while a request is translated. These bound that work before it is parsed."""
-PING_CHUNKS: Final = 32
-"""After this many chunks without an event, a comment shows the client that the model works."""
 _RESPONSES_FIELDS: Final = {"messages": "input", "response_format": "text.format", "max_tokens": "max_output_tokens"}
 _MESSAGES_FIELDS: Final = {"response_format": "output_config.format"}
 
@@ -79,7 +79,7 @@ def _serve(request: Request, service: InferenceService, translate: Translate) ->
 def _response(service: InferenceService, request: Request, endpoint: ModelEndpoint, body: Json) -> ApiCall:
     asked = read(body, responses.ResponsesRequest)
     chat = responses.to_chat(body, asked)
-    writer = ResponseWriter(body, responses.functions(asked), secrets.token_hex(12), int(time.time()))
+    writer = ResponseWriter(body, asked, secrets.token_hex(12), int(time.time()))
     return _Translated(service, request, endpoint, chat, writer, _RESPONSES_FIELDS)
 
 
@@ -116,8 +116,8 @@ def _respond(request: Request, body: Json, version: int) -> None:
     request.respond(msgspec.json.encode(body), 200, JSON, headers)
 
 
-class _Translated(ApiCall):
-    __slots__ = ("_fields", "_silent", "_streams", "_writer")
+class _Translated(ChatCall):
+    __slots__ = ("_fields", "_writer")
 
     def __init__(
         self,
@@ -128,10 +128,11 @@ class _Translated(ApiCall):
         writer: Writer,
         fields: Mapping[str, str],
     ) -> None:
-        super().__init__(service, request, endpoint, _opening(chat), CHAT)
-        self._streams = "stream" in chat
-        self._silent = 0
+        super().__init__(service, request, endpoint, _opening(chat), streams="stream" in chat)
         self._writer, self._fields = writer, fields
+
+    def ping(self) -> None:
+        self._send(self._writer.waiting())
 
     def send_chunk(self, value: bytes) -> bool:
         try:
@@ -144,7 +145,7 @@ class _Translated(ApiCall):
     def done(self, outputs: Outputs) -> None:
         """A response that cannot be translated counts as a failure of the model."""
         assert isinstance(outputs, Answered)
-        self._writer.note = outputs.note
+        self._writer.note = join_notes(outputs.note, self._writer.note)
         try:
             if outputs.ending.json:
                 self._send(self._writer.feed(bytes(outputs.ending.json)))
@@ -156,7 +157,7 @@ class _Translated(ApiCall):
     def write(self, outputs: Outputs) -> None:
         if self.is_streaming:
             self.request.end_stream()
-        elif not self._streams:
+        elif not self.streams:
             set_note(self.request, self._writer.note)
             _respond(self.request, self._writer.whole(), outputs.version)
 
@@ -169,7 +170,7 @@ class _Translated(ApiCall):
 
     def _send(self, events: Events, chunk: bytes = b"") -> bool:
         """Returns whether the client has room for more. Raises ApiError."""
-        if not self._streams:
+        if not self.streams:
             deque(events, maxlen=0)
             return True
         if not self.is_streaming:
@@ -177,10 +178,7 @@ class _Translated(ApiCall):
                 return False
             self._send(self._writer.started())
         data = b"".join(map(self._writer.encode, list(events)))  # an error leaves no gap in their numbers
-        self._silent = 0 if data else self._silent + 1
-        if self._silent % PING_CHUNKS:
-            return True
-        return self.request.stream(data or b": ping\n\n")
+        return self.send(data)
 
 
 class _Count(ApiCall):

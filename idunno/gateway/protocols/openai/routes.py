@@ -1,12 +1,15 @@
 # The routes of the OpenAI API that call a model (docs/guides/openai-api.md).
 #
-# Rule 1: the gateway reads only the model's name. The model's process reads the rest, and writes
-#         the response (models/openai.py).
-# Rule 2: the status is sent with the first event, so a refused prompt is an ordinary error.
+# Rule 1: the gateway reads only the model's name, and whether a chat streams. The model's process
+#         reads the rest, and writes the response (models/openai.py).
+# Rule 2: the status is sent with the first event, so a refused prompt is an ordinary error. But
+#         a chat's stream begins after HEADERS_S at the latest.
 # Rule 3: a stream ends with [DONE] only if it is complete. Otherwise its last event is an error.
 from __future__ import annotations
 
+import asyncio
 import re
+import secrets
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -30,6 +33,10 @@ from idunno.wire.calls import Role
 from idunno.wire.http_keys import Rights
 
 BOM: Final = b"\xef\xbb\xbf"
+HEADERS_S: Final = 15.0
+"""A model may read a prompt for minutes. Proxies give up after 30 or 60 s, Node.js after 300."""
+PING_S: Final = 5.0
+"""From then on, a stream gets an event without content after each such period without any."""
 _OPTIONS: Final = {api: options.encode(options.Options(api=api)) for api in ENDPOINTS}
 _HALF_PAIR: Final = re.compile(rb"\\u[dD][89abAB]\w\w(?!\\u[dD][c-fC-F])")
 
@@ -40,6 +47,10 @@ class _Named(msgspec.Struct):
 
 class _Noted(msgspec.Struct):
     note: str = ""
+
+
+class _Streamed(msgspec.Struct):
+    stream: bool = False
 
 
 _read_name: Final = msgspec.json.Decoder(_Named).decode
@@ -137,6 +148,8 @@ def serve(request: Request, service: InferenceService, api: str) -> None:
     endpoint = resolve(service, name, request.user, request.rights)
     if endpoint.route.signature_pending:
         return wait_for_signature(request, partial(serve, service=service, api=api))
+    if api == CHAT and _streams(opening.body):
+        return _CompletionStream(service, request, endpoint, opening, name).start(name)
     return ApiCall(service, request, endpoint, opening, api).start(name)
 
 
@@ -150,6 +163,13 @@ def model_in(body: bytes) -> str:
         is_cut = _HALF_PAIR.search(body)  # the parser's message does not say so
         why = "a string has half of a surrogate pair, as after cutting a text inside an emoji" if is_cut else error
         raise ApiError(f"the body is not valid JSON: {why}") from error
+
+
+def _streams(body: bytes) -> bool:
+    try:
+        return msgspec.json.decode(body, type=_Streamed).stream
+    except (msgspec.MsgspecError, RecursionError):  # the model says what is wrong
+        return False
 
 
 def _form(request: Request) -> Opening:
@@ -175,6 +195,13 @@ def _note_in(event: bytes) -> str:
         return msgspec.json.decode(event, type=_Noted).note
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # [DONE], or a server's own field
         return ""
+
+
+def _fields_of(event: bytes) -> dict[str, msgspec.Raw]:
+    try:
+        return msgspec.json.decode(event, type=dict[str, msgspec.Raw])
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # [DONE]
+        return {}
 
 
 class ApiCall(HttpPrediction):
@@ -203,7 +230,11 @@ class ApiCall(HttpPrediction):
     def send_chunk(self, value: bytes) -> bool:
         if not self.is_streaming and not self.begin(value):
             return False
-        return self.request.stream(b"data: %b\n\n" % value)
+        return self.send(b"data: %b\n\n" % value)
+
+    def send(self, data: bytes) -> bool:
+        """Returns whether the client has room for more."""
+        return self.request.stream(data)
 
     def write(self, outputs: Outputs) -> None:
         assert isinstance(outputs, Answered)
@@ -223,3 +254,82 @@ class ApiCall(HttpPrediction):
     def _end(self, last: bytes) -> None:
         self.send_chunk(last)
         self.request.end_stream()
+
+
+class ChatCall(ApiCall):
+    """A chat in any API, whose stream is never silent for long. A subclass implements `ping`."""
+
+    __slots__ = ("_has_sent", "_timer", "streams")
+
+    def __init__(
+        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, opening: Opening, *, streams: bool
+    ) -> None:
+        super().__init__(service, request, endpoint, opening, CHAT)
+        self.streams, self._has_sent = streams, False
+        self._timer: asyncio.TimerHandle | None = None
+
+    def ping(self) -> None:
+        """Send an event without content. Some clients do not count a comment as a sign of life."""
+        raise NotImplementedError
+
+    def start(self, name: str) -> None:
+        super().start(name)
+        if self.streams and not self.finished:
+            self._timer = asyncio.get_running_loop().call_later(HEADERS_S, self._tick)
+
+    def send(self, data: bytes) -> bool:
+        self._has_sent |= bool(data)
+        return super().send(data)
+
+    def respond(self, outputs: Outputs) -> None:
+        self._stop_timer()
+        super().respond(outputs)
+
+    def failed(self, error: IdunnoError) -> None:
+        self._stop_timer()
+        super().failed(error)
+
+    def cancel(self) -> None:
+        self._stop_timer()
+        super().cancel()
+
+    def _tick(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(PING_S, self._tick)
+        if not self._has_sent:
+            self.number = self.number or self.service.history.next_number()  # for the id in the headers
+            self.ping()
+        self._has_sent = False
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+class _CompletionStream(ChatCall):
+    """A streamed chat completion. All its chunks have the id of the first, which may be a ping."""
+
+    __slots__ = ("_began_early", "_head")
+
+    def __init__(
+        self, service: InferenceService, request: Request, endpoint: ModelEndpoint, opening: Opening, name: str
+    ) -> None:
+        super().__init__(service, request, endpoint, opening, streams=True)
+        self._began_early = False
+        self._head: dict[str, object] = {
+            "id": f"chatcmpl-{secrets.token_hex(12)}",
+            "object": "chat.completion.chunk",
+            "created": int(time.time()),
+            "model": name,
+        }
+
+    def ping(self) -> None:
+        self._began_early |= not self.is_streaming
+        choice = {"index": 0, "delta": {}, "finish_reason": None}
+        super().send_chunk(msgspec.json.encode(self._head | {"choices": [choice]}))
+
+    def send_chunk(self, value: bytes) -> bool:
+        if not self.is_streaming:
+            self._head |= {name: one for name, one in _fields_of(value).items() if name in self._head}
+        elif self._began_early and "choices" in (fields := _fields_of(value)):
+            value = msgspec.json.encode(fields | self._head)
+        return super().send_chunk(value)

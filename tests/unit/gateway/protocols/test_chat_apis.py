@@ -149,7 +149,12 @@ async def test_events_of_a_response(api):
     sent = stream(api, RESPONSES, *ANSWER, **AGENTS[RESPONSES])
     part = "output_item.added content_part.added {0}.delta {0}.done content_part.done output_item.done".format
     call = "output_item.added function_call_arguments.delta function_call_arguments.done output_item.done"
-    names = f"created in_progress {part('reasoning_text')} {part('output_text')} {call} completed".split()
+    thought = (
+        "output_item.added content_part.added reasoning_summary_part.added reasoning_text.delta "
+        "reasoning_summary_text.delta reasoning_text.done content_part.done reasoning_summary_text.done "
+        "reasoning_summary_part.done output_item.done"
+    )
+    names = f"created in_progress {thought} {part('output_text')} {call} completed".split()
     assert [(event["sequence_number"], event["type"][9:]) for event in sent] == list(enumerate(names))
     response = sent[-1]["response"]
     assert response["output"] == [event["item"] for event in sent if event["type"].endswith("item.done")]
@@ -264,3 +269,60 @@ async def test_tokens_are_counted_by_the_model_or_not_at_all(api):
     }
     for step in (Reply({}), ApiError("maximum context length is 8 tokens, but your prompt has at least 9")):
         assert ask(api, COUNT_TOKENS, step)[0] == 400
+
+
+@pytest.mark.parametrize(
+    "why",
+    [
+        "The input (9 tokens) is longer than the model's context length (8 tokens).",
+        "The decoder prompt (length 9) is longer than the maximum model length of 8.",
+        "the input length exceeds the context length",
+    ],
+)
+async def test_an_overflow_gets_the_words_and_the_code_that_agents_know(api, why):
+    error = ask(api, RESPONSES, ApiError(why))[1]["error"]
+    assert (error["code"], error["message"]) == ("context_length_exceeded", f"prompt is too long: {why}")
+
+
+async def test_hidden_thinking_gets_a_note(api):
+    assert "thinking" in ask(api, MESSAGES, completion({"reasoning": "hm"}, finish_reason="length"))[2]
+
+
+@pytest.mark.parametrize("kept", ["content", "summary", "encrypted_content"])
+async def test_reasoning_returns_in_any_of_its_fields(api, kept):
+    answer = completion({"reasoning": "hm ü", "content": "a"})
+    thought, said = ask(api, RESPONSES, answer, **AGENTS[RESPONSES])[1]["output"]
+    _, body, _ = ask(api, RESPONSES, answer, input=[HI, {"type": "reasoning", kept: thought[kept]}, said, HI])
+    assert api.calls[""].body["messages"][1]["reasoning_content"] == "hm ü"
+    assert bool(body["output"][0].get(kept)) == (kept == "content")  # the others only on request
+
+
+@pytest.mark.parametrize("arguments", [r'{"input": "a\nb"}', r'{"patch": "a\nb"}', "a\nb"])
+async def test_a_custom_tool_is_a_function_of_one_string(api, arguments):
+    tool = {"type": "custom", "name": "patch", "format": {"type": "grammar", "syntax": "regex", "definition": "a.b"}}
+    chunks = [chunk(tool_calls=[piece(0, letter, "patch", "c")]) for letter in arguments]
+    sent = stream(api, RESPONSES, *chunks, chunk("stop"), tools=[tool], tool_choice={"type": "custom", "name": "patch"})
+    (call,), offered = sent[-1]["response"]["output"], api.calls[""].body["tools"][0]["function"]
+    assert (offered["parameters"]["required"], offered["description"][-3:]) == (["input"], "a.b")
+    assert call.items() >= {"type": "custom_tool_call", "name": "patch", "input": "a\nb"}.items()
+    assert "".join(event.get("delta", "") for event in sent) == "a\nb"
+    assert "grammar" in sent[-1]["note"]
+    send(api, RESPONSES, input=[HI, call, {"type": "custom_tool_call_output", "call_id": "c", "output": "done"}])
+    _, called, result = api.calls[""].body["messages"]
+    assert json.loads(called["tool_calls"][0]["function"]["arguments"]) == {"input": "a\nb"}
+    assert result == {"role": "tool", "tool_call_id": "c", "content": "done"}
+
+
+async def test_an_output_without_a_call_id_finds_its_call(api):
+    calls = [{"type": "function_call", "call_id": name, "name": name, "arguments": "{}"} for name in "abc"]
+    outputs = [{"name": "c", "output": "C"}, {"output": "B"}, {"call_id": "a", "output": "A"}, {"output": "D"}]
+    send(api, RESPONSES, input=[HI, *calls, *({"type": "function_call_output"} | one for one in outputs)])
+    results = [(one.get("tool_call_id", one["role"]), one["content"][-1]) for one in api.calls[""].body["messages"][2:]]
+    assert results == [("a", "A"), ("b", "B"), ("c", "C"), ("user", "D")]
+
+
+@pytest.mark.parametrize(("name", "status"), [("f", 200), ("g", 502)])
+async def test_only_allowed_tools_are_called(api, name, status):
+    tools = [{"type": "function", "name": one} for one in "fg"]
+    fields = {"tools": tools, "tool_choice": {"type": "allowed_tools", "tools": tools[:1]}}
+    assert ask(api, RESPONSES, completion({"tool_calls": [piece(0, "{}", name)]}), **fields)[0] == status

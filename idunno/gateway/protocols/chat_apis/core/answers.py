@@ -106,10 +106,15 @@ class Writer(ABC):
         self._open: Block | None = None
         self._calls: dict[int | None, tuple[str | None, Block]] = {}  # by the server's index, with its id
         self._space = ""
+        self._has_hidden_reasoning = False
         self._characters = 0
 
     @abstractmethod
     def started(self) -> Events: ...
+
+    @abstractmethod
+    def waiting(self) -> Events:
+        """An event that adds nothing to the response."""
 
     @abstractmethod
     def opened(self, block: Block) -> Events: ...
@@ -148,6 +153,8 @@ class Writer(ABC):
             delta = choice.message or choice.delta or _Delta()
             if (reasoning := delta.reasoning_content or delta.reasoning) and self._shows_reasoning:
                 yield from self._add_text("reasoning", reasoning)
+            elif reasoning and not reasoning.isspace():
+                self._has_hidden_reasoning = True
             if text := delta.content or delta.refusal:
                 yield from self._add_text("text", text)
             for piece in delta.tool_calls or ():
@@ -161,6 +168,8 @@ class Writer(ABC):
             raise bad_answer(f"is not complete: its finish_reason is {self.ending.finish_reason or 'missing'}")
         if not self.usage.prompt_tokens:
             self.note = join_notes(self.note, "the model's server has reported no usage")
+        if self._has_hidden_reasoning:
+            self.note = join_notes(self.note, "the model has spent tokens on thinking, which was not requested")
         if not self.blocks:
             yield from self._write(self._new("text"), self._space)
         for block in self.blocks[self._open.index if self._open else 0 :]:

@@ -49,6 +49,9 @@ class MessageWriter(Writer):
     def started(self) -> Events:
         yield {"type": "message_start", "message": self.whole()}
 
+    def waiting(self) -> Events:
+        yield {"type": "ping"}
+
     def opened(self, block: Block) -> Events:
         yield {"type": "content_block_start", "index": block.index, "content_block": _content(block, "")}
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from itertools import groupby
+from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -17,6 +17,8 @@ Content: TypeAlias = str | list[Json]
 T = TypeVar("T")
 
 STATELESS: Final = "nothing is stored, so send the whole conversation with each request"
+OPEN_CALLS_MAX: Final = 128
+"""How many calls are searched for a result without an id. Other requests wait meanwhile."""
 _SAMPLING: Final = (
     *("temperature", "top_p", "top_k", "min_p", "seed", "logit_bias", "ignore_eos"),
     *("frequency_penalty", "presence_penalty", "repeat_penalty", "repetition_penalty"),
@@ -124,10 +126,13 @@ class Conversation:
     def __init__(self) -> None:
         self._parts: list[tuple[str, Json]] = []
         self._calls: dict[str, int] = {}  # the position of each id
+        self._open: dict[str, str] = {}  # the names of the last turn's calls without a result, by id
 
     def add(self, role: str, part: Json) -> None:
         if role in ("system", "developer"):
             role = "user" if self._parts and self._parts[-1][0] != "system" else "system"
+        if role == "assistant" and self._parts and self._parts[-1][0] != role:
+            self._open.clear()
         self._parts.append((role, part))
 
     def add_reasoning(self, text: str) -> None:
@@ -137,6 +142,11 @@ class Conversation:
     def add_call(self, call_id: str, name: str, arguments: str) -> None:
         self._calls[call_id] = len(self._parts)
         self.add("assistant", {"id": call_id, **function(name, arguments=arguments)})
+        self._open[call_id] = name
+
+    def open_calls(self, name: str) -> Iterator[str]:
+        """The ids of the last turn's calls that lack a result. Without a `name`, of any tool."""
+        return (call_id for call_id, called in islice(self._open.items(), OPEN_CALLS_MAX) if name in ("", called))
 
     def add_result(self, call_id: str, parts: list[Json], where: str) -> None:
         """Raises ApiError."""
@@ -144,6 +154,7 @@ class Conversation:
             raise ApiError(
                 f"{where} is the result of {call_id[:80]!r}, but no call has that id: {STATELESS}", param=where
             )
+        self._open.pop(call_id, None)
         message = {"role": "tool", "tool_call_id": call_id, "content": _joined(parts, "text")}
         self.add("user", {"type": "result", "message": message, "position": self._calls[call_id]})
         for image in _of_type(parts, "image_url"):  # only a user's message may have one

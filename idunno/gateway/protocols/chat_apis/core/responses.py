@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Iterator
 from typing import Annotated, Final, Literal
 
+import msgspec
 from msgspec import Meta, Struct
 
 from idunno.gateway.protocols.chat_apis.core import requests
@@ -30,11 +32,16 @@ _NOT_IMPLEMENTED: Final[request_fields.Defaults] = {
     "truncation": ("disabled",),
 }
 _LOGPROBS: Final = "message.output_text.logprobs"
+_PACKED: Final = "idunno.base64."
+"""Marks an `encrypted_content` as ours. It hides nothing: the same item has the text."""
+_TOOLS: Final = ("function", "custom")
+_RESULTS: Final = ("function_call_output", "custom_tool_call_output")
 Name = Annotated[str, Meta(max_length=256)]
 
 
 class _Reasoning(Struct, frozen=True):
     effort: str | None = None
+    summary: str | None = None
 
 
 class _TextOptions(Struct, frozen=True):
@@ -68,6 +75,17 @@ class Function(_Named):
     strict: bool | None = None
 
 
+class _Grammar(Struct, frozen=True):
+    syntax: str = ""
+    definition: str = ""
+
+
+class CustomTool(Function):
+    """A tool that takes free text. The model sees a function of one string."""
+
+    format: _Grammar = _Grammar()
+
+
 class _Namespace(Struct):
     name: Name
     tools: list[Json]
@@ -88,14 +106,21 @@ class _Call(_Named):
     arguments: str
 
 
-class _Result(Struct):
+class _CustomCall(_Named):
     call_id: str
+    input: str
+
+
+class _Result(_Named, kw_only=True):
     output: Content
+    call_id: str = ""
+    name: Name = ""
 
 
 class _Thought(Struct):
     content: list[Text] = []
     summary: list[Text] = []
+    encrypted_content: str = ""
 
 
 class _Refusal(Struct):
@@ -134,36 +159,60 @@ def functions(asked: ResponsesRequest) -> dict[str, Function]:
     return by_name
 
 
+def allowed(asked: ResponsesRequest) -> dict[str, Function]:
+    """The functions that a choice of `allowed_tools` leaves. Raises ApiError."""
+    offered, choice = functions(asked), asked.tool_choice
+    if not isinstance(choice, dict) or choice.get("type") != "allowed_tools":
+        return offered
+    names = {tool.chat_name for tool in _functions(read(choice, _Allowed, "tool_choice").tools, "tool_choice.tools")}
+    return {name: tool for name, tool in offered.items() if name in names}
+
+
+def packed(reasoning: str) -> str:
+    """Its `encrypted_content`, without which some clients do not send it back."""
+    return _PACKED + base64.b64encode(reasoning.encode()).decode()
+
+
+def _reasoning(thought: _Thought, where: str) -> str:
+    if thought.content or not thought.encrypted_content.startswith(_PACKED):
+        return "\n".join(part.text for part in thought.content or thought.summary)
+    try:
+        return base64.b64decode(thought.encrypted_content.removeprefix(_PACKED), validate=True).decode()
+    except ValueError as error:
+        raise ApiError(f"{where}.encrypted_content is damaged: send it unchanged, or omit it", param=where) from error
+
+
 def _functions(tools: list[Json], path: str, namespace: str = "") -> Iterator[Function]:
     for kind, fields, where in each(tools, path):
-        if kind == "function":
-            yield read({"namespace": namespace} | fields, Function, where)
+        if kind in _TOOLS:
+            yield read({"namespace": namespace} | fields, CustomTool if kind == "custom" else Function, where)
         elif kind == "namespace" and not namespace:
             group = read(fields, _Namespace, where)
             yield from _functions(group.tools, f"{where}.tools", group.name)
         else:
             for_codex = '. In Codex, set web_search = "disabled"' if kind == "web_search" else ""
-            raise unsupported(kind, where, f"send only tools of the type function{for_codex}")
+            raise unsupported(kind, where, f"send only tools of the type function or custom{for_codex}")
 
 
 def _tools(asked: ResponsesRequest) -> Json:
-    offered, choice = functions(asked), asked.tool_choice
+    choice = asked.tool_choice
     if isinstance(choice, dict):
-        if choice.get("type") == "function":
+        if choice.get("type") in _TOOLS:
             choice = requests.function(read(choice, _Named, "tool_choice").chat_name)
         elif choice.get("type") == "allowed_tools":
-            allowed = read(choice, _Allowed, "tool_choice")
-            names = {tool.chat_name for tool in _functions(allowed.tools, "tool_choice.tools")}
-            offered = {name: tool for name, tool in offered.items() if name in names}
-            choice = allowed.mode
+            choice = read(choice, _Allowed, "tool_choice").mode
         else:
             raise unsupported(choice.get("type"), "tool_choice", "choose a function")
-    empty = {"type": "object", "properties": {}}
-    tools = [
-        requests.function(name, description=tool.description, parameters=tool.parameters or empty, strict=tool.strict)
-        for name, tool in offered.items()
-    ]
-    return requests.tool_fields(tools, choice, asked.parallel_tool_calls)
+    return requests.tool_fields(list(map(_chat_tool, allowed(asked).values())), choice, asked.parallel_tool_calls)
+
+
+def _chat_tool(tool: Function) -> Json:
+    description, parameters = tool.description, tool.parameters or {"type": "object", "properties": {}}
+    if isinstance(tool, CustomTool):
+        parameters = {"type": "object", "properties": {"input": {"type": "string"}}, "required": ["input"]}
+        if tool.format.definition:
+            description += f"\nThe input must match this {tool.format.syntax} grammar:\n{tool.format.definition}"
+    return requests.function(tool.chat_name, description=description, parameters=parameters, strict=tool.strict)
 
 
 def _messages(asked: ResponsesRequest) -> list[Json]:
@@ -171,6 +220,7 @@ def _messages(asked: ResponsesRequest) -> list[Json]:
     if asked.instructions:
         conversation.add("system", text_part(asked.instructions))
     items = [{"role": "user", "content": asked.input}] if isinstance(asked.input, str) else asked.input
+    answered = {str(item["call_id"]) for item in items if item.get("type") in _RESULTS and item.get("call_id")}
     for kind, item, where in each(items, "input", "message"):
         if kind == "item_reference" or requests.given(item).keys() == {"id"}:
             raise unsupported("item_reference", where, f"{STATELESS}, as clients do with `store: false`")
@@ -181,15 +231,30 @@ def _messages(asked: ResponsesRequest) -> list[Json]:
         elif kind == "function_call":
             call = read(item, _Call, where)
             conversation.add_call(call.call_id, call.chat_name, call.arguments or "{}")
-        elif kind == "function_call_output":
-            result = read(item, _Result, where)
-            conversation.add_result(result.call_id, list(_parts(result.output, f"{where}.output")), where)
+        elif kind == "custom_tool_call":
+            custom = read(item, _CustomCall, where)
+            conversation.add_call(
+                custom.call_id, custom.chat_name, msgspec.json.encode({"input": custom.input}).decode()
+            )
+        elif kind in _RESULTS:
+            _add_result(conversation, read(item, _Result, where), where, answered)
         elif kind == "reasoning":
-            thought = read(item, _Thought, where)
-            conversation.add_reasoning("\n".join(part.text for part in thought.content or thought.summary))
+            conversation.add_reasoning(_reasoning(read(item, _Thought, where), where))
         else:
             raise unsupported(kind, where, "send messages, reasoning, function calls and their outputs")
     return conversation.messages("input")
+
+
+def _add_result(conversation: Conversation, result: _Result, where: str, answered: set[str]) -> None:
+    """One without a `call_id` belongs to the first open call of its name, unless that is among the
+    ids in `answered`. Without such a call it is the user's text, as templates need one."""
+    parts, name = list(_parts(result.output, f"{where}.output")), result.name and result.chat_name
+    open_calls = (call_id for call_id in conversation.open_calls(name) if call_id not in answered)
+    if (call_id := result.call_id or next(open_calls, None)) is not None:
+        conversation.add_result(call_id, parts, where)
+    else:
+        for part in (text_part(f"Output of {name or 'a tool'}:"), *parts):
+            conversation.add("user", part)
 
 
 def _parts(content: Content, path: str) -> Iterator[Json]:
