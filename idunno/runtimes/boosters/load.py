@@ -6,7 +6,6 @@ labels, an XGBRegressor or XGBRanker only stops there, a Booster does neither.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -14,6 +13,7 @@ from typing import Any, Final
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds.interface import Predictor, Setup
+from idunno.runtimes.boosters.xgboost_files import xgboost_model
 from idunno.runtimes.common.tables import catboost_loss, class_of, methods_of, predict_of
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.tabular.boosters import Booster, best_rounds
@@ -30,18 +30,6 @@ def load_xgboost(setup: Setup) -> Predictor:
         raise ModelFailed(f"{setup.entry.name} was saved by a Booster or ranker, which has only predict: omit --api")
     predictor = of_booster(model, setup, as_estimator=model.attr("scikit_learn") is not None)
     return accelerate(predictor, model, {"": "predict"}, setup)
-
-
-def xgboost_model(path: Path) -> Any:
-    import xgboost
-
-    booster = xgboost.Booster(model_file=str(path))
-    saver = json.loads(booster.attr("scikit_learn") or "{}").get("_estimator_type")
-    if saver not in ("classifier", "regressor"):
-        return booster
-    model = (xgboost.XGBClassifier if saver == "classifier" else xgboost.XGBRegressor)(enable_categorical=True)
-    model.load_model(str(path))
-    return model
 
 
 def load_lightgbm(setup: Setup) -> Predictor:
@@ -94,7 +82,7 @@ def xgboost_call(booster: Any, columns: Booster, rounds: int = 0) -> Callable[..
     import xgboost
 
     def predict(table: Any, **params: Any) -> Any:
-        matrix = xgboost.DMatrix(columns.with_categoricals(table), enable_categorical=True)
+        matrix = xgboost.DMatrix(columns.with_categoricals(table), missing=columns.missing, enable_categorical=True)
         return booster.predict(matrix, **({"iteration_range": (0, rounds)} | params))
 
     return predict

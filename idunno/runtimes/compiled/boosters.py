@@ -16,7 +16,7 @@ import msgspec
 import numpy as np
 
 from idunno.inputs.common.rows import Array
-from idunno.runtimes.common.tables import catboost_loss
+from idunno.runtimes.common.tables import catboost_loss, labels_of
 from idunno.runtimes.compiled.parts import (
     Estimator,
     Step,
@@ -65,15 +65,15 @@ def _of_probabilities(classes: Array, link: Step) -> dict[str, Step]:
 # -- XGBoost ---------------------------------------------------------------------------------------
 
 
-def of_xgboost(model: Any, given: Transform, rounds: int) -> Estimator:
-    """`rounds`: those that a Booster uses; 0: all."""
+def of_xgboost(model: Any, given: Transform, rounds: int, marker: float) -> Estimator:
+    """`rounds`: those that a Booster uses; 0: all. `marker`: the number for a missing value."""
     booster = model.get_booster() if hasattr(model, "get_booster") else model
     config = msgspec.json.decode(booster.save_config())["learner"]
     if config["gradient_booster"]["name"] == "gblinear":
         raise Unsupported("gblinear has no compiled form")
     missing = [0.0] if given.is_sparse else []  # a sparse matrix does not hold its zeros
+    missing += [] if math.isnan(marker) else [marker]
     if booster is not model:
-        missing += [] if model.missing is None or math.isnan(model.missing) else [model.missing]
         rounds = int(booster.attr("best_iteration") or -1) + 1
     start, document = _initial_margins(booster), (booster[:rounds] if rounds else booster).save_raw("json")
     groups = xgboost.groups_of(document, None if booster is model else start)
@@ -86,6 +86,9 @@ def of_xgboost(model: Any, given: Transform, rounds: int) -> Estimator:
         return kernel(matrix)
 
     methods = _xgboost_methods(model, config["objective"]["name"], len(start))
+    if hasattr(model, "predict_proba") and labels_of(model) != list(map(str, range(model.n_classes_))):
+        position = methods["predict"]  # until 1.5, a classifier took any labels
+        methods["predict"] = lambda margins: model.classes_.take(position(margins))
     return Estimator(with_missing if missing else kernel, methods)
 
 

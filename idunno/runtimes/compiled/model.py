@@ -13,7 +13,7 @@ from idunno.runtimes.compiled.calibration import of_calibrator
 from idunno.runtimes.compiled.inputs import Inputs
 from idunno.runtimes.compiled.parts import Declined, Estimator, Transform, Unsupported, unchanged
 from idunno.runtimes.compiled.steps import booster_categories, compile_steps, steps_of
-from idunno.runtimes.tabular.boosters import Booster
+from idunno.runtimes.tabular.boosters import Booster, recorded_missing
 from idunno.runtimes.trees import library
 
 BLOCK_CELLS: Final = 1 << 18
@@ -72,7 +72,9 @@ class _Compiler:
         library.load()  # before the trees are read
         self.has_trees = True
         if kind in boosters.XGBOOST:
-            return boosters.of_xgboost(model, given, self._rounds)
+            known = self._boosters.get(id(model))
+            missing = recorded_missing(model) if known is None else known.missing
+            return boosters.of_xgboost(model, given, self._rounds, missing)
         if kind in boosters.CATBOOST:
             return boosters.of_catboost(model, given)
         return estimators.COMPILERS.get(kind, boosters.of_lightgbm)(model, given)

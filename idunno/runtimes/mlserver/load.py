@@ -21,6 +21,7 @@ import numpy as np
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.signature import JSON, TensorSpec
 from idunno.runtimes.boosters import load as boosters
+from idunno.runtimes.boosters.xgboost_files import xgboost_model
 from idunno.runtimes.common.tables import labels_of
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.mlflow import load as mlflow
@@ -45,7 +46,7 @@ def _predictor(settings: Settings, setup: Setup) -> Predictor:
         case "mlserver_sklearn":
             model = sklearn.deserialize(settings.model)
         case "mlserver_xgboost":
-            model = boosters.xgboost_model(settings.model)
+            model = xgboost_model(settings.model)
         case "mlserver_lightgbm":
             model = boosters.lightgbm_model(settings.model)
         case "mlserver_mlflow":

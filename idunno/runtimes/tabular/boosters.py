@@ -43,6 +43,8 @@ class Booster:
     doubt = ""
     """Why the categories are not known, with the way out."""
     threads = 1
+    missing = math.nan
+    """The number that it takes for a missing value, beside NaN."""
 
     def columns(self) -> list[TrainedColumn]:
         if self.doubt:
@@ -93,6 +95,7 @@ class XGBoost(Booster):
         self._model, booster = model, model.get_booster() if hasattr(model, "get_booster") else model
         self.names, self.width = list(booster.feature_names or ()), booster.num_features()
         self._places = [at for at, kind in enumerate(booster.feature_types or ()) if kind == "c" and self.names]
+        self.missing = recorded_missing(model)
         self._arrays: dict[int, Any] = {}
         if self._places:
             stored = json.loads(booster.save_raw("json"))["learner"]["gradient_booster"]
@@ -261,6 +264,17 @@ def best_rounds(booster: Any) -> int:
     """The boosting rounds up to the best iteration; 0 for all. A linear model has no rounds."""
     is_linear = json.loads(booster.save_config())["learner"]["gradient_booster"]["name"] == "gblinear"
     return 0 if is_linear else int(booster.attr("best_iteration") or -1) + 1
+
+
+def recorded_settings(booster: Any) -> dict[str, Any]:
+    """What an estimator of XGBoost has written into its file. Since 2.0, that is only its type."""
+    return dict(json.loads(booster.attr("scikit_learn") or "{}"))
+
+
+def recorded_missing(model: Any) -> float:
+    """The number that an estimator or Booster of XGBoost records as its missing value, or NaN."""
+    missing = model.missing if hasattr(model, "get_booster") else recorded_settings(model).get("missing")
+    return math.nan if missing is None else float(missing)
 
 
 def as_in_lightgbm(name: str) -> str:

@@ -98,13 +98,13 @@ def _linear(model: Any, table: Any) -> Any:
 def _xgboost(model: Any, columns: Booster, table: Any, rounds: int) -> Any:
     import xgboost
 
-    booster, missing, is_frame = model, np.nan, hasattr(table, "columns")
+    booster, is_frame = model, hasattr(table, "columns")
     if hasattr(model, "get_booster"):
-        booster, missing = model.get_booster(), model.missing
+        booster = model.get_booster()
         rounds = best_rounds(booster)
     types = None if is_frame else booster.feature_types
     matrix = xgboost.DMatrix(
-        columns.with_categoricals(table), missing=missing, feature_types=types, enable_categorical=True
+        columns.with_categoricals(table), missing=columns.missing, feature_types=types, enable_categorical=True
     )
     predict = partial(booster.predict, matrix, iteration_range=(0, rounds), validate_features=False)
     return _checked(predict(pred_contribs=True), predict(output_margin=True))
