@@ -80,7 +80,14 @@ EXPECTED: Final = {
     "batch_axis": "an integer from 0: the batch axis; false: there is none",
     "columns": 'a list of distinct strings: the names of a row\'s values, as in columns = ["age", "income"]',
     "shape": "the shape of one row, with -1 for any length, as in shape = [3, 224, 224]",
-    "missing": 'a string: the marker for a missing string, as in missing = "nan"',
+    "missing": (
+        'a string: the marker for a missing string, as in missing = "nan"; or, only above the first [[inputs]], a '
+        "number that XGBoost takes for a missing value, as in missing = 0 after training on a sparse matrix"
+    ),
+    "offset": (
+        "the input column that is added to the raw score of XGBoost, LightGBM or CatBoost, as in "
+        'offset = "log_exposure"'
+    ),
     "type": "the data type, if the model does not specify it",
     "meaning": "what the input represents",
     "inputs": "a table for each input, each below a line [[inputs]]",
@@ -128,11 +135,15 @@ SYNONYMS: Final = {
     "gpu": "device",
     "parse_dates": "dates",
     "categorical_feature": "categories",
+    "base_margin": "offset",
+    "init_score": "offset",
+    "baseline": "offset",
 }
 """What other tools call these keys."""
 
 _Natural: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1_000_000)]
 _Length: TypeAlias = Annotated[int, msgspec.Meta(ge=-1, le=1_000_000_000)]
+_Name: TypeAlias = Annotated[str, msgspec.Meta(min_length=1)]
 _Seconds: TypeAlias = Annotated[float, msgspec.Meta(gt=0, le=TIMEOUT_MAX_S)]
 _IMAGE_KEYS: Final = tuple(_STANDARD_NAMES.get(field, field) for field in ImagePreprocessing.__struct_fields__)
 _IMAGE_TYPES: Final = get_type_hints(ImagePreprocessing)
@@ -143,6 +154,7 @@ _TOP_KEYS: Final = (
     "dates",
     "integers",
     "categories",
+    "offset",
     "timeout",
     "load_timeout",
     "require",
@@ -190,6 +202,9 @@ def read(content: bytes) -> Parts:
         if len({spec.name for spec in specs}) < len(specs):
             raise InvalidArgument(f"{NAME}: each of [[{what}]] needs a unique name")
     labels, example = table.get("labels", ()), _read_value(table, "example", str, "")
+    missing, offset = _read_value(table, "missing", str | float, ""), _read_value(table, "offset", _Name, "") or ""
+    if offset and len(inputs) == 1 and inputs[0].columns and offset not in inputs[0].columns:
+        inputs = (msgspec.structs.replace(inputs[0], columns=(*inputs[0].columns, offset)),)
     return Parts(
         inputs=inputs,
         outputs=outputs,
@@ -199,7 +214,9 @@ def read(content: bytes) -> Parts:
         example="" if example is None else _file_name(example, "example"),
         top_k=_read_value(table, "top_k", _Natural, ""),
         batch="request" if table.get("batch") == "request" else _read_value(table, "batch", bool, ""),
-        missing=_read_value(table, "missing", str, ""),
+        missing=missing if isinstance(missing, str) else None,
+        missing_number=missing if isinstance(missing, float) else None,
+        offset=offset,
         timeout_s=_read_value(table, "timeout", _Seconds, ""),
         load_timeout_s=_read_value(table, "load_timeout", _Seconds, ""),
         parameters=_read_value(table, "parameters", tuple[str, ...], "") or (),
@@ -251,6 +268,10 @@ def write(signature: Signature) -> str:
         lines.append(_format_list("integers", [str(one.name) for one in signature.schema if one.type == "int64"]))
     if signature.categories:
         lines.append(_format_list("categories", signature.categories))
+    if signature.missing_number:
+        lines.append(f"missing = {signature.missing_number}  # the number that stands for a missing value")
+    if signature.offset:
+        lines.append(f"offset = {toml_value(signature.offset)}  # this column is added to the raw score")
     for key, seconds, default_s, what in (
         ("timeout", signature.timeout_s, CALL_S, "one call"),
         ("load_timeout", signature.load_timeout_s, LOAD_S, "loading"),
@@ -313,6 +334,8 @@ def _check_keys(table: Mapping[str, Any], allowed: Iterable[str], where: str) ->
             hint = f"do you mean {near[0]}? " if near else ""
             if not where and meant in _IMAGE_KEYS:
                 hint = f"put {meant} below a line [image]. "
+            elif where.endswith("]") and meant in _TOP_KEYS and meant not in _INPUT_KEYS:
+                hint = f"put {meant} at the top of the file. "
             elif where == "image" and meant in _TOP_KEYS:
                 hint = f"put {meant} above the line [image]. "
             raise InvalidArgument(f"{NAME}: unknown key {_path(where, key)}: {hint}Known keys: {', '.join(allowed)}")

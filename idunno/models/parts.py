@@ -34,6 +34,8 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     top_k: int | None = None
     batch: bool | Literal["request"] | None = None  # whether rows may be batched
     missing: str | None = None  # the marker for a missing string, for all text inputs
+    missing_number: float | None = None  # the number that XGBoost takes for a missing value
+    offset: str = ""  # the column that is added to a booster's raw score
     timeout_s: float | None = None  # for one call
     load_timeout_s: float | None = None
     parameters: tuple[str, ...] = ()  # the names of arguments that callers may pass

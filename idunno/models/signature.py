@@ -182,6 +182,9 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     contributions: bool | None = None  # whether it takes `contributions=true`; None: only its process knows
     why_no_contributions: str = ""
     classes: tuple[str, ...] = ()  # of a classifier that returns only its class, or only their probabilities
+    missing_number: str = ""  # XGBoost's missing value, from model.toml; as text, since JSON lacks nan and inf
+    offset: str = ""  # the column that is added to a booster's raw score, from model.toml
+    warnings: tuple[str, ...] = ()  # for its deployer: why its outputs may not be those of its training
 
     @property
     def image(self) -> ImagePreprocessing | None:

@@ -130,12 +130,10 @@ def _page(
         yield from (what, f"  {text}") if text else ()
     if found.endpoints:
         yield from ("endpoints", *(f"  /v1/{endpoint}" for endpoint in found.endpoints))
-    unknown = found.sources.get("missing")
     for what, specs in (("inputs", found.inputs), ("outputs", found.outputs)):
         yield f"{what}{_source(found, what)}"
         yield from (f"  {_spec(spec, is_input=what == 'inputs')}" for spec in specs)
-        if what == "inputs" and unknown:
-            yield f"  a missing string stays empty: {unknown}"
+        yield from _about_columns(found) if what == "inputs" else ()
     if found.image is not None:
         yield f"image preprocessing{_source(found, IMAGE)}"
         yield from (f"  {step}" for step in image_steps(found.image))
@@ -180,6 +178,17 @@ def _page(
     yield from drift.lines(days)
     yield from accuracy.lines(scores)
     yield f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit"
+
+
+def _about_columns(found: ModelSignature) -> Iterator[str]:
+    if found.schema:
+        yield f"  columns: {_names([f'{column.name} {column.type}' for column in found.schema])}"
+    if unknown := found.sources.get("missing"):
+        yield f"  a missing string stays empty: {unknown}"
+    if found.missing_number:
+        yield f"  {found.missing_number} is a missing value"
+    if found.offset:
+        yield f"  {found.offset} is the offset: it is added to the raw score"
 
 
 def _source(found: ModelSignature, part: str) -> str:

@@ -19,6 +19,7 @@ from idunno.client.engines.requests import RETRY_S, Plan, checked_options
 from idunno.client.engines.spark import column_function
 from idunno.client.serving.pieces import may_split, row_count
 from idunno.client.serving.predictions import encoded
+from idunno.client.serving.python_input import as_dense
 from idunno.client.serving.tables import is_table
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model, upstream
@@ -56,7 +57,7 @@ class LocalModel(Predictor):
         """
         from idunno.client.engines import pieces
 
-        chosen = self._plan.chosen
+        data, chosen = as_dense(data, self.signature), self._plan.chosen
         plan = replace(self._plan, chosen=replace(chosen, params=chosen.params | dict(params or {})))
         if is_table(data):
             return self._of_table(plan, data)

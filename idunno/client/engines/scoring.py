@@ -64,6 +64,7 @@ def inputs_of(plan: Plan, partition: Partition) -> Any:
     """What the model gets: as in a job, a kept column only if it names it."""
     signature = plan.signature
     named = {fold_name(name) for name in (*model_columns(plan), *(spec.name for spec in signature.inputs))}
+    named |= {fold_name(str(column.name)) for column in signature.schema}
     names = [name for name in partition.names if name not in plan.chosen.keep or fold_name(name) in named]
     if not names:
         raise InvalidArgument("all columns are kept, so none is left for the model: use keep_all=True")

@@ -19,7 +19,8 @@ def row_count(data: Any) -> int | None:
 
 
 def rows_of(data: Any, first: int, last: int) -> Any:
-    return getattr(data, "iloc", data)[first:last]
+    rows = data.tocsr() if hasattr(data, "tocsr") else getattr(data, "iloc", data)
+    return rows[first:last]
 
 
 def may_split(data: Any, signature: Signature) -> bool:

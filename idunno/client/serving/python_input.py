@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import io
 import logging
+import math
 import os
 import zipfile
 from collections.abc import Iterable, Mapping, Sequence, Set
@@ -41,6 +42,8 @@ ITEMS_MAX: Final = 1_000_000
 """The most that a generator may give. Image archives have the same limit."""
 JSON_CELLS_MAX: Final = 2_000
 """A table of this size goes to a model of numbers as JSON, which is faster than starting Arrow."""
+SPARSE_CELLS_MAX: Final = 1 << 27
+"""A sparse matrix is sent with its zeros. So many take 1 GiB."""
 PNG_MODES: Final = ("1", "L", "LA", "P", "RGB", "RGBA", "I;16")
 """The Pillow modes that PNG preserves. TIFF keeps the others."""
 
@@ -75,7 +78,7 @@ def open_value(data: Any, signature: Signature | None, chosen: Options = NO_OPTI
     if is_file(data):
         copy = packed(lambda file: copy_file(data, file))
         return copy, kind_of_copy(data, copy, any_files=takes_files(signature))
-    data = _by_name(data)
+    data = _by_name(as_dense(data, signature))
     if isinstance(data, Mapping):
         return _pack_mapping(data, signature)
     table = table_of(data)
@@ -103,8 +106,6 @@ def _why_not(data: Any) -> str:
         return "open it in a `with` statement"
     if isinstance(data, Set):
         return "it has no order; give a list"
-    if hasattr(data, "toarray"):  # scipy's sparse matrices
-        return "give its toarray()"
     for method in ("collect", "compute"):  # tables of polars and dask that are lazy
         if hasattr(data, method):
             return f"give its {method}()"
@@ -163,6 +164,22 @@ def _pack_images(items: Sequence[Any]) -> tuple[IO[bytes], str]:
 
 
 # -- numbers and text ------------------------------------------------------------------------------
+
+
+def as_dense(value: Any, signature: Signature | None) -> Any:
+    """A sparse matrix of SciPy as an array; other values as they are. What it leaves out is 0 for
+    most models, but missing for XGBoost. Raises InvalidArgument unless both are the same."""
+    if not hasattr(value, "toarray"):
+        return value
+    if signature is None or signature.missing_number != "0":
+        raise InvalidArgument(
+            "a sparse matrix does not say whether its empty cells are 0 or missing. For the file of an XGBoost model "
+            "that was trained on one, set missing = 0 in its model.toml: without that, zeros give wrong outputs. For "
+            "other models, give its toarray()"
+        )
+    if math.prod(value.shape) > SPARSE_CELLS_MAX:
+        raise InvalidArgument(f"with its zeros, the matrix has more than {SPARSE_CELLS_MAX:,} cells: give it in parts")
+    return value.toarray()
 
 
 def _as_array(value: Any) -> Any:

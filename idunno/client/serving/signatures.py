@@ -219,6 +219,7 @@ def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
         yield f"{model}: {policy.note}"
     if could_merge(signature):
         yield f"{model} gets each request in a call of its own; {HOW_TO_MERGE}"
+    yield from (f"warning: {text}" for text in signature.warnings)
     if unknown := signature.sources.get("missing"):
         yield (
             f"{unknown}, so the value for a missing string is not known: it stays empty, unless the model's .toml sets "

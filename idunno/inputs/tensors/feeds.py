@@ -96,7 +96,7 @@ def _feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, B
         groups, bad = [Group(good, dict(rows.arrays), {})] if good else [], rows.bad
     elif takes_raw(signature):
         indices, array, bad = raw_inputs.read(rows.rows if isinstance(rows, Table) else rows, signature)
-        return [Group(indices, {signature.inputs[0].name: array}, {})] if indices else [], bad
+        groups = [Group(indices, {signature.inputs[0].name: array}, {})] if indices else []
     else:
         groups, bad = _convert(rows, signature)
     markers = MISSING_MARKERS if isinstance(rows, Table | Converted) and rows.all_text else frozenset(("",))

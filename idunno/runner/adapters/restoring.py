@@ -30,6 +30,9 @@ class Restore(Protocol):
 class ExplainingPredictor(Predictor):
     explainer: Explainer = NO_EXPLAINER
     classes: Sequence[str] = ()  # as in Signature
+    warnings: Sequence[str] = ()  # as in Signature
+    applies_missing: bool = False  # the number in model.toml
+    applies_offset: bool = False
 
 
 def explainer_in(predictor: Predictor) -> Explainer:

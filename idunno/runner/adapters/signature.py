@@ -30,6 +30,7 @@ from idunno.models.signature import (
     Signature,
     TensorSpec,
     takes_frame,
+    takes_raw,
 )
 from idunno.runner.adapters.restoring import ExplainingPredictor, RestoringPredictor, explainer_in
 from idunno.runner.interface.axes import Length
@@ -68,6 +69,9 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
     parts = _parts(specs, settings) if not whole else ()
     labels = settings.labels or (() if settings.labels_file else tuple(predictor.labels))
     merged = replace(settings, inputs=parts, outputs=(), labels=labels)
+    if isinstance(predictor, ExplainingPredictor):
+        merged = replace(merged, missing_number=None) if predictor.applies_missing else merged
+        merged = replace(merged, offset="") if predictor.applies_offset else merged
     made, _ = signature_of(list(map(_argument, specs)), [_argument(ANY_OUTPUT)], files, kind=kind, settings=merged)
     inputs = [_merge_specs(spec, settled) for spec, settled in zip(specs, made.inputs, strict=True)]
     sources = made.sources | {"inputs": model_toml.NAME if settings.inputs else MODEL if predictor.inputs else DEFAULT}
@@ -85,7 +89,11 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
         raise InvalidArgument(f"{model_toml.NAME}: parameters names {listed(unknown)}, which the model does not take")
     if settings.categories and not isinstance(predictor, RestoringPredictor):
         raise InvalidArgument(f"{model_toml.NAME}: categories is only for a LightGBM model")
-    made = with_declared(replace(made, categories=settings.categories), predictor)
+    missing = "" if settings.missing_number is None else str(settings.missing_number).removesuffix(".0")
+    made = replace(made, categories=settings.categories, missing_number=missing, offset=settings.offset)
+    if isinstance(predictor, ExplainingPredictor):
+        made = replace(made, warnings=tuple(predictor.warnings))
+    made = with_declared(made, predictor)
     if predictor.one_at_a_time:
         made = made.with_batching(made.batching.decide(Mode.ALONE, Reason.OTHER, predictor.one_at_a_time))
     return _with_merging(made, predictor)
@@ -108,7 +116,7 @@ def with_declared(signature: Signature, predictor: Predictor) -> Signature:
     if signature.batching.merged is None:
         signature = _with_merging(signature, predictor)
     training = predictor.restore.training if isinstance(predictor, RestoringPredictor) else None
-    if training is not None and takes_frame(signature) and not (signature.schema or predictor.mlflow_version):
+    if training is not None and takes_raw(signature) and not (signature.schema or predictor.mlflow_version):
         signature = replace(signature, schema=tuple(predictor.schema))
     if signature.kind in CONTRIBUTION_KINDS:
         why_not = explainer_in(predictor).why_not

@@ -102,6 +102,7 @@ def signature_of(
         raise ModelFailed("the model has no inputs")
     if settings is None:
         settings = model_toml.read(files[model_toml.NAME]) if model_toml.NAME in files else Parts()
+    _refuse_unapplied(settings)
     by_input = _by_position(settings.inputs, inputs, "input")
     by_output = _by_position(settings.outputs, outputs, "output")
     shapes = [one.shape for one in inputs]
@@ -145,6 +146,20 @@ def signature_of(
     if (size := len(encode(signature))) > BYTES_MAX:
         raise InvalidArgument(f"the model's labels and names take {size} bytes: the limit is {BYTES_MAX}")
     return signature, frozenset(measured)
+
+
+def _refuse_unapplied(settings: Parts) -> None:
+    """Raises InvalidArgument for a setting of boosters. A model that applies one has removed it."""
+    if settings.missing_number is not None:
+        raise InvalidArgument(
+            f"{model_toml.NAME}: missing takes a number only for a model of XGBoost that idunno calls itself: omit it, "
+            "and send null for a missing value"
+        )
+    if settings.offset:
+        raise InvalidArgument(
+            f"{model_toml.NAME}: offset is only for the file or the pickle of an XGBoost, LightGBM or CatBoost model: "
+            "deploy that, or add the offset in a model.py"
+        )
 
 
 def metadata_files(folder: Path) -> dict[str, bytes]:

@@ -39,6 +39,8 @@ def xgboost_model(path: Path) -> Any:
 def _restore_best_iteration(booster: Any, recorded: Mapping[str, Any]) -> None:
     """Before 1.6, a file lacks the number of parallel trees, so each tree of a forest now counts as
     a round. The limit in trees is still right."""
+    if "n_estimators" not in recorded:  # a later release may have trained it further, and left the old limit
+        return
     trees = recorded.get("best_ntree_limit") or booster.attr("best_ntree_limit")
     shape = json.loads(booster.save_config())["learner"]["gradient_booster"]
     parallel = shape.get("gbtree", shape).get("gbtree_model_param", {}).get("num_parallel_tree")

@@ -10,6 +10,8 @@ from idunno.base.errors import ModelFailed
 
 CLASSIFIER: Final = {"label": "predict", "probabilities": "predict_proba"}
 """A classifier's default outputs, with their methods."""
+RAW_SCORES: Final = {"raw_score": "predict"}
+"""Those of a classifier that has neither labels nor probabilities."""
 _MOST_PROBABLE: Final = frozenset(
     f"sklearn.{name}Classifier" for name in ("DecisionTree", "ExtraTree", "ExtraTrees", "RandomForest")
 )
@@ -28,13 +30,26 @@ def class_of(model: Any) -> str:
 def methods_of(model: Any, api: str) -> Mapping[str, str]:
     """The estimator's method for each output; "" names the only output."""
     if not api and hasattr(model, "predict_proba") and labels_of(model):
-        return CLASSIFIER
+        return RAW_SCORES if has_only_raw_scores(model) else CLASSIFIER
     return {"": api or ("predict" if getattr(model, "predict", None) else "transform")}
 
 
-def predict_of(model: Any, api: str) -> Callable[[Any], Any]:
-    """The method `api` of an estimator, or its default outputs. Raises ModelFailed."""
-    methods = methods_of(model, api)
+def has_only_raw_scores(model: Any) -> bool:
+    """Whether it ends in an LGBMClassifier with a custom objective, whose link is unknown."""
+    if hasattr(model, "best_estimator_"):
+        return has_only_raw_scores(model.best_estimator_)
+    if class_of(model) in ("sklearn.Pipeline", "imblearn.Pipeline"):
+        return has_only_raw_scores(model.steps[-1][1])
+    method = getattr(type(model), "predict_proba", None)
+    return getattr(method, "__module__", "") == "lightgbm.sklearn" and callable(model.objective_)
+
+
+def predict_of(model: Any, api: str, methods: Mapping[str, str] | None = None) -> Callable[[Any], Any]:
+    """The method `api` of an estimator, or its default outputs. `methods`: in place of those of
+    `methods_of`. Raises ModelFailed."""
+    methods = methods or methods_of(model, api)
+    if methods is RAW_SCORES:
+        return lambda batch: dict.fromkeys(RAW_SCORES, model.predict(batch))
     if methods is CLASSIFIER:
         return _classify_once(model)
     method = getattr(model, methods[""], None)

@@ -7,7 +7,6 @@ has few digits left if p is near 1.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
@@ -80,10 +79,10 @@ def of_xgboost(model: Any, given: Transform, rounds: int, marker: float) -> Esti
     ensemble = Ensemble(groups, start, booster.num_features(), rounds_inputs=True)
     kernel = kernel_of(ensemble, given.features)
 
-    def with_missing(matrix: Array) -> Array:
+    def with_missing(matrix: Array, offsets: Array | None = None) -> Array:
         matrix = matrix.astype(np.float32)
         matrix[np.isin(matrix, np.array(missing, np.float32))] = np.nan
-        return kernel(matrix)
+        return kernel(matrix, offsets)
 
     methods = _xgboost_methods(model, config["objective"]["name"], len(start))
     if hasattr(model, "predict_proba") and labels_of(model) != list(map(str, range(model.n_classes_))):
@@ -145,7 +144,8 @@ def of_lightgbm(model: Any, given: Transform) -> Estimator:
     ):
         raise Unsupported("LightGBM has no compiled form with a custom objective or with prediction parameters")
     header, ensemble = lightgbm.read(booster.model_to_string())  # up to its best iteration, as `predict`
-    kernel, convert = kernel_of(ensemble, given.features), _lightgbm_link(header)
+    kernel, objective = kernel_of(ensemble, given.features), header.get("objective", "custom")
+    convert = _softmax if objective.startswith("multiclass ") else lightgbm.link_of(objective, exp)
     rounds = len(ensemble.groups[0]) if "average_output" in header else 1
 
     def link(scores: Array) -> Array:
@@ -155,21 +155,6 @@ def of_lightgbm(model: Any, given: Transform) -> Estimator:
     if hasattr(model, "predict_proba"):
         methods = _of_probabilities(model.classes_, link) | {"decision_function": unchanged}
     return Estimator(kernel, methods, allows_infinite=True)
-
-
-def _lightgbm_link(header: Mapping[str, str]) -> Step:
-    objective, *settings = header.get("objective", "custom").split(" ")
-    slope = next((float(setting[8:]) for setting in settings if setting.startswith("sigmoid:")), 1.0)
-    match objective:
-        case "binary" | "multiclassova" | "cross_entropy":
-            return _sigmoid if slope == 1 else lambda scores: _sigmoid(slope * scores)
-        case "multiclass":
-            return _softmax
-        case "poisson" | "gamma" | "tweedie":
-            return exp
-        case "cross_entropy_lambda":
-            return lambda scores: np.log1p(exp(scores))
-    return (lambda scores: np.sign(scores) * scores * scores) if "sqrt" in settings else unchanged
 
 
 # -- CatBoost --------------------------------------------------------------------------------------
@@ -186,7 +171,12 @@ def of_catboost(model: Any, given: Transform) -> Estimator:
     if catboost_loss(model).startswith("MultiClass") and len(model.classes_) > len(ensemble.start):
         raise Unsupported("CatBoost has no compiled form with classes that its training data lacked")
     kernel = kernel_of(ensemble, given.features)
-    return Estimator(lambda matrix: kernel(matrix) * scale + bias, _catboost_methods(model), allows_infinite=True)
+
+    def score(matrix: Array, offsets: Array | None = None) -> Array:
+        scores: Array = kernel(matrix) * scale + bias
+        return scores if offsets is None else scores + offsets.astype(np.float32)  # as a Pool holds them
+
+    return Estimator(score, _catboost_methods(model), allows_infinite=True)
 
 
 def _catboost_methods(model: Any) -> dict[str, Step]:

@@ -11,9 +11,18 @@ from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled import boosters, estimators
 from idunno.runtimes.compiled.calibration import of_calibrator
 from idunno.runtimes.compiled.inputs import Inputs
-from idunno.runtimes.compiled.parts import Declined, Estimator, Transform, Unsupported, unchanged
+from idunno.runtimes.compiled.parts import (
+    Declined,
+    Estimator,
+    Feature,
+    Transform,
+    Unsupported,
+    decline_extreme,
+    unchanged,
+)
 from idunno.runtimes.compiled.steps import booster_categories, compile_steps, steps_of
 from idunno.runtimes.tabular.boosters import Booster, recorded_missing
+from idunno.runtimes.tabular.columns import Offset
 from idunno.runtimes.trees import library
 
 BLOCK_CELLS: Final = 1 << 18
@@ -61,7 +70,25 @@ class _Compiler:
         estimator = self._estimator(last, given)
         if not steps and not (booster and booster.categories):
             return estimator
-        return Estimator(lambda matrix: estimator.scores_of(given.run(np.asarray(matrix, float))), estimator.methods)
+
+        def score(matrix: Array, offsets: Array | None = None) -> Array:
+            return estimator.scores_of(given.run(np.asarray(matrix, float)), offsets)
+
+        return Estimator(score, estimator.methods)
+
+    def with_offset(self, steps: Sequence[Any], features: Sequence[Feature], offset: Offset) -> Estimator:
+        """It takes a matrix of these features, one of which is the offset."""
+        place = [one.name for one in features].index(offset.name)
+        own = np.array([at for at in range(len(features)) if at != place or offset.is_feature])
+        estimator = self.steps(steps, Transform(unchanged, [features[at] for at in own]))
+        features[place].probe_at(np.linspace(-3, 3, 20))
+
+        def score(matrix: Array) -> Array:
+            offsets = matrix[:, place : place + 1]
+            decline_extreme(offsets, allow_missing=False)
+            return estimator.scores_of(matrix[:, own], offsets)
+
+        return Estimator(score, estimator.methods, allows_infinite=True)
 
     def _estimator(self, model: Any, given: Transform) -> Estimator:
         kind = class_of(model)
@@ -81,8 +108,8 @@ class _Compiler:
 
 
 class CompiledModel:
-    """`methods`: by output name. `known` boosters and `rounds`: as in TablePredictor. Raises
-    Unsupported, UnusableTrees and library.Missing."""
+    """`methods`: by output name. `known` boosters, `rounds` and `offset`: as in TablePredictor.
+    Raises Unsupported, UnusableTrees and library.Missing."""
 
     def __init__(
         self,
@@ -91,9 +118,13 @@ class CompiledModel:
         inputs: Inputs,
         known: Mapping[int, Booster],
         rounds: int,
+        offset: Offset | None = None,
     ) -> None:
         compiler = _Compiler(known, rounds)
-        estimator = compiler.steps(steps, Transform(unchanged, inputs.features))
+        if offset is None:
+            estimator = compiler.steps(steps, Transform(unchanged, inputs.features))
+        else:
+            estimator = compiler.with_offset(steps, inputs.features, offset)
         for method in set(methods.values()) - set(estimator.methods):
             raise Unsupported(f"the method {method} of {type(steps[-1]).__name__} has no compiled form")
         self._inputs, self._estimator = inputs, estimator

@@ -79,18 +79,19 @@ class Transform:
 
 @dataclass(frozen=True, slots=True)
 class Estimator:
-    score: Step
+    score: Callable[..., Array]
+    """Takes the matrix. That of a booster may also get a column of offsets."""
     methods: Mapping[str, Step]
     """What the library's methods return, given the scores."""
     allows_missing: bool = True
     allows_infinite: bool = False
     """Whether the library takes every number."""
 
-    def scores_of(self, matrix: Array) -> Array:
+    def scores_of(self, matrix: Array, offsets: Array | None = None) -> Array:
         """Raises Declined."""
         if not self.allows_infinite:
             decline_extreme(matrix, allow_missing=self.allows_missing)
-        return self.score(matrix)
+        return self.score(matrix) if offsets is None else self.score(matrix, offsets)
 
 
 def require_numbers(features: Sequence[Feature], count: int) -> None:

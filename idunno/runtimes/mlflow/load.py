@@ -34,6 +34,7 @@ from idunno.runtimes.tabular.predictor import (
     with_classes,
     with_columns,
     with_explainer,
+    with_settings,
 )
 from idunno.runtimes.tabular.walk import Walk
 
@@ -88,7 +89,7 @@ def of_folder(folder: Path, setup: Setup) -> Predictor:
             predictor = with_explainer(
                 predictor, explainer, lambda call: _predictor(model, as_trained(walk, call), setup.signature)
             )
-        predictor = with_classes(predictor, inner, {"": method})
+        predictor = with_settings(with_classes(predictor, inner, {"": method}), walk)
     predictor = replace(
         predictor,
         independent="" if lists_targets(inner, method) else why_independent(inner),
@@ -101,9 +102,9 @@ def of_folder(folder: Path, setup: Setup) -> Predictor:
 
 def _walk(model: Any, inner: Any, method: str, setup: Setup) -> Walk:
     walk = walk_through(inner, setup)
-    if class_of(inner) == "xgboost.Booster" and "c" in (inner.feature_types or ()):
-        # MLflow's own DMatrix rejects categoricals.
-        model._model_impl.xgb_model = SimpleNamespace(predict=xgboost_call(inner, walk.boosters[id(inner)]))
+    if class_of(inner) == "xgboost.Booster" and ("c" in (inner.feature_types or ()) or walk.applies_missing):
+        # MLflow's own DMatrix rejects categoricals, and has no setting for missing values.
+        model._model_impl.xgb_model = SimpleNamespace(predict=xgboost_call(inner, walk))
     elif id(inner) in walk.boosters and "sklearn" in model.metadata.flavors and method != "predict":
         model._predict_fn = getattr(inner, method)  # MLflow has bound the one that the walk has replaced
     return walk

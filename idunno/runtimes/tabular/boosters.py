@@ -20,8 +20,10 @@ import numpy as np
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.columns import listed
+from idunno.runtimes.common.tables import catboost_loss, has_only_raw_scores
 from idunno.runtimes.tabular.columns import NUMBER, UNKNOWN, TrainedColumn, Use, categorical
 from idunno.runtimes.tabular.pairing import Pairing, features_of, value_of
+from idunno.runtimes.trees.lightgbm import link_of
 
 _XGBOOST_INTEGERS: Final = dict(enumerate(("i1", "u1", "i2", "u2", "i4", "u4", "i8", "u8"), start=9))
 """By XGBoost's number for the type of an array. It rejects categories of another integer type."""
@@ -36,6 +38,10 @@ class Booster:
     names: list[str]
     """Empty if it was trained on an array."""
     width: int
+    objective: str
+    """In its library's words."""
+    scores: int
+    """The number of raw scores for each row."""
     categories: Mapping[int, Sequence[Any]] = {}
     """By position: those of the columns that it takes as pandas categoricals."""
     is_strict = False
@@ -58,6 +64,10 @@ class Booster:
 
     def adapt(self, threads: int) -> None:
         """Have the model take the cells of `columns`, however it is called."""
+        raise NotImplementedError
+
+    def predict_from(self, offsets: Any, table: Any, method: str) -> Any:
+        """What `predict` or `predict_proba` returns if the raw scores start at these offsets."""
         raise NotImplementedError
 
     def with_categoricals(self, table: Any) -> Any:
@@ -95,7 +105,10 @@ class XGBoost(Booster):
         self._model, booster = model, model.get_booster() if hasattr(model, "get_booster") else model
         self.names, self.width = list(booster.feature_names or ()), booster.num_features()
         self._places = [at for at, kind in enumerate(booster.feature_types or ()) if kind == "c" and self.names]
-        self.missing = recorded_missing(model)
+        self.booster, self.missing = booster, recorded_missing(model)
+        learner = json.loads(booster.save_config())["learner"]
+        self.objective = learner["objective"]["name"]
+        self.scores = max(int(learner["learner_model_param"].get(key, 1)) for key in ("num_class", "num_target"))
         self._arrays: dict[int, Any] = {}
         if self._places:
             stored = json.loads(booster.save_raw("json"))["learner"]["gradient_booster"]
@@ -123,6 +136,20 @@ class XGBoost(Booster):
         if self._places and hasattr(self._model, "get_booster"):  # a Booster gets a DMatrix
             _wrap(self._model, ("predict", "predict_proba", "apply"), self.with_categoricals)
 
+    def set_missing(self, missing: float) -> None:
+        """Raises InvalidArgument if the model records another number."""
+        if not math.isnan(self.missing) and self.missing != missing:
+            raise InvalidArgument(
+                f"{model_toml.NAME}: missing is {missing:g}, but the model records {self.missing:g}, and XGBoost takes "
+                "only one number: omit it"
+            )
+        self.missing = missing
+        if self._model is not self.booster:
+            self._model.missing = missing
+
+    def predict_from(self, offsets: Any, table: Any, method: str) -> Any:
+        return getattr(self._model, method)(table, base_margin=offsets)
+
     def _takes(self, types: Sequence[Any]) -> bool:
         are_codes = all(types[at].name == "category" or types[at].kind in "biuf" for at in self._places)
         return not self._places or (bool(self.doubt) and are_codes)
@@ -135,12 +162,14 @@ class LightGBM(Booster):
     """`named`: the categoricals according to model.toml. Raises InvalidArgument for wrong ones."""
 
     def __init__(self, model: Any, named: Sequence[str]) -> None:
-        self._booster = getattr(model, "booster_", model)
+        self._model, self._booster = model, getattr(model, "booster_", model)
         names, self.width = self._booster.feature_name(), self._booster.num_feature()
         lists = self._booster.pandas_categorical or []
         self.names = [] if names == [f"Column_{at}" for at in range(self.width)] and not lists else names
         text = self._booster.model_to_string(num_iteration=1)
         features = features_of(text)
+        self.objective = text.partition("\nobjective=")[2].partition("\n")[0]
+        self.scores = self._booster.num_model_per_iteration()
         self.has_linear_trees = "\nis_linear=1" in text
         self.is_forest = "\naverage_output\n" in text
         places = [at for at, name in enumerate(names) if name in map(as_in_lightgbm, named)]
@@ -180,6 +209,14 @@ class LightGBM(Booster):
         if self.pairing.lists:
             _wrap(self._booster, ("predict",), self.with_categoricals)
 
+    def predict_from(self, offsets: Any, table: Any, method: str) -> Any:
+        """LightGBM leaves the offset, and so the link, to its caller."""
+        values = link_of(self.objective)(self._model.predict(table, raw_score=True) + offsets)
+        if not hasattr(self._model, "predict_proba") or has_only_raw_scores(self._model):
+            return values
+        probabilities = np.column_stack((1 - values, values))
+        return self._model.classes_.take(probabilities.argmax(axis=1)) if method == "predict" else probabilities
+
     def _takes(self, types: Sequence[Any]) -> bool:
         return sum(one.name == "category" for one in types) == len(self.pairing.lists)
 
@@ -196,6 +233,7 @@ class CatBoost(Booster):
         self._model, names = model, list(model.feature_names_)
         self.width = len(names)  # n_features_in_ is 0 after a load
         self.names = [] if names == list(map(str, range(self.width))) else names
+        self.objective, self.scores = catboost_loss(model), np.size(model.get_scale_and_bias()[1])
 
     def columns(self) -> list[TrainedColumn]:
         found = [NUMBER] * self.width
@@ -235,6 +273,24 @@ class CatBoost(Booster):
             return {"thread_count": 1 if is_small else threads}
 
         _wrap(self._model, ("predict", "predict_proba"), self._as_array, thread_count)
+
+    def predict_from(self, offsets: Any, table: Any, method: str) -> Any:
+        return getattr(self._model, method)(self.pool(table, offsets))
+
+    def pool(self, table: Any, offsets: Any = None) -> Any:
+        """The table as a `catboost.Pool`."""
+        import catboost
+
+        if self.names and set(self.names) <= set(getattr(table, "columns", ())):
+            table = table[self.names]
+        return catboost.Pool(
+            table,
+            cat_features=self._model.get_cat_feature_indices() or None,
+            text_features=self._model.get_text_feature_indices() or None,
+            embedding_features=self._model.get_embedding_feature_indices() or None,
+            baseline=offsets,
+            thread_count=1,
+        )
 
     def _as_array(self, table: Any) -> Any:
         """For a DataFrame of floats. One row takes a fifth of the time then."""

@@ -9,6 +9,8 @@ from typing import Any, Final, TypeAlias
 
 import numpy as np
 
+from idunno.models.kinds.interface import RowsRejected
+
 Name: TypeAlias = str | int
 """A column's name, or its position if the model has no names."""
 EXACT_MAX: Final = 2**53
@@ -77,6 +79,27 @@ class TrainedColumn:
     def needs_cells(self) -> bool:
         """Whether its categories can be found only among cells that no reader has converted."""
         return Use.CATEGORY in self.use and (self.holds_text or self.is_exact)
+
+
+@dataclass(frozen=True, slots=True)
+class Offset:
+    """The input column that is added to a booster's raw score (offsets.py)."""
+
+    name: str
+    position: int
+    is_feature: bool
+    """The model gets it as a column too."""
+
+    def split(self, batch: Any) -> tuple[Any, Any]:
+        """The model's own columns of an array or a DataFrame, and the offsets. Raises
+        RowsRejected."""
+        is_frame = hasattr(batch, "columns")
+        offsets = np.array(batch[self.name] if is_frame else batch[:, self.position], float)
+        if rows := np.flatnonzero(np.isnan(offsets)).tolist():
+            raise RowsRejected(dict.fromkeys(rows, f"the offset {self.name} is missing: give a number, or 0 for none"))
+        if self.is_feature:
+            return batch, offsets
+        return batch.drop(columns=self.name) if is_frame else np.delete(batch, self.position, axis=1), offsets
 
 
 NUMBER: Final = TrainedColumn(Use.NUMBER)

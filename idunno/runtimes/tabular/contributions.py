@@ -3,6 +3,7 @@
 Rule 1: they are those of the last step, for the features that it gets.
 Rule 2: a booster's values are its library's. Each call checks that they add up to the raw score,
         since the libraries return other numbers for some of their settings.
+Rule 3: an offset is part of the base value.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from idunno.runner.interface.contributions import Contributions, Explainer
-from idunno.runtimes.common.tables import labels_of, library_of
+from idunno.runtimes.common.tables import labels_of
 from idunno.runtimes.tabular.boosters import Booster, CatBoost, LightGBM, XGBoost, best_rounds
-from idunno.runtimes.tabular.walk import Walk, steps_of
+from idunno.runtimes.tabular.columns import Offset
+from idunno.runtimes.tabular.walk import Walk, split_last
 
 TOLERANCE: Final = 1e-3
 """Relative to the sum of the magnitudes. XGBoost adds thousands of trees in float32."""
@@ -29,22 +31,24 @@ _Compute: TypeAlias = Callable[[Any], Any]
 
 def explainer_of(model: Any, walk: Walk, rounds: int = 0) -> Explainer:
     """For the batch that `model` takes. `rounds`: those that an XGBoost Booster uses; 0: all."""
-    *steps, last = steps_of(model, exact=library_of(model) != "imblearn")
-    steps = [step for step in steps if step != "passthrough" and not hasattr(step, "fit_resample")]
+    steps, last = split_last(model)
     booster, classes = walk.boosters.get(id(last)), labels_of(last)
     if isinstance(booster, LightGBM) and booster.has_linear_trees:
         return Explainer(why_not="LightGBM computes none for linear trees")
     if booster is not None:
         shap = _lightgbm if isinstance(booster, LightGBM) else _catboost
-        call = partial(_xgboost, rounds=rounds) if isinstance(booster, XGBoost) else shap
+        call = partial(_xgboost, rounds=rounds, has_offset=bool(walk.offset)) if isinstance(booster, XGBoost) else shap
         compute, size = partial(call, last, booster), booster.width * max(1, len(classes))
     elif _is_linear(last):
         compute, size = partial(_linear, last), int(np.prod(last.coef_.shape))
     else:
         return Explainer(why_not=f"it predicts with {type(last).__name__}")
     own_names = booster.names if booster is not None else list(getattr(last, "feature_names_in_", ()))
+    rows_min = _catboost_rows(last) if isinstance(booster, CatBoost) else 1
     return Explainer(
-        _Steps(steps, compute, own_names, classes), size, _catboost_rows(last) if isinstance(booster, CatBoost) else 1
+        _Steps(steps, compute, own_names, classes, walk.offset),
+        size,
+        rows_min,
     )
 
 
@@ -57,15 +61,26 @@ def _catboost_rows(model: Any) -> int:
 
 class _Steps:
     def __init__(
-        self, steps: Sequence[Any], compute: _Compute, own_names: Sequence[str], classes: Sequence[str]
+        self,
+        steps: Sequence[Any],
+        compute: _Compute,
+        own_names: Sequence[str],
+        classes: Sequence[str],
+        offset: Offset | None,
     ) -> None:
         self._steps, self._compute, self._own_names, self._classes = steps, compute, own_names, classes
+        self._offset = offset
         self._features: list[str] = []
 
     def __call__(self, batch: Any, names: Sequence[str] = ()) -> Contributions:
+        if self._offset is not None:
+            batch, offsets = self._offset.split(batch)
+            names = [name for name in names if name != self._offset.name or self._offset.is_feature]
         for step in self._steps:
             batch = step.transform(batch)
         values = self._compute(batch)
+        if self._offset is not None:
+            values[:, 0, -1] += offsets
         self._features = self._features or self._name_features(names, values.shape[2] - 1)
         return Contributions(values, self._features, self._classes)
 
@@ -95,7 +110,7 @@ def _linear(model: Any, table: Any) -> Any:
     return values
 
 
-def _xgboost(model: Any, columns: Booster, table: Any, rounds: int) -> Any:
+def _xgboost(model: Any, columns: Booster, table: Any, rounds: int, has_offset: bool) -> Any:
     import xgboost
 
     booster, is_frame = model, hasattr(table, "columns")
@@ -106,6 +121,8 @@ def _xgboost(model: Any, columns: Booster, table: Any, rounds: int) -> Any:
     matrix = xgboost.DMatrix(
         columns.with_categoricals(table), missing=columns.missing, feature_types=types, enable_categorical=True
     )
+    if has_offset:  # it takes the place of base_score
+        matrix.set_base_margin(np.zeros(matrix.num_row()))
     predict = partial(booster.predict, matrix, iteration_range=(0, rounds), validate_features=False)
     return _checked(predict(pred_contribs=True), predict(output_margin=True))
 
@@ -124,15 +141,8 @@ def _lightgbm(model: Any, columns: Booster, table: Any) -> Any:
 def _catboost(model: Any, columns: Booster, table: Any) -> Any:
     import catboost
 
-    if columns.names and set(columns.names) <= set(getattr(table, "columns", ())):
-        table = table[columns.names]
-    pool = catboost.Pool(
-        table,
-        cat_features=model.get_cat_feature_indices() or None,
-        text_features=model.get_text_feature_indices() or None,
-        embedding_features=model.get_embedding_feature_indices() or None,
-        thread_count=1,
-    )
+    assert isinstance(columns, CatBoost)
+    pool = columns.pool(table)
     values = model.get_feature_importance(pool, type="ShapValues", thread_count=columns.threads)
     return _checked(values, catboost.CatBoost.predict(model, pool, "RawFormulaVal", thread_count=1))
 

@@ -19,14 +19,17 @@ from idunno.models.signature import DATETIME, JSON, TEXT, Column, TensorSpec
 from idunno.runner.adapters.restoring import ExplainingPredictor, RestoringPredictor
 from idunno.runner.interface.contributions import Explainer
 from idunno.runtimes.common.row_wise import why_independent
-from idunno.runtimes.common.tables import labels_of
-from idunno.runtimes.tabular.boosters import Booster, LightGBM
+from idunno.runtimes.common.tables import class_of, labels_of
+from idunno.runtimes.tabular.boosters import Booster, LightGBM, XGBoost
 from idunno.runtimes.tabular.categories import bare
-from idunno.runtimes.tabular.columns import UNKNOWN, Name, TrainedColumn, Use
+from idunno.runtimes.tabular.columns import UNKNOWN, Name, Offset, TrainedColumn, Use
 from idunno.runtimes.tabular.contributions import explainer_of
+from idunno.runtimes.tabular.dicts import of_dicts
 from idunno.runtimes.tabular.example_types import is_opaque, like_example
+from idunno.runtimes.tabular.offsets import add_offset
 from idunno.runtimes.tabular.restore import Restorer
 from idunno.runtimes.tabular.walk import Walk, steps_of
+from idunno.runtimes.tabular.warnings import warnings_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,13 +40,15 @@ class TablePredictor(RestoringPredictor):
     boosters: Mapping[int, Booster] = field(default_factory=dict)
     rounds: int = 0
     """The boosting rounds that an XGBoost Booster uses; 0: all."""
+    offset: Offset | None = None
 
 
-def walk_through(model: Any, setup: Setup, *, may_doubt: bool = True) -> Walk:
+def walk_through(model: Any, setup: Setup, *, may_doubt: bool = True, takes_offset: bool = False) -> Walk:
     """Also adapts the model's boosters. A booster whose categories are in doubt takes only a table
     that has its categoricals; without `may_doubt` or an example with them, it is refused.
-    Raises IdunnoError."""
-    named = model_toml.of_folder(setup.folder).categories
+    `takes_offset`: the caller applies the walk's offset. Raises IdunnoError."""
+    settings = model_toml.of_folder(setup.folder)
+    named = settings.categories
     walk = Walk(model, named)
     if named and not any(isinstance(booster, LightGBM) for booster in walk.boosters.values()):
         raise InvalidArgument(f"{model_toml.NAME}: categories is only for LightGBM; other models record theirs")
@@ -57,8 +62,15 @@ def walk_through(model: Any, setup: Setup, *, may_doubt: bool = True) -> Walk:
         walk.columns = dict(zip(walk.columns, booster.columns(), strict=True))
     for booster in walk.boosters.values():
         booster.adapt(setup.threads)
+        if settings.missing_number is not None and isinstance(booster, XGBoost):
+            booster.set_missing(settings.missing_number)
+            walk.applies_missing = True
     if walk.saved is not None:
         _mark_float32(walk, walk.saved)
+    if settings.offset and takes_offset:
+        add_offset(walk, model, settings)
+    if setup.signature is None:
+        walk.warnings = list(warnings_of(model, walk, settings))
     return walk
 
 
@@ -95,7 +107,7 @@ def with_columns(predictor: Predictor, walk: Walk, texts: Collection[Name] | Non
     known = {name: column.categories for name, column in walk.columns.items() if isinstance(name, str)}
     parts = _fields(predictor)
     parts["samples"] = dict(predictor.samples) | samples_of({name: some for name, some in known.items() if some})
-    return TablePredictor(**parts, restore=restore, boosters=walk.boosters)
+    return TablePredictor(**parts, restore=restore, boosters=walk.boosters, offset=walk.offset)
 
 
 def of_model(model: Any, walk: Walk, call: Callable[[Any], Any], rounds: int = 0) -> Predictor:
@@ -109,7 +121,16 @@ def of_model(model: Any, walk: Walk, call: Callable[[Any], Any], rounds: int = 0
     predictor = replace(predictor, labels=labels_of(model), independent=why_independent(model))
     predictor = with_columns(predictor, walk) if predictor.form in ("array", "frame") else predictor
     explainer = explainer_of(model, walk, rounds)
-    return with_explainer(predictor, explainer, lambda call: _predictor(model, walk, as_trained(walk, call)))
+    predictor = with_explainer(predictor, explainer, lambda call: _predictor(model, walk, as_trained(walk, call)))
+    return with_settings(predictor, walk)
+
+
+def with_settings(predictor: Predictor, walk: Walk) -> Predictor:
+    """With the settings of model.toml that the walk has applied, and its warnings about others."""
+    assert isinstance(predictor, ExplainingPredictor)
+    return replace(
+        predictor, applies_missing=walk.applies_missing, applies_offset=bool(walk.offset), warnings=walk.warnings
+    )
 
 
 def with_explainer(
@@ -138,6 +159,8 @@ def _predictor(model: Any, walk: Walk, call: Callable[..., Any]) -> Predictor:
     steps, names = steps_of(model), walk.names
     if hasattr(steps[0], "build_analyzer"):
         return Predictor(call, "texts")
+    if class_of(steps[0]) == "sklearn.DictVectorizer":
+        return of_dicts(steps[0], call)
     if type(steps[0]).__name__ in ("DictVectorizer", "FeatureHasher"):
         return Predictor(call, "values")
     if walk.saved is not None and is_opaque(walk, walk.saved):

@@ -20,6 +20,7 @@ from idunno.runtimes.tabular.columns import (
     NUMBER,
     UNKNOWN,
     Name,
+    Offset,
     TrainedColumn,
     Use,
     categorical,
@@ -33,6 +34,7 @@ _FITTED_IN_TYPE: Final = (
     *("coef_", "theta_", "cluster_centers_"),
 )
 """Attributes that are float32 only if the training data was. StandardScaler has none."""
+_MAKES_SPARSE: Final = ("sparse", "sparse_output", "sparse_output_")
 _BOOSTERS: Final = ("xgboost", "lightgbm", "catboost")
 _TREES: Final = ("Tree", "Forest", "GradientBoosting")
 _NOT_ONLY_NUMBERS: Final = ("Encoder", "Vectorizer", "Hasher", "Transformer", "Imputer")
@@ -61,6 +63,10 @@ class Walk:
         self.has_sparse = False
         self.saved: SavedObject | None = None
         """Of a model that was deployed as an object, with an example."""
+        self.offset: Offset | None = None
+        self.applies_missing = False
+        """Whether its boosters have got the missing value of model.toml."""
+        self.warnings: list[str] = []
         self._use(self._visit(model, inputs), NUMBER)
 
     def booster(self, model: Any) -> Booster | None:
@@ -113,7 +119,7 @@ class Walk:
         return any(name is not None and Use.NUMBER not in self.columns[name].use for name in columns)
 
     def _step(self, step: Any, columns: Columns) -> Columns:
-        self.has_sparse |= any(getattr(step, name, None) is True for name in ("sparse_output", "sparse_output_"))
+        self.has_sparse |= any(getattr(step, name, None) is True for name in _MAKES_SPARSE)
         if (booster := self.booster(step)) is not None:
             self.is_plain &= library_of(step) in _BOOSTERS
             self._each(columns, booster.columns())
@@ -272,6 +278,12 @@ def steps_of(model: Any, *, exact: bool = False) -> list[Any]:
         return [model]
     steps = [step for _, step in model.steps if step not in (None, "passthrough")]
     return [inner for step in steps for inner in steps_of(step, exact=exact)] or ["passthrough"]
+
+
+def split_last(model: Any) -> tuple[list[Any], Any]:
+    """The steps whose `transform` a row passes, and the estimator behind them."""
+    *steps, last = steps_of(model, exact=library_of(model) != "imblearn")
+    return [step for step in steps if step != "passthrough" and not hasattr(step, "fit_resample")], last
 
 
 def _members(model: Any) -> Iterator[Any]:

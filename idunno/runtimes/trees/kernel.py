@@ -46,15 +46,16 @@ class Kernel:
         )
         self.swept_rows_min = _swept_rows_min(layout, _BLOCK_ROWS.get(self.variant, 128))
 
-    def __call__(self, matrix: Array) -> Array:
-        """A row of scores for each row. The matrix may have any strides."""
+    def __call__(self, matrix: Array, start: Array | None = None) -> Array:
+        """A row of scores for each row. The matrix may have any strides. `start`: each row's
+        initial scores, in place of the ensemble's."""
         layout = self.layout
         if matrix.ndim != 2 or matrix.shape[1] != layout.width:
             raise ValueError(f"the trees take {layout.width} features, not an array of shape {matrix.shape}")
         if matrix.dtype != np.float32:
             matrix = np.asarray(matrix, np.float64)
         scores = np.empty((len(matrix), len(layout.start)), layout.start.dtype)
-        scores[:] = layout.start
+        scores[:] = layout.start if start is None else start
         add = self._sweep if len(matrix) >= self.swept_rows_min else self._walk
         if add(self._ensemble, table_struct(matrix), scores.ctypes.data):
             raise MemoryError

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 import numpy as np
@@ -29,6 +29,21 @@ def read(text: str) -> tuple[Mapping[str, str], Ensemble]:
             raise UnusableTrees("it has no trees")
         groups = [list(map(_tree, trees[score::scores])) for score in range(scores)]
         return header, Ensemble(groups, np.zeros(scores), int(header["max_feature_idx"]) + 1)
+
+
+def link_of(objective: str, exp: Callable[[Array], Array] = np.exp) -> Callable[[Array], Array]:
+    """The function from a raw score to its prediction, for any objective but softmax. `objective`:
+    as in the header."""
+    name, *settings = objective.split(" ")
+    slope = next((float(setting[8:]) for setting in settings if setting.startswith("sigmoid:")), 1.0)
+    match name:
+        case "binary" | "multiclassova" | "cross_entropy":
+            return lambda scores: 1 / (1 + exp(-scores if slope == 1 else -slope * scores))
+        case "poisson" | "gamma" | "tweedie":
+            return exp
+        case "cross_entropy_lambda":
+            return lambda scores: np.log1p(exp(scores))
+    return (lambda scores: np.sign(scores) * scores * scores) if "sqrt" in settings else lambda scores: scores
 
 
 def _fields(block: str) -> dict[str, str]:

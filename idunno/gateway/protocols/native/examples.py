@@ -93,7 +93,9 @@ def _row(signature: Signature) -> Any:
         return {"b64": _silence() if signature.task == SPEECH else _CELLS[BYTES]}
     if first.type == JSON:
         columns = dict.fromkeys(first.columns, 1) | {str(one.name): _cell(one) for one in signature.schema}
-        return columns | samples if first.meaning == "columns" and (columns or samples) else SENTENCE
+        return (
+            columns | samples if signature.schema or (first.meaning == "columns" and (columns or samples)) else SENTENCE
+        )
     if len(signature.inputs) == 1 and not first.columns:
         return _value(signature, first)
     row: dict[str, Any] = {}

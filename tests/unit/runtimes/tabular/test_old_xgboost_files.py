@@ -55,4 +55,4 @@ def test_a_forest_keeps_all_trees_of_its_only_round(load_with):
     model = XGBRegressor(**TINY).fit(ROWS, ROWS[:, 0])
     expected = model.predict(ROWS)
     model.get_booster().set_attr(best_iteration="0", best_ntree_limit="3")
-    assert load_with(model, {"_estimator_type": "regressor"}).predict(ROWS) == pytest.approx(expected)
+    assert load_with(model, {"type": "XGBRFRegressor", "n_estimators": 3}).predict(ROWS) == pytest.approx(expected)

@@ -1,0 +1,93 @@
+"""A DictVectorizer gets each value in its type of the training, from every format."""
+
+# ruff: noqa: F811
+from __future__ import annotations
+
+import pickle
+
+import numpy as np
+import pandas as pd
+import pytest
+from msgspec.structs import replace
+
+import idunno
+from idunno.gateway.protocols.native import examples
+from idunno.runner.load import load_model
+from tests.support.python_models import Process, serve, write  # noqa: F401
+from tests.support.samples.fitted_models import files_of
+
+RIDES = [{"zone": zone, "km": km} for zone in ("100", "7", "007", "1.10", "NA") for km in (0.5, 2)]
+
+
+@pytest.fixture
+def fit(tmp_path, serve):
+    from sklearn.feature_extraction import DictVectorizer
+    from sklearn.linear_model import Ridge
+    from sklearn.pipeline import make_pipeline
+
+    def fit(rows, **settings):
+        model = make_pipeline(DictVectorizer(**settings), Ridge()).fit(rows, np.arange(len(rows)) ** 2)
+        served = serve(write(tmp_path / "given", {"m.pkl": pickle.dumps(model)}))
+        return served, lambda rows: pytest.approx(model.predict(rows))
+
+    return fit
+
+
+@pytest.mark.parametrize("separator", ["=", "::"])
+def test_codes_stay_strings_in_every_format(fit, separator):
+    served, own = fit(RIDES, separator=separator)
+    assert {one.name: one.type for one in served.signature.schema} == {"zone": "text", "km": "float64"}
+    for rows in (RIDES, RIDES[:4]):
+        for kind, content in files_of(pd.DataFrame(rows)).items():
+            assert served(content, kind) == own(rows), kind
+            assert not served.note
+    assert served("\ufeffzone;km\r\n100;0,5\r\n100;2\r\n", "csv") == own(RIDES[:2])
+    assert served([{"zone": 100, "km": "0.5"}]) == own(RIDES[:1])
+    assert examples.body(served.signature) == [{"km": 1, "zone": "007"}]
+
+
+def test_absent_keys_extra_keys_and_lists_stay_valid(fit):
+    served, own = fit([*RIDES, {"tags": ["rain", "night"], "age>=30": True, "a=b": "c=d"}])
+    rows = [{"km": 1}, {"zone": "7", "id": "x"}, {"tags": ["night", "rain"]}, {"tags": []}, {"zone": None}]
+    rows += [{"age>=30": 1}, {"a=b": "c=d"}, {"zone=100": 1}]
+    assert served(rows) == own(rows)
+    assert not served.note
+    assert served("id,zone\n1,100\n2,\n", "csv") == own([{"zone": "100"}, {}])
+
+
+def test_a_key_may_have_had_numbers_and_strings(fit):
+    served, own = fit(rows := [{"rooms": 2}, {"rooms": "many"}, {"rooms": 3}])
+    assert served(rows) == own(rows)
+    assert served("id,rooms\n1,2\n2,many\n3,3\n", "csv") == own(rows)
+
+
+@pytest.mark.parametrize(
+    ("row", "named"),
+    [({"zone": "9"}, "'9'"), ({"zone": ["7", "9"]}, "'9'"), ({"Zone": "7", "km": 1}, "Zone"), ({"id": 1}, "km, zone")],
+)
+def test_what_the_vectorizer_drops_gets_a_note(fit, row, named):
+    served, own = fit(RIDES)
+    assert served([row]) == own([row])
+    assert named in served.note
+
+
+def test_text_in_place_of_a_number_is_an_error_of_its_row(fit):
+    served, own = fit(RIDES)
+    for wrong, *right in (served([{"km": "far"}, RIDES[0]]), served("zone,km\n7,far\n100,0.5\n", "csv")):
+        assert "km" in wrong
+        assert right == own(RIDES[:1])
+
+
+def test_a_kept_column_still_reaches_the_model(fit, tmp_path):
+    served, own = fit(RIDES)
+    for kind, content in files_of(pd.DataFrame(RIDES)).items():
+        assert served(content, kind, keep=("zone",)) == own(RIDES), kind
+    assert idunno.load(tmp_path / "given", keep="zone").predict(pd.DataFrame(RIDES))["output"].tolist() == own(RIDES)
+
+
+def test_a_version_that_was_stored_without_columns_gets_them(fit):
+    served, own = fit(RIDES)
+    stored = replace(served.signature, schema=(), training=None, samples={})
+    model = load_model("sklearn", str(served.work / "model"), 1, stored)
+    assert (model.signature.inputs, model.signature.schema) == (stored.inputs, served.signature.schema)
+    assert Process(model)([{"zone": 100, "km": 0.5}])[0] == own(RIDES[:1])

@@ -1,0 +1,104 @@
+"""A number as `missing` in model.toml, and XGBoost models that were trained on a sparse matrix."""
+
+from __future__ import annotations
+
+import pickle
+
+import numpy as np
+import pytest
+
+import idunno
+from idunno.base.errors import InvalidArgument
+from idunno.models import model_toml
+from tests.support.python_models import write
+
+_random = np.random.default_rng(0)
+FLAGS = (_random.random((200, 4)) < 0.3) * 1.0
+TABLES = {
+    "flags": FLAGS,
+    "counts": FLAGS * _random.integers(1, 5, FLAGS.shape),
+    "weights": FLAGS * _random.random(FLAGS.shape),
+}
+TARGET = (FLAGS + TABLES["weights"]) @ [1, -2, 3, 4]
+
+
+def sparse(rows):
+    from scipy.sparse import csr_matrix
+
+    return csr_matrix(rows)
+
+
+def fitted(rows, **settings):
+    from xgboost import XGBRegressor
+
+    return XGBRegressor(n_estimators=5, n_jobs=1, **settings).fit(rows, TARGET)
+
+
+def load(folder, model, toml="", form="pickle"):
+    write(folder, {"m.toml": toml, "m.pkl": pickle.dumps(model)})
+    if form != "pickle":
+        (model if form == "file" else model.get_booster()).save_model(folder / "m.json")
+    return idunno.load(folder / ("m.pkl" if form == "pickle" else "m.json"))
+
+
+@pytest.mark.parametrize("accelerate", ["true", "false"])
+@pytest.mark.parametrize(("form", "missing"), [("pickle", 0), ("file", 0), ("booster", 0), ("file", -999.9)])
+def test_the_number_and_null_are_missing_values(tmp_path, form, missing, accelerate):
+    rows = np.where(FLAGS, 1.0, missing)
+    model = fitted(rows, missing=missing) if missing else fitted(sparse(rows))
+    expected = pytest.approx(model.predict(sparse(FLAGS)), abs=1e-5)
+    loaded = load(tmp_path, model, f"missing = {missing}\naccelerate = {accelerate}", form)
+    assert loaded.signature.execution.startswith("compiled") == (accelerate == "true")
+    assert loaded.predict(rows) == expected
+    assert loaded.predict(np.where(FLAGS, 1, np.nan)) == expected
+    outputs = loaded.predict(rows.tolist(), {"contributions": True})
+    assert [one["base_value"] + sum(one["contributions"].values()) for one in outputs] == expected
+    assert model_toml.read(model_toml.write(loaded.signature).encode()).missing_number == missing
+
+
+def test_in_an_ensemble_only_xgboost_takes_zero_for_missing(tmp_path):
+    from sklearn.ensemble import VotingRegressor
+    from sklearn.linear_model import Ridge
+
+    model = VotingRegressor([("trees", fitted(FLAGS)), ("line", Ridge())]).fit(sparse(FLAGS), TARGET)
+    assert load(tmp_path, model).signature.warnings
+    assert load(tmp_path, model, "missing = 0").predict(FLAGS) == pytest.approx(model.predict(sparse(FLAGS)))
+
+
+@pytest.mark.parametrize("method", ["hist", "exact"])
+@pytest.mark.parametrize("table", TABLES)
+def test_only_sparse_training_gets_a_warning(tmp_path, table, method):
+    (warning,) = load(tmp_path, fitted(sparse(TABLES[table]), tree_method=method), form="file").signature.warnings
+    assert "missing = 0" in warning
+    assert "--expect" in warning
+    assert not load(tmp_path, fitted(TABLES[table], tree_method=method), form="file").signature.warnings
+
+
+def test_a_setting_or_an_encoder_in_the_model_ends_the_warning(tmp_path):
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import OneHotEncoder
+
+    model = fitted(sparse(FLAGS))
+    assert not load(tmp_path, model, "missing = nan").signature.warnings
+    assert not load(tmp_path, make_pipeline(OneHotEncoder(), model).fit(FLAGS, TARGET)).signature.warnings
+
+
+def test_a_sparse_input_is_taken_only_if_zero_is_missing(tmp_path):
+    model = fitted(rows := sparse(FLAGS))
+    with pytest.raises(InvalidArgument, match="missing = 0"):
+        load(tmp_path, model).predict(rows)
+    loaded = load(tmp_path, model, "missing = 0")
+    assert loaded.predict(rows.tocoo()) == pytest.approx(model.predict(rows))
+    with pytest.raises(InvalidArgument, match="cells"):
+        loaded.predict(sparse((1000, 10**6)))
+
+
+def test_a_number_that_cannot_apply_is_refused(tmp_path):
+    from lightgbm import LGBMRegressor
+
+    for model in (fitted(FLAGS, missing=-999), LGBMRegressor(n_estimators=1, n_jobs=1, verbose=-1).fit(FLAGS, TARGET)):
+        with pytest.raises(InvalidArgument, match=r"model\.toml: missing"):
+            load(tmp_path, model, "missing = 0")
+    for toml in ('missing = "0"', "missing = true", '[[inputs]]\nname = "input"\nmissing = 0'):
+        with pytest.raises(InvalidArgument, match="missing"):
+            load(tmp_path, fitted(FLAGS), toml)
