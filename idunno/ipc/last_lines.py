@@ -30,6 +30,9 @@ class LastLines:
         if rest:
             self._lines.append(one_line(rest, characters_max=LINE_CHARS_MAX))
 
+    def clear(self) -> None:
+        self._lines.clear()
+
     def newest(self) -> str:
         return next(filter(None, reversed(self._lines)), "")
 

@@ -47,6 +47,8 @@ class Host:
         except ModelFailed as error:
             where = f"; in {sys.executable} on {socket.gethostname()}, {different}" if different else ""
             raise ModelFailed(f"{name}: {error}{where}") from error.__cause__
+        if signature is None:  # a stored one tells of a worker's packages
+            different = different or "; ".join(self._model.signature.mismatches or ())
         if different:
             log.warning("%s may fail, or predict otherwise than where it was saved: %s", name, different)
         self.signature, self.execution = self._model.signature, self._model.execution

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import codecs
 import re
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
@@ -20,6 +21,9 @@ NO_DEPS: Final = "--no-deps"
 """A line by which only the named packages are installed, and not what they depend on."""
 OWN_PACKAGES: Final = "# idunno: a worker that has exactly these versions uses its own"
 """As the first line. To pip and to earlier releases it is a comment."""
+PREFER: Final = "# idunno prefers: "
+"""Begins a preference: a release, and after each " & " a line that it needs. It applies if the
+package is installed at all, and pip can satisfy it. To earlier releases it is a comment."""
 BYTES_MAX: Final = 1_000_000
 """A file with all hashes of 200 packages is a third of this size."""
 _HASH: Final = re.compile(r"\s--hash[= ]\s*(sha\d+:[0-9a-fA-F]+)")
@@ -42,6 +46,23 @@ def read_requirements(content: bytes) -> list[str]:
             found.append(_requirement(begun.strip(), first))
         begun = ""
     return found
+
+
+def read_preferences(content: bytes) -> list[list[str]]:
+    """The lines of each preference, beginning with its release. Raises InvalidArgument."""
+    return [
+        [_requirement(part.strip(), number) for part in line.removeprefix(PREFER).split(" & ")]
+        for number, line in enumerate(_text(content).splitlines(), 1)
+        if line.startswith(PREFER)
+    ]
+
+
+def with_preferences(content: bytes, preferences: Iterable[Sequence[str]]) -> bytes:
+    """The file with these preferences in place of its own. Raises InvalidArgument."""
+    before = _text(content).splitlines()
+    lines = [line for line in before if not line.startswith(PREFER)]
+    lines += [PREFER + " & ".join(preference) for preference in preferences]
+    return content if lines == before else "".join(f"{line}\n" for line in lines).encode()
 
 
 def wheel_of(line: str) -> str:

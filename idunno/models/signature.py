@@ -185,6 +185,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     missing_number: str = ""  # XGBoost's missing value, from model.toml; as text, since JSON lacks nan and inf
     offset: str = ""  # the column that is added to a booster's raw score, from model.toml
     warnings: tuple[str, ...] = ()  # for its deployer: why its outputs may not be those of its training
+    mismatches: tuple[str, ...] | None = None  # of saved and installed releases, in words; None: not compared
 
     @property
     def image(self) -> ImagePreprocessing | None:

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import os
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from importlib import import_module
 from importlib.util import find_spec
-from os import devnull
 from pathlib import Path
 from typing import Any
 
+from msgspec.structs import replace
+
 from idunno.base.errors import IdunnoError, ModelFailed
-from idunno.models.kinds import entry_of, import_object, kind, settings_of
+from idunno.models.kinds import entry_of, import_object, kind, models_in_use, settings_of
 from idunno.models.kinds.interface import Kind, Predictor, Setup
+from idunno.models.kinds.releases import mismatches
+from idunno.models.kinds.usage import files_below
 from idunno.models.signature import Signature
 from idunno.runner.adapters.code_errors import reason
 from idunno.runner.adapters.plugin import PluginModel
@@ -44,6 +48,20 @@ def load_model(
     entry, api = entry_of(path, model_kind)
     settings, source = settings_of(path) if model_kind.select is not None else ({}, "")
     setup = Setup(path, entry, api, threads, signature, prove, watchdog, on_mismatch, settings, source, to_gpu)
+    if signature is not None or not model_kind.runs_code:
+        return BatchedModel(*_load(model_kind, setup))
+    different = tuple(mismatches(models_in_use(model_kind, files_below(path), os.path.relpath(entry, path))))
+    try:
+        model, signature = _load(model_kind, setup)
+    except ModelFailed as error:  # a file of another release fails in any way, with errors that do not say so
+        if not different or " saved with " in str(error):
+            raise
+        raise ModelFailed("; ".join([str(error), *different])) from error.__cause__
+    return BatchedModel(model, replace(signature, mismatches=different))
+
+
+def _load(model_kind: Kind, setup: Setup) -> tuple[PredictorModel | SelfDescribing, Signature]:
+    path, signature = setup.folder, setup.signature
     with _running_code(path) if model_kind.runs_code else nullcontext():
         loaded: Model | Predictor = import_object(model_kind.load)(setup)
         if model_kind.runs_code and getattr(loaded, "form", "") == "frame":
@@ -55,7 +73,7 @@ def load_model(
         )
         if (example := example_of(path)) is not None:
             signature = with_example(BatchedModel(model, signature), example)
-    return BatchedModel(model, signature)
+    return model, signature
 
 
 def adapt(loaded: Model | Predictor, folder: Path) -> PredictorModel | SelfDescribing:
@@ -67,7 +85,7 @@ def adapt(loaded: Model | Predictor, folder: Path) -> PredictorModel | SelfDescr
 def import_libraries(kind: Kind) -> None:
     """Import what every model of the kind needs, as far as it is installed. Raises ModelFailed."""
     if kind.libraries and kind.runs_code:  # the others' are imported when the process starts
-        with _running_code(Path(devnull)):
+        with _running_code(Path(os.devnull)):
             import_object(kind.load)
             for name in kind.libraries:
                 if find_spec(name.partition(".")[0]) is not None:

@@ -22,6 +22,7 @@ from idunno.features.gpus.core.devices import DeviceUse
 from idunno.features.machines.api import CPU
 from idunno.models import vectors
 from idunno.models.batching import Mode
+from idunno.models.kinds.usage import EXPECT
 from idunno.models.openai import EMBEDDINGS
 from idunno.models.options import Options
 from idunno.models.signature import (
@@ -43,6 +44,8 @@ HOW_TO_MERGE: Final = (
 )
 
 log = logging.getLogger("idunno.client")
+
+_KINDS_WITH_RELEASES: Final = ("sklearn", "xgboost", "lightgbm", "catboost", "python", "mlflow", "mlserver", "bentoml")
 
 
 class ModelSignature(Signature, AsDataclass, frozen=True, kw_only=True, omit_defaults=False):
@@ -211,6 +214,10 @@ def vectors_notice(model: str, before: int, old: Signature, version: int, new: S
 
 def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
     """One-line notices for the user who has deployed a model."""
+    for mismatch in signature.mismatches or ():
+        yield f"warning: {model} may predict otherwise than where it was trained, because {mismatch}; {EXPECT}"
+    if signature.mismatches is None and signature.kind in _KINDS_WITH_RELEASES:
+        yield f"a worker that is not upgraded has loaded {model}, and ignores which releases saved its files; {EXPECT}"
     policy = signature.batching
     if policy.mode is Mode.ALONE and policy.size != 1:
         where = " in jobs, and each request whole" if policy.whole else ""

@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache
 from importlib import import_module
@@ -24,6 +24,7 @@ from idunno.models.columns import listed
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, toml_files
 from idunno.models.kinds.folders import ENTRY, repository_at, whole, with_own_files
 from idunno.models.kinds.interface import Kind, ModelFile
+from idunno.models.kinds.releases import preferring
 from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection
 from idunno.models.kinds.unknown import incomplete, refusal, unsupported
 
@@ -156,6 +157,8 @@ def find_model(path: Path, api: str = "", choices: Choices | None = None) -> Fou
 
 def _recognised(path: Path, api: str, notes: list[str]) -> FoundModel | None:
     """The model of the first kind whose `find` knows the path."""
+    from idunno.models.kinds.usage import ignored_warning  # too heavy for a starting node
+
     for one in _kinds(notes):
         found = one.find(path, api)
         if found is None:
@@ -169,22 +172,41 @@ def _recognised(path: Path, api: str, notes: list[str]) -> FoundModel | None:
             notes.append(f"symbolic links point outside {path}, and their targets are uploaded: {listed(links)}")
         if one.name == "onnx" and (path / CONFIG).is_file() and (path / "tokenizer.json").is_file():
             notes.append(f"{path} is served as ONNX, which takes token ids: with `--task`, it takes texts")
+        used = models_in_use(one, {name: file.path for name, file in files.items() if file.path}, found.entry)
+        if path.is_dir():
+            notes += ignored_warning(path, used.values(), found.entry)
         if one.runs_code:
             files[ENTRY] = made_file(ENTRY, json.dumps({"entry": found.entry, "api": found.api}).encode())
             if found.requirements and REQUIREMENTS not in files:
                 files[REQUIREMENTS] = made_file(REQUIREMENTS, "\n".join([*found.requirements, ""]).encode())
+            if REQUIREMENTS in files:
+                files[REQUIREMENTS] = preferring(files[REQUIREMENTS], used)
         return FoundModel(one.name, list(files.values()), [*notes, *found.notes])
     return None
 
 
+def models_in_use(of: Kind, files: Mapping[str, Path], entry: str) -> dict[str, Path]:
+    """The model files among a model's files that it loads."""
+    from idunno.models.kinds.usage import used_models
+
+    if entry in files and of.name in BUILT_IN:
+        return used_models(files, [entry])
+    return used_models(files, files if of.opens is None else of.opens(files))
+
+
 def _selected(path: Path, api: str, choices: Choices) -> FoundModel | None:
     """The model of the first kind whose `select` knows the path."""
+    from idunno.models.kinds.usage import ignored_warning
+
     if (selected := select(repository_at(path), choices)) is None:
         return None
     of, selection = selected
     if api:
         raise InvalidArgument(f"{path} is a model of kind {of.name}, which has one entry point: omit --api")
-    return assemble(of, selection, with_own_files(path, selection.files), choices=choices)
+    found = assemble(of, selection, with_own_files(path, selection.files), choices=choices)
+    if path.is_dir():
+        found.notes.extend(ignored_warning(path, [path / name for name in selection.files], ""))
+    return found
 
 
 def _exported(path: Path) -> FoundModel | None:

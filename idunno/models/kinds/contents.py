@@ -8,7 +8,7 @@ import re
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Any, Final
 
@@ -25,6 +25,9 @@ _COMPRESSED: Final[dict[bytes, Callable[[Path], Any]]] = {
     b"BZh": bz2.open,
     b"\xfd7zXZ": lzma.open,
 }
+PICKLES: Final = (".joblib", ".pkl", ".pickle", ".sav")
+_PICKLE: Final = re.compile(rb"\x80[\x04\x05]\x95|\x80[\x02\x03](c\w|[\]}]q|\()|ccopy_reg\n")
+"""How the pickle of an object, list, dict or tuple begins."""
 
 
 def head(path: Path, size: int = 4096) -> bytes:
@@ -36,6 +39,17 @@ def tail(path: Path, size: int = 4096) -> bytes:
     with open(path, "rb") as file:
         file.seek(max(0, path.stat().st_size - size))
         return file.read()
+
+
+def is_pickle(path: Path) -> bool:
+    """Whether the file is named or begins as a pickle, which may be compressed. Raises OSError."""
+    if path.suffix.lower() in PICKLES:
+        return True
+    start = head(path, 16)
+    if start.startswith((b"\x78", *_COMPRESSED)):
+        with suppress(InvalidArgument):  # it only begins like a compressed file
+            start = next(pieces(path), b"")
+    return _PICKLE.match(start) is not None
 
 
 def pieces(path: Path) -> Iterator[bytes]:

@@ -39,13 +39,13 @@ def files_in(folder: Path, below: str = "") -> list[ModelFile]:
     return [model_file(path, below + path.relative_to(folder).as_posix()) for path in paths]
 
 
-def walk(folder: Path) -> Iterator[Path]:
-    """The files to deploy below a folder, including broken links. Raises OSError."""
+def walk(folder: Path, *, strict: bool = True) -> Iterator[Path]:
+    """The files to deploy below a folder, including broken links. Raises OSError if `strict`."""
 
     def fail(error: OSError) -> None:
         raise error
 
-    for top, folders, names in os.walk(folder, onerror=fail, followlinks=True):
+    for top, folders, names in os.walk(folder, onerror=fail if strict else None, followlinks=True):
         here = Path(top)
         folders[:] = sorted(name for name in folders if _is_included(here / name))
         for path in (here / name for name in sorted(names)):
@@ -54,7 +54,7 @@ def walk(folder: Path) -> Iterator[Path]:
 
 
 def _is_included(path: Path) -> bool:
-    if path.name.startswith(".") or path.name in ("__pycache__", "__MACOSX") or (path / "pyvenv.cfg").exists():
+    if path.name.startswith(".") or path.name in ("__pycache__", "__MACOSX") or os.path.exists(path / "pyvenv.cfg"):
         return False
     return not (path.is_symlink() and path.parent.resolve().is_relative_to(path.resolve()))  # a cycle
 

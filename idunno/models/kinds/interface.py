@@ -5,7 +5,7 @@
 # Rule 2: `load` is given as a string, so that its library is imported only in the model process.
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -203,3 +203,6 @@ class Kind:
     libraries: tuple[str, ...] = ()
     """The modules that a spare process imports before it has a model. Idle models of a kind that
     names some may be unloaded, so they must hold no state, and be complete after `load`."""
+    opens: Callable[[Mapping[str, Path]], Iterable[str]] | None = None
+    """Takes a model's files by name, and returns those that `load` opens. A deploy warns of model
+    files that these do not lead to. None: all of them, or for a built-in kind its entry."""

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import re
 import tarfile
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -80,4 +81,9 @@ def _texts(archive: Path) -> dict[str, bytes]:
     return found
 
 
-KIND: Final = Kind("bentoml", find, "idunno.runtimes.bentoml.load:load")
+def _opens(files: Mapping[str, Path]) -> list[str]:
+    """BentoML has packed what is in the folders."""
+    return [name for name in files if "/" in name]
+
+
+KIND: Final = Kind("bentoml", find, "idunno.runtimes.bentoml.load:load", opens=_opens)

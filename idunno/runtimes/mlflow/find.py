@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -57,4 +58,10 @@ def requirements(folder: Path) -> list[str]:
     return merged(lines, ["setuptools<82"]) if any(map(OLD_MLFLOW.match, lines)) else lines
 
 
-KIND: Final = Kind("mlflow", find, "idunno.runtimes.mlflow.load:load")
+def _opens(files: Mapping[str, Path]) -> list[str]:
+    """MLflow's own flavours name their file, or keep their data in folders."""
+    is_built_in = yaml_value(files[DESCRIPTION].read_bytes(), "loader_module").startswith("mlflow.")
+    return [name for name in files if name == DESCRIPTION or "/" in name or name.endswith(".py") or not is_built_in]
+
+
+KIND: Final = Kind("mlflow", find, "idunno.runtimes.mlflow.load:load", opens=_opens)

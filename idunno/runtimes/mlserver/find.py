@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -108,4 +109,13 @@ def _requirements(folder: Path, settings: Settings) -> list[str]:
             return ["mlserver"]
 
 
-KIND: Final = Kind("mlserver", find, "idunno.runtimes.mlserver.load:load")
+def _opens(files: Mapping[str, Path]) -> list[str]:
+    """A runtime with code of its own may open anything that `uri` names."""
+    settings = settings_of(files[SETTINGS].parent)
+    named = settings.model.parent if settings.model.name == mlflow.DESCRIPTION else settings.model
+    code = [name for name in files if name.endswith(".py") or name == SETTINGS]
+    below = [name for name, path in files.items() if path.is_relative_to(named)]
+    return below if settings.package in USUAL_FILES else [*below, *code]
+
+
+KIND: Final = Kind("mlserver", find, "idunno.runtimes.mlserver.load:load", opens=_opens)

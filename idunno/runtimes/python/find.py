@@ -1,22 +1,29 @@
 # Recognises a module with `load(folder)` and `predict(batch)`, or a folder with one. The code is
 # parsed, never run.
 #
-# Rule 1: a single dog.py is uploaded with the files that share its stem (dog.npy), the files and
-#         folders beside it that it names in a string, and the modules beside it that it imports.
+# Rule 1: a single dog.py is uploaded with the files that share its stem (dog.npy), the files beside
+#         it that it names in a string, and the modules beside it that it imports.
 # Rule 2: a folder with an .onnx file is a Python model only if its model.py has both functions.
+# Rule 3: every user can read a model's files, and any word may be the name of a folder. So a
+#         folder, or a file without a suffix, goes along only if the code uses it as a path.
 from __future__ import annotations
 
 import ast
+import glob
 import os
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import some_of
 from idunno.models import model_toml
+from idunno.models.kinds.code_paths import CodePaths, imports
 from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_file
 from idunno.models.kinds.interface import Found, Kind, ModelFile
+from idunno.models.kinds.usage import module_files, modules_of
 
 MODULE: Final = "model.py"
 
@@ -36,8 +43,14 @@ def find(path: Path, api: str) -> Found | None:
     if not entries & _names(parsed(path)):
         raise InvalidArgument(f"{path} has no function {function}(batch): see `idunno docs python-models`")
     found = found_file(path, path, api=api)
-    files = {file.name: file for file in (*_sibling_files(path), *found.files)}
-    return replace(found, files=sorted(files.values(), key=lambda file: file.name != path.name))
+    siblings, doubtful = _sibling_files(path)
+    files, notes = {file.name: file for file in (*siblings, *found.files)}, list(found.notes)
+    if doubtful:
+        notes.append(
+            f"left behind, because {path.name} has the name but does not seem to use it as a path: {some_of(doubtful)}; "
+            f'if the model needs that, write Path("{doubtful[0].rstrip("/")}")'
+        )
+    return replace(found, files=sorted(files.values(), key=lambda file: file.name != path.name), notes=notes)
 
 
 def parsed(module: Path) -> ast.Module:
@@ -71,23 +84,53 @@ def _names(node: ast.AST) -> set[str]:
     return found
 
 
-def _sibling_files(module: Path) -> Iterator[ModelFile]:
+def _sibling_files(module: Path) -> tuple[list[ModelFile], list[str]]:
+    """The files that go with a single module, and the names that stay behind in doubt."""
     folder = module.parent
     there = {name for name in os.listdir(folder) if not name.startswith(".")} - {model_toml.NAME, REQUIREMENTS}
     there -= {f"{module.stem}.toml", f"{module.stem}.{REQUIREMENTS}"}  # these are uploaded under other names
-    wanted = [name for name in sorted(there) if name.startswith(f"{module.stem}.") and (folder / name).is_file()]
-    for name in wanted:  # grows during the loop
-        path = folder / name
-        yield from files_in(path, f"{name}/") if path.is_dir() else [model_file(path, name)]
-        if path.suffix == ".py":
-            wanted += sorted(set(path_candidates(parsed(path))) & there - set(wanted))
+    new = {name for name in there if name.startswith(f"{module.stem}.") and (folder / name).is_file()}
+    files, named, words = list[ModelFile](), set[str](), set[str]()
+    while new:
+        there -= new
+        for name in sorted(new):
+            path = folder / name
+            files += files_in(path, f"{name}/") if path.is_dir() else [model_file(path, name)]
+            named.update(path_candidates(parsed(path)) if path.suffix == ".py" else ())
+        named &= there
+        paths = {file.name: folder / file.name for file in files}
+        modules = modules_of(paths, [name for name in paths if "/" not in name])
+        code = CodePaths(modules)
+        used, words = set(_used_names(folder, modules, code)), set(map(_first_part, code.words()))
+        new = {name for name in named if name in used or ("." in name and (folder / name).is_file())}
+    return files, [name + "/" * (folder / name).is_dir() for name in sorted(named & words)]
+
+
+def _used_names(folder: Path, modules: Mapping[str, ast.Module], code: CodePaths) -> Iterator[str]:
+    """What the code takes from the folder as the start of a path, or as a package."""
+    for path in code.certain():
+        yield re.sub(r"^([.*]/+)+", "", path).partition("/")[0]
+    for path in code.passed() | {word for word in code.words() if not word.endswith("/")}:
+        # "text/plain" is no path, unless there is such a file.
+        is_relative = re.match(r"(\./)+\w|\w[^/]*/", path) and path.isprintable()
+        if is_relative and any(glob.iglob(path, root_dir=folder)):
+            yield _first_part(path)
+    for module in {module for tree in modules.values() for module in imports(tree)}:
+        # `import datasets` means the library, if the folder of that name has no such code.
+        patterns = (name.removesuffix("py") + end for name in module_files(module) for end in ("py", "*so"))
+        if any(any(glob.iglob(one, root_dir=folder)) for one in patterns if "/" in one):
+            yield _first_part(module)
+
+
+def _first_part(path: str) -> str:
+    return path.removeprefix("./").lstrip("/").partition("/")[0]
 
 
 def path_candidates(tree: ast.Module) -> Iterator[str]:
     """Names in a module that could be files or folders beside it."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
-            yield node.value.removeprefix("./").lstrip("/").partition("/")[0]
+            yield _first_part(node.value)
         elif isinstance(node, ast.Import | ast.ImportFrom):
             for name in [node.module or ""] if isinstance(node, ast.ImportFrom) else [one.name for one in node.names]:
                 yield from (name.partition(".")[0], f"{name.partition('.')[0]}.py")

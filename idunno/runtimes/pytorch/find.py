@@ -1,6 +1,7 @@
 # Recognises exported PyTorch programs, and TorchScript.
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -33,11 +34,15 @@ def find(path: Path, api: str) -> Found | None:
         raise InvalidArgument(
             f"{model} is what torch.save writes, without the model's code: save it with torch.export.save, or {BY_CODE}"
         )
-    version = first(rb'"torch_version": *"(.*?)"', b"".join(parts.values()))
-    found = found_file(path, model, [pinned("torch", version), *operator_packages(model)], api)
+    found = found_file(path, model, [pinned("torch", torch_version(parts.values())), *operator_packages(model)], api)
     return (
         found if any(file.name == REQUIREMENTS for file in found.files) else replace(found, notes=[*found.notes, LARGE])
     )
+
+
+def torch_version(parts: Iterable[bytes]) -> str:
+    """The release that exported a program; "" for a script."""
+    return first(rb'"torch_version": *"(.*?)"', b"".join(parts))
 
 
 def operator_packages(model: Path) -> list[str]:

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -12,13 +12,13 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.columns import listed
-from idunno.models.kinds.contents import first, head, members, pieces
+from idunno.models.kinds.contents import PICKLES, first, head, members, pieces
 from idunno.models.kinds.files import REQUIREMENTS, found_file, only_file
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.requirements import pinned
 from idunno.runtimes.boosters.find import OLD_SCIKIT_LEARN, pickle_requirements, release, xgboost_version
 
-SUFFIXES: Final = (".skops", ".joblib", ".pkl", ".pickle", ".sav")
+SUFFIXES: Final = (".skops", *PICKLES)
 PACKAGES: Final = {
     "sklearn": "scikit-learn",
     "xgboost": "xgboost",
@@ -31,11 +31,15 @@ PACKAGES: Final = {
     "cloudpickle": "cloudpickle",
 }
 """Modules that pickled models often hold, with their packages."""
-_MODULE: Final = re.compile(rb"(%b)\.[a-z_]" % "|".join(PACKAGES).encode())
+_MODULES: Final = {package: re.compile(rb"%b\.[a-z_]" % name.encode()) for name, package in PACKAGES.items()}
+NUMPY_2_SINCE: Final = {"scikit-learn": [1, 4, 2], "catboost": [1, 2, 8]}
+"""Earlier releases were built for numpy 1, and not all declare it."""
+catboost_version: Final = partial(first, rb"Branch: tags/v(\d+(?:\.\d+)+)")
 _VERSIONS: Final[dict[str, Callable[[bytes], str]]] = {
     "scikit-learn": partial(first, rb"_sklearn_version[\s\S]{1,160}?(\d+\.\d+(?:\.\d+|rc\d+|\.dev\d+)(?:\.post\d+)?)"),
     "xgboost": xgboost_version,
     "lightgbm": partial(first, rb"tree\nversion=v(\d+)\n"),  # of its format, which follows the major release
+    "catboost": catboost_version,
 }
 _STABLE: Final = ("catboost", "cloudpickle")
 """Any release reads what they have saved."""
@@ -60,10 +64,16 @@ def find(path: Path, api: str) -> Found | None:
 def saved_versions(model: Path) -> dict[str, str]:
     """The packages that the file uses, each with the release that saved it, or "". Raises
     InvalidArgument."""
+    return versions_in(pieces(model) if head(model, 2) != b"PK" else [_schema(model)])
+
+
+def versions_in(contents: Iterable[bytes]) -> dict[str, str]:
+    """As `saved_versions`, for the parts of a pickle."""
     packages, versions = set[str](), dict.fromkeys(_VERSIONS, "")
-    for content in pieces(model) if head(model, 2) != b"PK" else [_schema(model)]:
-        packages.update(PACKAGES[name.decode()] for name in _MODULE.findall(content))
-        versions = {package: version or _VERSIONS[package](content) for package, version in versions.items()}
+    for content in contents:
+        packages |= {package for package in _MODULES.keys() - packages if _MODULES[package].search(content)}
+        for package in versions.keys() & {*packages, "scikit-learn"}:  # a class comes before its state
+            versions[package] = versions[package] or _VERSIONS[package](content)
     packages |= {"scikit-learn"} if versions["scikit-learn"] else set()
     return {package: versions.get(package, "") for package in PACKAGES.values() if package in packages}
 
@@ -78,7 +88,7 @@ def _requirements(model: Path, saved: Mapping[str, str]) -> list[str]:
     needed = [pinned("scikit-learn", version), "pandas"]
     for package, its_version in saved.items():
         needed += pickle_requirements(package, its_version) if package != "scikit-learn" else []
-    if version and release(version) < [1, 4, 2]:  # these were built for numpy 1, and do not declare it
+    if version and release(version) < NUMPY_2_SINCE["scikit-learn"]:
         needed.append("numpy<2")
     if "==" in needed[0]:  # it has worked beside the others
         needed = [line for line in needed if line != OLD_SCIKIT_LEARN]

@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -56,5 +57,11 @@ def keras_version(model: Path) -> str:
     return next(filter(None, (first(_HDF5_VERSION, piece) for piece in pieces(model))), "")
 
 
-SAVED_MODEL: Final = Kind("tensorflow", find_saved_model, "idunno.runtimes.tensorflow.load:load_saved_model")
+def _opens(files: Mapping[str, Path]) -> list[str]:
+    return [name for name in files if name == GRAPH or name.startswith(("assets/", "variables/"))]
+
+
+SAVED_MODEL: Final = Kind(
+    "tensorflow", find_saved_model, "idunno.runtimes.tensorflow.load:load_saved_model", opens=_opens
+)
 KERAS: Final = Kind("keras", find_keras, "idunno.runtimes.tensorflow.load:load_keras")

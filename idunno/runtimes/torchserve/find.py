@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -48,4 +49,8 @@ def _is_text(name: str) -> bool:
     return re.fullmatch(_TEXTS, name) is not None
 
 
-KIND: Final = Kind("torchserve", find, "idunno.runtimes.torchserve.load:load")
+def _opens(files: Mapping[str, Path]) -> list[str]:
+    return [name for name in files if name == MANIFEST or name.endswith((".py", ".yaml"))]
+
+
+KIND: Final = Kind("torchserve", find, "idunno.runtimes.torchserve.load:load", opens=_opens)

@@ -31,6 +31,7 @@ from idunno.scheduler.state.unconfined import is_trusted, refusal
 from idunno.sdfs.client.file_client import appending_to
 from idunno.sdfs.core.environment_names import ENVIRONMENTS, environment_folder, is_wheel, requirements_file
 from idunno.worker.environments.installed import Installed
+from idunno.worker.environments.preferences import Wanted
 from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.upstream_access import network_for, settings_file
 from idunno.worker.environments.wheel_lists import StoredLists, Wheel
@@ -127,7 +128,7 @@ class Environments(ModelCode):
     ) -> AsyncIterator[str]:
         """As `environment`, for any files."""
         wanted = await self._read_requirements(files)
-        if not wanted:
+        if not wanted.lines:
             yield ""
             return
         if not self._is_tidy:  # a crash may have left packages that were never synced
@@ -152,15 +153,17 @@ class Environments(ModelCode):
             progress.step = ""
             yield str(self._installed.environment(wheels))
 
-    async def _read_requirements(self, files: Sequence[ModelFile]) -> list[str]:
+    async def _read_requirements(self, files: Sequence[ModelFile]) -> Wanted:
         if (file := requirements_file(files)) is None:
-            return []
+            return Wanted()
         if file.size > requirements.BYTES_MAX:
             raise InvalidArgument(f"{file.path} has more than {requirements.BYTES_MAX:,} bytes")
         content = await self._content(file)
         wanted = await on_disk(lambda: requirements.read_requirements(content))
         may_use_own = content.startswith(requirements.OWN_PACKAGES.encode())
-        return [] if may_use_own and await on_disk(lambda: requirements.are_installed(wanted)) else wanted
+        if may_use_own and await on_disk(lambda: requirements.are_installed(wanted)):
+            return Wanted()
+        return Wanted(wanted, await on_disk(lambda: requirements.read_preferences(content)))
 
     async def _content(self, file: ModelFile) -> bytes:
         content = bytearray()
@@ -175,7 +178,7 @@ class Environments(ModelCode):
         return await stored.read()
 
     async def _resolve(
-        self, stored: StoredLists, wanted: list[str], files: Sequence[ModelFile], folder: Path, progress: Progress
+        self, stored: StoredLists, wanted: Wanted, files: Sequence[ModelFile], folder: Path, progress: Progress
     ) -> list[Wheel]:
         progress.step = RESOLVING
         async with self._lock(stored.name):

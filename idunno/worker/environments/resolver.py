@@ -6,11 +6,16 @@
 # unreachable index or a full disk may be a problem of this worker only.
 # Rule 4: pip accepts hashes on all lines or on none, and idunno adds lines to some files. Hashes
 #         that pip cannot be given are checked here.
+# Rule 5: a preferred release is given up only if nothing fits with it, not if the index fails. It
+#         is a requirement for pip: to escape a constraint, pip would go back to a release of
+#         another package that does not depend on it.
 from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +28,7 @@ from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.environments.keyring import with_passwords
 from idunno.worker.environments.pip_settings import PipSettings, pip_settings
+from idunno.worker.environments.preferences import Wanted
 from idunno.worker.environments.wheel_lists import Wheel
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.storage.stored_files import on_disk
@@ -32,6 +38,8 @@ BROUGHT: Final = "brought"
 OPTIONS: Final = ("--only-binary=:all:", "--no-cache-dir", "--disable-pip-version-check", "--progress-bar=off")
 NOTHING_FITS: Final = ("ERROR: only wheels for Python ", "ERROR: ResolutionImpossible")
 """How the last line of pip_process.py begins then."""
+_NO_SOLUTION: Final = re.compile(r"ResolutionTooDeep|resolution-too-deep|requires a different Python")
+"""The other ways in which pip gives up, although the index has responded."""
 
 
 class Resolver:
@@ -40,33 +48,41 @@ class Resolver:
     def __init__(self, sandboxes: Sandboxes, limits: Limits, variables: Mapping[str, str]) -> None:
         self._sandboxes, self._limits, self._variables = sandboxes, limits, variables
 
-    async def resolve(self, wanted: Sequence[str], pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
+    async def resolve(self, wanted: Wanted, pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
         """Leave the wheels in the folder, each under its hash. `pins`: versions that were chosen
         for another platform. Raises ModelFailed with pip's last lines."""
-        unchecked = await on_disk(lambda: _write_lists([line for line in wanted if line != NO_DEPS], pins, folder))
-        wheels = await self._find(folder, [NO_DEPS] if NO_DEPS in wanted else [], lines, is_pinned=bool(pins))
+        unchecked = await on_disk(lambda: _write_lists(wanted.lines, pins, folder))
+        wheels = await self._find(wanted, pins, folder, lines)
         await on_disk(lambda: _check_hashes(unchecked, wheels, folder))
         return wheels
 
-    async def _find(self, folder: Path, flags: list[str], lines: LastLines, *, is_pinned: bool) -> list[Wheel]:
+    async def _find(self, wanted: Wanted, pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
         brought = str(folder / BROUGHT) if await on_disk((folder / BROUGHT).exists) else ""
-        alone = ""
+        download, alone = partial(self._download, pins, folder, brought), ""
         if brought:
             try:
-                return await self._download(folder, flags, brought, None, LastLines())
+                return await _preferring(wanted, partial(download, None), LastLines())
             except ModelFailed as error:
                 alone = str(error).partition(": ")[2]
         settings = await with_passwords(await on_disk(lambda: pip_settings(self._variables)), self._variables)
         try:
-            return await self._download(folder, flags, brought, settings, lines)
+            return await _preferring(wanted, partial(download, settings), lines)
         except ModelFailed as error:
             more = f"; with wheels/ alone: {alone}" if alone.partition(" | ")[0] not in str(error) else ""
-            is_final = not is_pinned and lines.newest().startswith(NOTHING_FITS)
+            is_final = not pins and lines.newest().startswith(NOTHING_FITS)
             raise (Unresolvable if is_final else ModelFailed)(f"{error}{more}") from error
 
     async def _download(
-        self, folder: Path, flags: list[str], brought: str, index: PipSettings | None, lines: LastLines
+        self,
+        pins: Sequence[str],
+        folder: Path,
+        brought: str,
+        index: PipSettings | None,
+        wanted: Sequence[str],
+        lines: LastLines,
     ) -> list[Wheel]:
+        await on_disk(lambda: _write_lists(wanted, pins, folder))
+        flags = [NO_DEPS] if NO_DEPS in wanted else []
         arguments = ["download", *OPTIONS, *flags, "--dest=wheels", f"-r{folder}/wanted.txt", f"-c{folder}/pins.txt"]
         arguments += [f"--find-links={brought}"] if brought else []
         arguments += ["--no-index"] if index is None else []
@@ -85,10 +101,30 @@ class Resolver:
             return await on_disk(lambda: [_moved(path, folder) for path in sorted(Path(own, "wheels").glob("*.whl"))])
 
 
+async def _preferring(
+    wanted: Wanted, download: Callable[[Sequence[str], LastLines], Awaitable[list[Wheel]]], lines: LastLines
+) -> list[Wheel]:
+    """The wheels with as many of the preferred releases as fit. Raises ModelFailed."""
+
+    async def preferred(packages: Sequence[str]) -> list[Wheel]:
+        for added in wanted.attempts(packages):
+            try:
+                return await download([*added, *wanted.lines], lines)
+            except ModelFailed:
+                if not lines.newest().startswith(NOTHING_FITS) and not _NO_SOLUTION.search(lines.last()):
+                    raise
+                lines.clear()
+        return []
+
+    wheels = await preferred(wanted.lines) or await download(wanted.lines, lines)
+    chosen = [wheel.pin for wheel in wheels]
+    return (await preferred(chosen) or wheels) if wanted.misses_indirect(chosen) else wheels
+
+
 def _write_lists(wanted: Sequence[str], pins: Sequence[str], folder: Path) -> list[str]:
     """Write pip's requirements and constraints. Returns the lines whose hashes it does not get."""
     constraints = [line.removeprefix(CONSTRAINT) for line in wanted if line.startswith(CONSTRAINT)]
-    required = [_located(line, folder) for line in wanted if not line.startswith(CONSTRAINT)]
+    required = [_located(line, folder) for line in wanted if not line.startswith((CONSTRAINT, NO_DEPS))]
     unchecked = list(constraints)
     if not all(split_hashes(line)[1] for line in required if applies(line)):
         unchecked += required

@@ -12,7 +12,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.ipc.last_lines import LastLines
-from idunno.models.requirements import read_requirements
+from idunno.models.requirements import read_requirements, with_preferences
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.keyring import with_passwords
@@ -70,6 +70,34 @@ async def test_a_wrong_hash_is_refused_also_beside_lines_without_one(tmp_path, i
     with pytest.raises(ModelFailed, match=r"low-2\.0.* has the hash sha256:"):
         await installed(worker(tmp_path, store, PIP_INDEX_URL=index), files)
     assert not store.named
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "preferences", "chosen"),
+    [
+        ("low", [["low==2.0"], ["top==1.0"]], "low-2.0"),
+        ("top", [["low==2.*"]], "low-2.0 top-2.0"),
+        ("top", [["low==1.0"]], "low-3.0 top-2.0"),  # not the old top, which needs no low
+        ("top\nlow", [["low==1.0"], ["top==2.0", "constraint: low<3"]], "low-2.0 top-2.0"),
+        ("top\nlow>2", [["top==1.0"]], "low-3.0 top-2.0"),
+    ],
+)
+async def test_a_preferred_release_is_installed_if_it_is_needed_and_fits(tmp_path, index, text, preferences, chosen):
+    wheel(tmp_path / "index" / "top", "top", "0.1")
+    wheel(tmp_path / "index" / "top", "top", "2.0", "low")
+    store = Store()
+    files = [store.file("requirements.txt", with_preferences(text.encode(), preferences))]
+    names = await installed(worker(tmp_path / "n1", store, PIP_INDEX_URL=index), files)
+    assert [name.removesuffix(".dist-info") for name in names if "-" in name] == chosen.split()
+
+
+@pytest.mark.slow
+async def test_a_preference_does_not_replace_the_wheels_that_a_model_brings(tmp_path, index):
+    store, own = Store(), wheel(tmp_path, "low", "4.0")
+    text = with_preferences(b"low", [["low==2.0"]])
+    files = [store.file("requirements.txt", text), store.file(f"wheels/{own.name}", own.read_bytes())]
+    assert "low-4.0.dist-info" in await installed(worker(tmp_path / "n1", store, PIP_INDEX_URL=index), files)
 
 
 async def test_the_node_asks_the_keyring_for_the_configured_indexes_only_if_told_to(tmp_path):

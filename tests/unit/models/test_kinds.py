@@ -15,6 +15,7 @@ import pytest
 from idunno.base.errors import InvalidArgument
 from idunno.models import kinds
 from idunno.models.kinds import find_model
+from idunno.models.requirements import PREFER
 from idunno.runner.adapters.code_errors import reason
 from idunno.scheduler.state.kinds import check_kind
 from tests.models.reader import DOCS
@@ -69,7 +70,7 @@ def settings(implementation, **parameters):
 def needs(found):
     (file,) = (file for file in found.files if file.name == "requirements.txt")
     lines = (file.content if file.path is None else file.path.read_bytes()).decode().splitlines()
-    return [line.partition(" ;")[0] for line in lines]
+    return [line.partition(" ;")[0] for line in lines if not line.startswith(PREFER)]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,147 @@
+# Which of the model files in a folder the deployed model uses, and which it ignores.
+#
+# Rule 1: a file is used if its kind opens it, or if a used module, pickle or configuration names
+#         it. A training script that nothing imports does not count.
+# Rule 2: the answer leads only to warnings and preferred releases. So a file that cannot be read or
+#         parsed fails no deploy here, and a path that is only partly known uses all that it may be.
+from __future__ import annotations
+
+import ast
+import posixpath
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from fnmatch import fnmatchcase
+from itertools import islice
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import some_of
+from idunno.models.kinds.code_paths import CodePaths, imports
+from idunno.models.kinds.contents import head, is_pickle, pieces
+from idunno.models.kinds.files import walk
+from idunno.models.kinds.folders import LISTED_MAX
+from idunno.models.kinds.repositories import CONFIG
+
+EXPECT: Final = "`--expect FILE` checks a deploy against your own outputs"
+NAMED_MAX: Final = 50
+_SUFFIXES: Final = (
+    *(".skops", ".onnx", ".ort", ".pt", ".pt2", ".pth", ".torchscript", ".jit", ".ckpt", ".safetensors"),
+    *(".keras", ".h5", ".hdf5", ".tflite", ".gguf", ".mar", ".bento", ".pmml", "saved_model.pb"),
+)
+_BOOSTER: Final = re.compile(
+    rb'^(\{\s*"learner"|\{L\0{7}\x07learner|tree\r?\nversion=|CBM1)|\0{7}(gbtree|gblinear|dart)'
+)
+_CONFIGURATIONS: Final = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".txt", "MLmodel")
+_OF_TRANSFORMERS: Final = re.compile(
+    r"((pytorch|tf)_model|model[._-].*(onnx|safetensors)|model\.(onnx|safetensors)|training_args|optimizer|scheduler"
+    r"|rng_state|scaler\.pt).*"
+)
+"""Beside a config.json: the same weights in other formats, and the state of their training."""
+
+
+def is_model_file(path: Path) -> bool:
+    """Whether the file may hold a model or a fitted step."""
+    try:
+        return path.name.lower().endswith(_SUFFIXES) or is_pickle(path) or bool(_BOOSTER.search(head(path, 512)))
+    except OSError:  # rule 2
+        return False
+
+
+def files_below(folder: Path) -> dict[str, Path]:
+    """The files that can be listed, by their names in the folder."""
+    return {path.relative_to(folder).as_posix(): path for path in islice(walk(folder, strict=False), LISTED_MAX)}
+
+
+def used_models(files: Mapping[str, Path], opened: Iterable[str]) -> dict[str, Path]:
+    """The model files among `files` that are in use. `opened`: those that the kind opens."""
+    models = {name for name, path in files.items() if is_model_file(path)}
+    used, new = list[str](), {name for name in opened if name in files}
+    while new:
+        used += sorted(new)
+        if models.issubset(used):
+            break
+        others = files.keys() - set(used)
+        sought = [name for name in others if name in models or name.endswith(".py")]
+        new = {found for name in new for found in _named_in(files[name], sought)}
+        modules = modules_of(files, used)
+        new |= others & {*modules, *_named_by_code(CodePaths(modules), files)}
+    return {name: files[name] for name in used if name in models}
+
+
+def modules_of(files: Mapping[str, Path], first: Iterable[str]) -> dict[str, ast.Module]:
+    """The modules among `first`, and those of `files` that they import."""
+    found, wanted = {}, [name for name in first if name.endswith(".py")]
+    for name in wanted:  # grows during the loop
+        with suppress(SyntaxError, ValueError, RecursionError, OSError):  # rule 2
+            tree = found[name] = ast.parse(files[name].read_bytes(), name)
+            # Any folder may be on `sys.path`, or be the package of a relative import.
+            endings = tuple(f"/{file}" for module in imports(tree) for file in module_files(module))
+            wanted += [one for one in files if f"/{one}".endswith(endings) and one not in wanted]
+    return found
+
+
+def module_files(module: str) -> list[str]:
+    """The files that an import of a/b may run."""
+    path = PurePosixPath(module)
+    return [f"{one}{end}" for one in (path, *path.parents[:-1]) for end in (".py", "/__init__.py")]
+
+
+def ignored_warning(folder: Path, used: Collection[Path], entry: str) -> list[str]:
+    """The warning about the other model files in a deployed folder, if there are any."""
+    served = {path.name for path in used}
+    has_gguf, is_repository = any(name.lower().endswith(".gguf") for name in served), (folder / CONFIG).is_file()
+
+    def is_variant(path: Path) -> bool:
+        if path.suffix.lower() == ".gguf":
+            return has_gguf  # its kind announces the choice
+        if path.name == "saved_model.pb":
+            return path.name in served and path.parent.name.isdecimal()  # an earlier version
+        return bool(_OF_TRANSFORMERS.fullmatch(path.name)) and (is_repository or (path.parent / CONFIG).is_file())
+
+    targets = {path.resolve() for path in used}
+    models = {name: path for name, path in files_below(folder).items() if is_model_file(path) and path.exists()}
+    names = [name for name, path in models.items() if path.resolve() not in targets and not is_variant(path)]
+    if not names:
+        return []
+    why = f"{entry} does not seem to load" if entry.endswith(".py") else f"{entry or 'the model'} is served without"
+    return [
+        f"warning: {why} {some_of(names, NAMED_MAX)}: to chain several files, load each in a model.py, or save them "
+        f"as one Pipeline (`idunno docs python-models`); {EXPECT}"
+    ]
+
+
+def _named_in(path: Path, names: Collection[str]) -> Iterator[str]:
+    """Those of `names` that a pickle or a configuration mentions."""
+    with suppress(InvalidArgument, OSError):  # rule 2
+        if path.name.endswith((*_CONFIGURATIONS, ".skops")) or is_pickle(path):
+            signs = [(name, sign) for name in names for sign in _signs(name)]
+            for piece in pieces(path):
+                yield from (name for name, sign in signs if sign in piece)
+
+
+def _signs(name: str) -> list[bytes]:
+    """A file's name, or a module's as new pickles, old pickles and skops write it."""
+    if not name.endswith(".py"):
+        return [posixpath.basename(name).encode(errors="replace")]
+    module = name.removesuffix(".py").removesuffix("/__init__").replace("/", ".").encode(errors="replace")[:255]
+    return [b"\x8c%c%b" % (len(module), module), b"c%b\n" % module, b'"__module__": "%b"' % module]
+
+
+def _named_by_code(code: CodePaths, files: Collection[str]) -> Iterator[str]:
+    paths = {posixpath.normpath(path) for path in code.passed() if path.strip("*/") and path != "."}
+    paths |= {"*"} if "." in code.passed() else set()
+    complete = set(map(posixpath.basename, paths))
+    # A name may reach a library in ways that are not followed.
+    paths |= {word for word in code.words() if "." in word[1:] and posixpath.basename(word) not in complete}
+    for path in paths:
+        found = _matching(path, files)
+        yield from found or _matching(f"*/{path}", files)  # its start may be wrong, as after `chdir`
+
+
+def _matching(path: str, files: Collection[str]) -> list[str]:
+    """The files that the pattern names, or that are in a folder that it names."""
+    longest = max(re.split(r"[*?]|\[.*\]", path), key=len).strip("/")
+    patterns = [start + end for start in (path, path.removeprefix("*/")) for end in ("", "/*")]
+    return [name for name in files if longest in name and (name == path or any(fnmatchcase(name, p) for p in patterns))]

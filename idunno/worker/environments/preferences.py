@@ -1,0 +1,41 @@
+"""The order in which pip is tried with the releases that saved a model."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import combinations
+from typing import Final
+
+from idunno.models.kinds.requirements import name_of
+from idunno.models.requirements import CONSTRAINT, applies
+
+PREFERENCES_MAX: Final = 4
+"""scikit-learn and three boosters. Each doubles the number of attempts in the worst case."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """The lines and the preferences of a requirements.txt."""
+
+    lines: Sequence[str] = ()
+    preferences: Sequence[Sequence[str]] = ()
+
+    def attempts(self, packages: Iterable[str]) -> Iterator[list[str]]:
+        """Lines to add for the preferences about `packages`: those of all, then of fewer."""
+        relevant = self._about(packages)[:PREFERENCES_MAX]
+        for count in range(len(relevant), 0, -1):
+            for chosen in combinations(relevant, count):
+                yield [line for preference in chosen for line in preference]
+
+    def misses_indirect(self, pins: Sequence[str]) -> bool:
+        """Whether pip has chosen a dependency otherwise than is preferred. `pins`: its choices."""
+        direct, chosen = self._about(self.lines), {name_of(pin): pin.partition("==")[2] for pin in pins}
+        return any(
+            not f"{chosen[name_of(release)]}.".startswith(f"{release.partition('==')[2].removesuffix('.*')}.")
+            for release, *_ in (one for one in self._about(pins) if one not in direct)
+        )
+
+    def _about(self, lines: Iterable[str]) -> list[Sequence[str]]:
+        names = {name_of(line) for line in lines if not line.startswith(CONSTRAINT) and applies(line)}
+        return [preference for preference in self.preferences if name_of(preference[0]) in names]
