@@ -45,6 +45,7 @@ nav:
           - guides/exports.md
           - guides/hub-recipes.md
           - guides/own-servers.md
+          - guides/check-outputs.md
           - guides/canary-and-rollback.md
           - guides/pipelines.md
           - guides/model-folder.md
@@ -128,6 +129,7 @@ nav:
       - reference/responses-and-messages.md
       - reference/chat-compatibility.md
       - reference/rollouts.md
+      - reference/expected-outputs.md
       - reference/input-formats.md
       - reference/jobs.md
       - reference/datasets.md

@@ -1,7 +1,7 @@
 # The messages between the agent and a model's child process, over the child's stdin and stdout.
 #
 # Rule 1: a frame is a length (4 bytes, little-endian) and that many bytes of MessagePack, at most
-#         FRAME_BYTES_MAX.
+#         FRAME_BYTES_MAX from the child.
 # Rule 2: one request at a time, each with exactly one response. The child sends Ready first.
 #         Only Stop may follow a request before its response, and has none of its own.
 # Rule 3: bulk data never passes here: inputs and outputs are files, named by path. Only a small
@@ -25,6 +25,8 @@ from idunno.models.signature import Signature
 
 FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
 """The largest frames carry a signature with all its labels."""
+REQUEST_FRAME_BYTES_MAX: Final = 65 * 1024 * 1024
+"""The agent's frames may be larger: an Answer has the body of a whole request."""
 LENGTH: Final = struct.Struct("<I")
 SOURCES_MAX: Final = 2
 """Inputs that a child keeps open (this job's, and one more), so that no task reads a zip's index
@@ -284,11 +286,11 @@ def encode(message: Request | Response) -> bytes:
     return LENGTH.pack(len(payload)) + payload
 
 
-def frame_length(head: bytes) -> int:
+def frame_length(head: bytes, bytes_max: int = FRAME_BYTES_MAX) -> int:
     """How many bytes follow the 4 of `head`. Raises DecodeError for none and for too many."""
     length: int = LENGTH.unpack(head)[0]
-    if not 1 <= length <= FRAME_BYTES_MAX:
-        raise DecodeError(f"a frame has 1 to {FRAME_BYTES_MAX} bytes, this one declares {length}")
+    if not 1 <= length <= bytes_max:
+        raise DecodeError(f"a frame has 1 to {bytes_max} bytes, this one declares {length}")
     return length
 
 

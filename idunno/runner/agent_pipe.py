@@ -20,7 +20,7 @@ class AgentPipe:
     def read(self) -> Request | None:
         """Wait for the next message. None: the agent has closed the pipe."""
         header = self._read_exactly(control.LENGTH.size)
-        payload = self._read_exactly(control.frame_length(header)) if header else b""
+        payload = self._read_exactly(control.frame_length(header, control.REQUEST_FRAME_BYTES_MAX)) if header else b""
         return control.decode_request(payload) if payload else None
 
     def stopped(self) -> bool:

@@ -45,7 +45,9 @@ def test_scikit_learn(cluster, compare, address):
     follow("guides/scikit-learn.md", "Choose the method", check=True)
     assert cluster.json("models", "survival")["batched"] is not False
 
-    follow_all("guides/tables.md", address)  # it and the next page go on with this model
+    follow_all("guides/tables.md", address)  # it and the next pages go on with this model
+    follow("guides/check-outputs.md", "Save rows with their outputs")
+    follow("guides/check-outputs.md", "Deploy with them")
     follow_all("guides/canary-and-rollback.md", address)
     model, table = said["model"], said["table"]
     assert scored("label").ravel().tolist() == model.predict(table).tolist()

@@ -3,11 +3,12 @@ from __future__ import annotations
 
 import time
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from idunno.base.errors import IdunnoError, NotFound
+from idunno.base.errors import IdunnoError, ModelFailed, NotFound
 from idunno.cli.common import owners, render
 from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command
 from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
@@ -104,8 +105,18 @@ def _options(ctx: click.Context, param: click.Parameter, given: tuple[str, ...])
     is_flag=True,
     help="Refuse the version if it fails recent rows of the serving one, has other inputs, or cannot be checked.",
 )
+@click.option(
+    "--expect",
+    type=LOCAL,
+    metavar="FILE",
+    help="Refuse the version unless it reproduces this table: rows, and their outputs in a column such as `prediction`.",
+)
 @owners.KEEP_OWNER
-@owners.YES
+@click.option(
+    "--yes",
+    is_flag=True,
+    help="Do not ask before taking over another user's model, or serving a version that fails all recent rows.",
+)
 def deploy(
     name: str,
     path: str,
@@ -126,6 +137,7 @@ def deploy(
     reference: str | None,
     reference_exclude: tuple[str, ...],
     strict: bool,
+    expect: str | None,
     keep_owner: bool,
     yes: bool,
 ) -> None:
@@ -143,7 +155,9 @@ def deploy(
     models:/NAME@ALIAS, models:/NAME/VERSION and runs:/ID/PATH are read from the MLflow server in
     MLFLOW_TRACKING_URI, with your credentials. sdfs:NAME is a stored file or folder.
 
-    Before a new version serves, it answers a sample of the serving version's recent rows.
+    Before a new version serves, it answers a sample of the serving version's recent rows. If it
+    fails them all, you are asked on a terminal. The rows of --expect are not stored: see
+    `idunno docs check-outputs`.
     """
     if max_workers and max(workers or 0, min_workers) > max_workers:
         raise usage(f"--max-workers {max_workers} is less than the {max(workers or 0, min_workers)} workers requested")
@@ -174,8 +188,7 @@ def deploy(
             if failure not in notices:
                 told(failure)
 
-    async def body(cluster: Cluster) -> ModelInfo:
-
+    async def body(cluster: Cluster, *, must_answer: bool) -> ModelInfo:
         with suppress(NotFound):  # the model is new
             given = workers or 0, batch_size or 0, weight, min_workers, max_workers or 0
             if dropped := _dropped_options(await cluster.model_settings(name), given):
@@ -198,6 +211,8 @@ def deploy(
                 canary=canary or 0,
                 shadow=shadow,
                 strict=strict,
+                must_answer=must_answer,
+                expect=expect,
                 rule=rule,
                 reference=reference,
                 reference_exclude=reference_exclude,
@@ -224,7 +239,17 @@ def deploy(
                 note(warning)
         return info
 
-    info = work(body)
+    try:
+        info = work(partial(body, must_answer=can_ask() and not (yes or shadow)))
+    except ModelFailed as error:
+        from idunno.features.replay.core import ANSWERS_NONE
+
+        refusal, answers_none, _ = str(error).partition(ANSWERS_NONE)
+        if not answers_none:
+            raise
+        note(refusal)
+        agree(f"Let it serve {name} anyway?")
+        info = work(partial(body, must_answer=False))
     from idunno.client.compat import lacks_kind  # only now: `work` imports the client faster
 
     for worker in info.workers:

@@ -43,10 +43,12 @@ from idunno.client.sources.provenance import Resolved, fingerprint_with
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.features.canary.core import rules
+from idunno.features.expect.client import read_expectation
 from idunno.features.machines import client as needs
 from idunno.features.machines.api import StatedNeeds
 from idunno.features.notebook.client import save_object
-from idunno.features.replay.core import in_words
+from idunno.features.notebook.client.gate import Check, Gate
+from idunno.features.replay.core import MUST_ANSWER, fails_all, in_words
 from idunno.features.streams.api import STREAMS
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, find_model, upstream
@@ -105,6 +107,7 @@ class Models(Base):
         path: str | os.PathLike[str] | object,
         *,
         example: Any = None,
+        expect: Any = None,
         workers: int = 0,
         batch_size: int = 0,
         weight: float = 1.0,
@@ -117,6 +120,7 @@ class Models(Base):
         canary: int = 0,
         shadow: bool = False,
         strict: bool = False,
+        must_answer: bool = False,
         rule: CanaryRule | str | None = None,
         reference: Any = None,
         reference_exclude: Sequence[str] = (),
@@ -139,6 +143,10 @@ class Models(Base):
         some rows as `example`. It serves only if the cluster answers them as the object does: the
         same labels, and numbers within 0.01 %, or a millionth of the largest output. The rows are
         not stored: see `idunno docs notebooks`.
+
+        `expect` is a file or a DataFrame with rows, and with the outputs that your own environment
+        gave for them, in a column such as `prediction`. A model of any kind then serves only if it
+        reproduces them. These rows are not stored either: see `idunno docs check-outputs`.
 
         The string "hf:ORG/NAME[@REVISION]" names a model on the Hugging Face Hub, which this
         machine downloads first. For such a model or its folder, `task` says what it does if its
@@ -165,7 +173,7 @@ class Models(Base):
 
         A new version first answers recent rows of the serving one; `replay` of the response has the
         result. With `strict`, it is refused if it fails any, if its inputs differ, or if the rows
-        cannot be tried.
+        cannot be tried. With `must_answer`, it is refused if it fails all of them.
 
         An admin who deploys a version of another user's model becomes its owner, unless
         `keep_owner` is set.
@@ -192,20 +200,28 @@ class Models(Base):
         given = StatedNeeds.of(require, device)
         await needs.check(self, model, given)
         report = told or log.warning
-        check = None
+        checks: list[Check] = []
+        expectation = None if expect is None else await read_expectation(self, expect, encoded, report)
         resolved, source, fingerprint = Resolved(""), "", ""
         async with AsyncExitStack() as copies:
             if not isinstance(path, str | os.PathLike | Resolved):
                 found, check = await save_object(self, path, example, api, choices, copies, encoded, told or log.info)
+                checks.append(check)
             elif example is not None:
-                raise InvalidArgument("`example` is for a fitted object: a saved model names one in its model.toml")
+                raise InvalidArgument(
+                    "`example` is for a fitted object: a saved model names one in its model.toml, or takes `expect`"
+                )
             else:
                 resolved = await sources.resolve(self, path)
                 if sources.is_remote(resolved.path):
                     found = await copies.enter_async_context(sources.fetched(self, resolved, api, choices, downloaded))
                 else:
                     found = await self._find(resolved.path, api, choices, report, downloaded)
+                if expectation is not None:
+                    found = await asyncio.to_thread(expectation.table.withheld_from, found)
                 source, fingerprint = await sources.provenance(resolved, found, api, choices)
+            if expectation is not None:
+                checks.append(expectation.check)
             if found.machine_version:
                 await self._check_upgraded(found.machine_version, "this model's task")
             stated = await needs.of_model(
@@ -214,7 +230,7 @@ class Models(Base):
             deadline = self._deadline(DEPLOY_S)
             for text in found.notes:
                 report(text)
-            if len(found.local) > 1 and check is None:
+            if len(found.local) > 1 and example is None:
                 (told or log.info)(f"{resolved.source or resolved.path} is sent as {found.listed()}")
             request = new_request()
             files = await put_model(self, model, request, found, deadline, sent)
@@ -229,7 +245,7 @@ class Models(Base):
                     model=model,
                     runtime=found.runtime,
                     files=files,
-                    request=request,
+                    request=request + MUST_ANSWER if must_answer else request,
                     workers=workers,
                     batch_size=batch_size,
                     weight=weight,
@@ -242,7 +258,7 @@ class Models(Base):
                     source=source,
                     fingerprint=fingerprint_with(fingerprint, given),
                     followed=resolved.followed,
-                    has_example=check is not None,
+                    has_example=bool(checks),
                     needs=stated,
                     is_unattended=resolved.is_unattended,
                 ),
@@ -257,7 +273,16 @@ class Models(Base):
             (told or log.info)(text)
         async with reporting_setup(self.session, model, info.version, deadline, told or log.info):
             deployed = self._deployed(info, deadline, progress)
-            info = await (deployed if check is None else check.during(deployed, info, deadline))
+            gate = Gate(self, model, info.version, deadline)
+            try:
+                info = await (gate.during(deployed, checks) if checks else deployed)
+            except IdunnoError:
+                # A refused version stores no signature, but its warnings may name the cause.
+                for text in deploy_notices(model, gate.signature) if gate.signature is not None else ():
+                    report(text)
+                raise
+        for text in gate.results:
+            (told or log.info)(f"version {info.version} {text}")
         if owner and info.owner != owner:
             back = f"`idunno rollback {model}` returns it, and `idunno deploy --keep-owner` leaves it to {owner}"
             report(f"{new_owner_in_words(model, owner, info.owner, is_later=bool(canary or shadow))}; {back}")
@@ -278,6 +303,10 @@ class Models(Base):
         elif info.replay is not None:
             back = f"`idunno rollback {model}` goes back to version {info.replay.against}"
             report(f"warning: version {info.version} {in_words(info.replay)}; {back}")
+            if must_answer and fails_all(info.replay):
+                report(
+                    "it was not held back, because its worker runs an earlier release: use --strict until the upgrade"
+                )
         elif before:
             report(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
         if reference is not None:

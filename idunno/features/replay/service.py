@@ -4,8 +4,8 @@
 #         same model.
 # Rule 2: the process that replays is not trusted. Of its responses only counts and known error
 #         types are kept, and of its errors nothing.
-# Rule 3: a strict deploy fails unless the replay has passed. Any other fails only if the sandbox
-#         lets it answer no row.
+# Rule 3: a strict deploy fails unless the replay has passed. Any other fails only if it answers no
+#         row, and either the sandbox is a cause, or the deployer wants to be asked.
 from __future__ import annotations
 
 import asyncio
@@ -23,7 +23,17 @@ from idunno.base.text import one_line
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, STRICT_REFUSAL, ModelRecord
 from idunno.features.replay import api
-from idunno.features.replay.core import CRASH, ERRORS, OTHER, SANDBOX, in_words, input_changes
+from idunno.features.replay.core import (
+    ANSWERS_NONE,
+    CRASH,
+    ERRORS,
+    MUST_ANSWER,
+    OTHER,
+    SANDBOX,
+    fails_all,
+    in_words,
+    input_changes,
+)
 from idunno.ipc.replay_page import RING_BYTES, Record
 from idunno.membership.core.messages import MemberView
 from idunno.models.signature import Signature
@@ -101,7 +111,8 @@ class ReplayService:
                 signature = await StoredSignature(self._store, model, serving.version, serving.files).read()
         except (IdunnoError, TimeoutError):  # the result says that the replay is incomplete
             signature, records, silent = None, [], ["the file store"]
-        return Replayer(serving.version, signature, records, silent, is_strict=new.strict)
+        must_answer = new.request.endswith(MUST_ANSWER)
+        return Replayer(serving.version, signature, records, silent, is_strict=new.strict, must_answer=must_answer)
 
     async def _gather(self, serving: ModelRecord) -> tuple[list[Record], list[str]]:
         """The version's records, and the nodes that may have more but did not send them."""
@@ -194,9 +205,17 @@ class Replayer:
     did not send their records."""
 
     def __init__(
-        self, against: int, old: Signature | None, records: list[Record], silent: list[str], *, is_strict: bool
+        self,
+        against: int,
+        old: Signature | None,
+        records: list[Record],
+        silent: list[str],
+        *,
+        is_strict: bool,
+        must_answer: bool = False,
     ) -> None:
         self._old, self._is_strict, self._errors = old, is_strict, Counter[str]()
+        self._must_answer = must_answer
         self._records = [record for record in records if record.rows]
         self.has_rows, why = bool(self._records), ""
         if silent:
@@ -251,10 +270,12 @@ class Replayer:
             errors=[kind for kind, _ in (+self._errors).most_common(ERRORS_SHOWN)],
             inputs=_shortened(input_changes(self._old, new)) if self._old and new else "",
         )
-        if self._errors[SANDBOX] and result.failed == result.rows:
+        if self._errors[SANDBOX] and fails_all(result):
             raise VersionRefused(f"it {in_words(result)}: see `idunno docs sandbox`")
         if self._is_strict and not result.passed:
             raise VersionRefused(f"--{STRICT_REFUSAL}: it {in_words(result)}")
+        if self._must_answer and fails_all(result):
+            raise VersionRefused(f"it {in_words(result)}{ANSWERS_NONE}")
         return api.encode(result)
 
 

@@ -10,7 +10,7 @@ import asyncio
 from typing import Final
 
 from idunno.base.errors import IdunnoError
-from idunno.features.notebook.api import STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
+from idunno.features.notebook.api import REQUEST_BYTES_MAX, STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
 from idunno.models.signature import Signature
 from idunno.worker.hosting.replays import VersionRefused
 from idunno.worker.hosting.runner import Runner
@@ -35,13 +35,14 @@ class ExampleCheck:
         """Serve steps until the verdict. The caller must then end the process, because it has seen
         the rows. Raises VersionRefused."""
         steps = self._steps = asyncio.Queue(STEPS_MAX)
-        passed = None
+        waiting = ExampleAnswer(signature=signature, request_bytes_max=REQUEST_BYTES_MAX)
+        passed, file = None, bytearray()
         try:
             while passed is None:
                 step, waiter = await asyncio.wait_for(steps.get(), STEP_S)
                 answer = None
                 try:
-                    answer = await _answer(runner, step) if step.rows else ExampleAnswer(signature=signature)
+                    answer = await _answer(runner, step, file) if step.rows else waiting
                 finally:
                     waiter.set_result(answer)
                 passed = step.passed
@@ -55,9 +56,17 @@ class ExampleCheck:
             raise VersionRefused("it did not pass the check on its example; the deploying client has the details")
 
 
-async def _answer(runner: Runner, step: ExampleStep) -> ExampleAnswer:
+async def _answer(runner: Runner, step: ExampleStep, file: bytearray) -> ExampleAnswer | None:
+    """`file` has the rows of earlier steps. None: some are missing, so the client begins again."""
+    if not 0 <= step.offset <= len(file):
+        return None
+    if step.offset + len(step.rows) > REQUEST_BYTES_MAX:
+        return ExampleAnswer(is_too_large=True)
+    file[step.offset :] = step.rows
+    if step.has_more:
+        return ExampleAnswer()
     try:
-        answered = await runner.answer(step.rows, step.kind, timeout_s=STEP_S)
+        answered = await runner.answer(bytes(file), step.kind, timeout_s=STEP_S)
     except IdunnoError as error:
         return ExampleAnswer(error=str(error))
     if answered.is_too_large or len(answered.outputs) > STEP_BYTES_MAX:

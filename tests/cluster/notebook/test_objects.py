@@ -20,7 +20,9 @@ from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
 from idunno.scheduler.api.calls import DEPLOY, LOAD, DeployModel, LoadModel
 from tests.cluster.harness import Cluster, until
+from tests.cluster.terminal import Terminals
 from tests.cluster.users import log_in
+from tests.support.python_models import write
 
 pytestmark = pytest.mark.cluster
 
@@ -59,6 +61,64 @@ async def test_the_example_is_stored_nowhere_whether_it_passes_or_fails(cluster)
     assert any(b"lengths" in path.read_bytes() for path in files)
     assert [path for path in files if b"QZMARKER" in path.read_bytes() or "environments" in path.parts] == []
     await asyncio.to_thread(cluster.up)
+
+
+LENGTHS = """
+import os
+
+def predict(batch: list[str]):
+    print(batch, flush=True)
+    if any(text.endswith("crash") for text in batch):
+        os._exit(3)
+    return [len(text) for text in batch]
+"""
+
+
+def test_only_a_version_with_the_expected_outputs_serves_and_its_rows_are_stored_nowhere(cluster, tmp_path):
+    def deploy(text, length, **options):
+        write(
+            tmp_path,
+            {"model.py": LENGTHS, "model.toml": "batch = false", "rows.csv": f"text,output\n{text},{length}\n"},
+        )
+        return client.deploy("lengths", tmp_path, expect=tmp_path / "rows.csv", workers=1, told=told.append, **options)
+
+    told = []
+    with idunno.connect(cluster.directory) as client:
+        with pytest.raises(idunno.ModelFailed, match=r"QYMARKER.*8 instead of 9"):
+            deploy("QYMARKER", 9)
+        assert any("one row at a time" in line for line in told)  # a notice of the load
+        with pytest.raises((idunno.NotReady, idunno.ModelFailed)):
+            client.predict("lengths", ["a"])
+        assert deploy("QYMARKER" * 600_000, 4_800_000).version == 2
+        for options in ({}, {"canary": 99}, {"shadow": True}):
+            with pytest.raises(idunno.ModelFailed, match="QYMARKER"):
+                deploy("QYMARKER crash" if options else "QYMARKER", 9, **options)
+            assert client.predict("lengths", ["a"]).version == 2
+        assert deploy("QYMARKER", 8).replay.rows == 3
+    assert [path for path in cluster.directory.rglob("*") if path.is_file() and b"QYMARKER" in path.read_bytes()] == []
+
+
+def test_a_terminal_is_asked_before_a_version_that_fails_all_rows_takes_over(cluster, tmp_path):
+    def serving_after(*words, keys="", status=0):
+        with terminals.start(["deploy", "asked", *words, "--workers", "1"], 80) as process:
+            if keys:
+                process.expect(r"(?s)fails (\d+) of \1 recent row.*\[y/N\]")
+                assert client.predict("asked", {"a": 7}).outputs == [7]
+                process.type(keys)
+            assert process.wait() == status, process.screen
+        return client.model("asked").version
+
+    write(tmp_path, {f"{key}.py": f"def predict(batch: list): return [row['{key}'] for row in batch]" for key in "ab"})
+    with idunno.connect(cluster.directory) as client, Terminals(tmp_path, cluster.environment()) as terminals:
+        assert serving_after("a.py") == 1
+        client.predict("asked", {"a": 7})
+        assert serving_after("b.py", keys="\r", status=1) == 1
+        assert serving_after("b.py", "--canary", "99", keys="\x03", status=130) == 1
+        assert serving_after("b.py", keys="y\r") == 5
+        client.predict("asked", {"b": 7})
+        assert serving_after("a.py", "--yes") == 6
+        client.predict("asked", {"a": 7})
+        assert cluster.json("deploy", "asked", str(tmp_path / "b.py"))["replay"]["failed"] == 1
 
 
 def call(client, method, request):

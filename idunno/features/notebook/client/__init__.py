@@ -10,15 +10,13 @@ from contextlib import AsyncExitStack
 from contextvars import ContextVar
 from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from typing import Any, Final, ParamSpec, TypeVar
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base
+from idunno.features.notebook.client.gate import Check, Encode
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
-
-if TYPE_CHECKING:
-    from idunno.features.notebook.client.check import Encode, ExampleComparison
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -35,7 +33,7 @@ async def save_object(
     copies: AsyncExitStack,
     encode: Encode,
     told: Callable[[str], None],
-) -> tuple[FoundModel, ExampleComparison]:
+) -> tuple[FoundModel, Check]:
     """Its files, which last as long as `copies`, and the check that its version will wait for."""
     from idunno.features.notebook.client.check import ExampleComparison
     from idunno.features.notebook.client.fitted import FittedObject
@@ -48,7 +46,7 @@ async def save_object(
     found, code = await asyncio.to_thread(fitted.save, Path(folder))
     if code:
         told(code)
-    return found, ExampleComparison(client, fitted, encode, told)
+    return found, ExampleComparison(fitted, encode).check
 
 
 def with_callers_settings(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:

@@ -39,9 +39,9 @@ class Process:
         return response
 
 
-async def outcome(*responses, old=AB, new=AB, silent=(), empty=False, strict=False):
+async def outcome(*responses, old=AB, new=AB, silent=(), empty=False, strict=False, must_answer=False):
     records = [Record(1, 10, b"rows")] * len(responses) + [Record(1, 0, b"")] * empty
-    replayer = Replayer(1, old, records, list(silent), is_strict=strict)
+    replayer = Replayer(1, old, records, list(silent), is_strict=strict, must_answer=must_answer)
     if replayer.has_rows:
         await replayer.run(Process(responses), new)
     return decode(replayer.conclude(new))
@@ -57,6 +57,14 @@ async def test_a_version_that_the_sandbox_lets_answer_nothing_is_always_refused(
     with pytest.raises(VersionRefused, match=f"fails 10 of 10 .*{SANDBOX}"):
         await outcome(Replayed({SANDBOX: 8, "KeyError": 2}))
     assert (await outcome(Replayed({SANDBOX: 9}))).failed == 9
+
+
+async def test_a_version_that_must_answer_is_refused_only_if_it_fails_all_rows():
+    with pytest.raises(VersionRefused, match="fails 10 of 10"):
+        await outcome(Replayed({"KeyError": 10}), must_answer=True)
+    assert (await outcome(Replayed({"KeyError": 10}))).failed == 10
+    assert (await outcome(Replayed({"KeyError": 9}), new=signature("b", "a"), must_answer=True)).failed == 9
+    assert (await outcome(must_answer=True)).rows == 0
 
 
 @pytest.mark.parametrize(
