@@ -73,12 +73,12 @@ def test_the_guides_recipe_for_the_ai_sdk(url, tmp_path):
     more = """
     import { streamText } from 'ai'
     const streamed = streamText({ ...agent, prompt: 'hi' })
-    console.log([await streamed.text, await streamed.reasoningText, first.reasoningText].join('\\n'))
+    console.log([await streamed.text, await streamed.reasoningText, first.reasoningText, turn.length].join('\\n'))
     console.log((await generateText({ ...agent, model: idunno.chat('qwen'), messages })).text)
     await generateText({ ...agent, model: idunno('qwen'), messages }).catch(error => console.log(error.message))
     """
     *lines, of_chat, of_defaults = run_recipe(url, tmp_path, more)
-    assert lines == [ANSWER] * 3 + [THOUGHT] * 2
+    assert lines == [ANSWER] * 3 + [THOUGHT] * 2 + ["3"]  # the call, its result and the answer
     assert of_chat.startswith("It rains in Oslo.")
     assert "store: false" in of_defaults
 
