@@ -36,7 +36,7 @@ from idunno.runner.adapters.batches import (
     row_labels,
 )
 from idunno.runner.adapters.code_errors import reason
-from idunno.runner.adapters.restoring import RestoringPredictor, explainer_in
+from idunno.runner.adapters.restoring import ExplainingPredictor, RestoringPredictor, explainer_in
 from idunno.runner.adapters.signature import with_declared
 from idunno.runner.interface import stepwise
 from idunno.runner.interface.contributions import Contributions
@@ -52,7 +52,7 @@ COLLECTED_MAX: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class CachingPredictor(Predictor):
+class CachingPredictor(ExplainingPredictor):
     """A chat model that reports which prompts it has cached."""
 
     slots: Callable[[], SlotReport]

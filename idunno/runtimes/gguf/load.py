@@ -3,16 +3,27 @@ from __future__ import annotations
 
 from dataclasses import fields
 from functools import partial
+from typing import Final
 
 from idunno.models.kinds.interface import Predictor, Setup
-from idunno.models.openai import CHAT, COMPLETIONS, Call, Steps
+from idunno.models.openai import CHAT, COMPLETIONS, COUNT_ONLY, Call, Handler, Steps
 from idunno.runner.adapters.predictor import CachingPredictor
+from idunno.runner.interface import calls
 from idunno.runtimes.common.chat import chat_predictor
 from idunno.runtimes.common.demands import Demands
 from idunno.runtimes.gguf import requests, sizes
-from idunno.runtimes.gguf.engine import Engine
+from idunno.runtimes.gguf.engine import TEMPLATE_REFUSES, Engine
 from idunno.runtimes.gguf.header import generator_header
 from idunno.runtimes.gguf.responses import respond
+
+_TOOL_LOOP: Final = {
+    "messages": [
+        {"role": "user", "content": "Time?"},
+        {"role": "assistant", "tool_calls": [{"id": "call00001", "function": {"name": "now", "arguments": "{}"}}]},
+        {"role": "tool", "tool_call_id": "call00001", "content": "Noon."},
+    ],
+    "tools": [{"type": "function", "function": {"name": "now"}}],
+}
 
 
 def load(setup: Setup) -> Predictor:
@@ -33,4 +44,16 @@ def load(setup: Setup) -> Predictor:
     execution = f"llama.cpp runs {parts[0].name}, with {chosen.slots} slots of {chosen.context} tokens"
     predictor = chat_predictor(handlers, concurrency=chosen.slots, execution=execution)
     settings = {field.name: getattr(predictor, field.name) for field in fields(predictor)}
-    return CachingPredictor(**settings, slots=engine.slots.report)
+    warnings = _template_warnings(chat) if header.template and setup.signature is None else []
+    return CachingPredictor(**settings, slots=engine.slots.report, warnings=warnings)
+
+
+def _template_warnings(chat: Handler) -> list[str]:
+    """llama.cpp's Jinja is stricter than the one for which templates are written. Other failures,
+    such as of a model without tools, are no surprise."""
+    failure = calls.run(chat, {**_TOOL_LOOP, "max_tokens": 1, COUNT_ONLY: True}).failure
+    if failure is None or not failure.message.startswith(TEMPLATE_REFUSES):
+        return []
+    reason = failure.message.removeprefix(TEMPLATE_REFUSES)
+    advice = "for tools, deploy a GGUF file with a corrected template"
+    return [f"llama.cpp cannot run the model's chat template on a tool call and its result ({reason}): {advice}"]

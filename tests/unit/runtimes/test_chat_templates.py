@@ -125,3 +125,13 @@ def test_a_template_that_reads_one_call_of_a_turn_gets_them_all(tmp_path):
     template = TOOL_TEMPLATE.replace("{% for c in m.tool_calls or [] %}", first_only)
     model = with_template(tmp_path, template.replace("</tool_call>{% endfor %}", "</tool_call>{% endif %}"))
     assert_repaired(model, request(PARALLEL), request(IN_TURN))
+
+
+def test_a_template_that_the_engine_cannot_run_on_a_result_is_reported_at_deploy(tmp_path, strict):
+    macro = "{% macro show(text, unused) %}{{ text }}{% endmacro %}"
+    use = "{% for m in messages %}{% if m.role == 'tool' %}{{ show(m.content) }}{% endif %}{% endfor %}"
+    model = with_template(tmp_path, macro + use + TOOL_TEMPLATE)
+    (warning,) = model.signature.warnings
+    assert "'show'" in warning
+    assert model.call(CHAT, **request([HI]))["choices"]
+    assert not strict.signature.warnings
