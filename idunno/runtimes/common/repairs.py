@@ -1,5 +1,5 @@
 """Changes a chat request that a server or a chat template has refused, so that it can be sent again
-(docs/internals/decisions/0073-refused-chats-are-repaired.md).
+(see `idunno docs chat-compatibility`).
 
 Rule 1: the words of a refusal choose the repair. Templates have words of their own, so for a
         template each repair is tried in the end.
