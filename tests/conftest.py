@@ -1,7 +1,7 @@
 # `async def test_...` runs as it is, on an event loop of its own.
 #
-# A test marked `virtual_time` runs on the loop that jumps to the next timer, and one marked
-# `ticking_time` on the one whose turns also take time. A parameter `loop` names a loop.
+# A unit test runs on a virtual clock that each turn of the loop advances, so that a busy machine
+# cannot fail it. The marks in CLOCKS, or a parameter `loop`, choose another loop.
 from __future__ import annotations
 
 import ctypes
@@ -15,6 +15,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests import tiers
 from tests.support.loops import run
 from tests.support.seeds import examples
 
@@ -27,8 +28,18 @@ for name in [name for name in os.environ if name.startswith(("OTEL_", "IDUNNO_OT
 # A shell has its background jobs ignore Ctrl-C, and processes inherit that. A test that interrupts
 # one would wait for ever.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+# The libraries' threads would spin while they wait for a core that another test process has. That
+# doubles the CPU time of the tests of models.
+os.environ.update(OMP_WAIT_POLICY="passive", OPENBLAS_NUM_THREADS="1")
 
-collect_ignore = ["deploy"]  # its tests build images and make namespaces, so they run only when named
+collect_ignore = ["deploy", "releases"]  # they build images and environments, so they run only when named
+
+CLOCKS = {"real_time": "asyncio", "virtual_time": "virtual"}
+"""The loop of each mark."""
+
+
+def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
+    pluginmanager.register(tiers)
 
 
 def _seed_properties() -> None:
@@ -60,9 +71,14 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # malloc.h
 _mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
 
 
+def pytest_collectstart() -> None:
+    gc.disable()  # imports leave little garbage, and the search for it takes seconds
+
+
 def pytest_collection_finish() -> None:
     """Modules and tests stay to the end, so no collection of garbage needs to look at them."""
     gc.freeze()
+    gc.enable()
     gc.set_threshold(20_000)  # simulated worlds allocate all the time
 
 
@@ -88,6 +104,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         return None
     names = inspect.signature(pyfuncitem.obj).parameters
     arguments = {name: pyfuncitem.funcargs[name] for name in names}
-    marked = (loop for loop in ("virtual", "ticking") if pyfuncitem.get_closest_marker(f"{loop}_time"))
-    run(pyfuncitem.obj(**arguments), next(marked, arguments.get("loop", "asyncio")))
+    marked = (CLOCKS[mark.name] for mark in pyfuncitem.iter_markers() if mark.name in CLOCKS)
+    usual = "ticking" if tiers.folder_of(pyfuncitem) == "unit" else "asyncio"
+    run(pyfuncitem.obj(**arguments), arguments.get("loop") or next(marked, usual))
     return True

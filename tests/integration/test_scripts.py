@@ -1,6 +1,7 @@
-# The scripts of the first steps, with an `idunno` that only writes down what it was told.
+# The repository's scripts, with programs that only write down how they were called.
 from __future__ import annotations
 
+import shutil
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from idunno.node.directory.identity import Identity, new_node_id, write_identity
+from tests.tiers import FAST_FOLDERS, TIERS
 
 TOP = Path(__file__).resolve().parents[2]
 
@@ -71,3 +73,45 @@ def test_the_constraints_reach_the_install_but_no_node(venv: Path, extras: str, 
     assert "pip install" in done.stderr
     assert ("constraints.txt" in done.stderr) == is_pinned
     assert "constraints.txt" not in done.stdout
+
+
+def run_with_fakes(folder, script, *arguments, programs):
+    """Run a copy of a script with only `programs` (shell code by name) on its PATH. Returns its
+    exit status, and the calls of these programs."""
+    for name in (".ci", "scripts"):
+        shutil.copytree(TOP / name, folder / name)
+    (folder / "scripts" / "environment").write_text("")
+    (folder / "bin").mkdir()
+    for name in ("dirname", "env", "sed", "uname", "getconf"):
+        (folder / "bin" / name).symlink_to(shutil.which(name))
+    for name, code in programs.items():
+        (folder / "bin" / name).write_text(f'#!/bin/sh\necho "{name} $*" >>calls\n{code}\n')
+        (folder / "bin" / name).chmod(0o755)
+    command = [shutil.which("bash"), script, *arguments]
+    ended = subprocess.run(command, cwd=folder, env={"PATH": str(folder / "bin")}, timeout=30)
+    return ended.returncode, (folder / "calls").read_text().splitlines()
+
+
+@pytest.mark.parametrize("missing", ["redis-server", "seaweedfs", "mesa-lavapipe", None])
+def test_ci_runs_all_tests_or_fails_for_a_missing_server(tmp_path, missing):
+    install = f'case "$*" in *" {missing}"*) exit 1;; esac'
+    programs = {"id": "echo 0", "apt-get": install, "micromamba": install, "bash": ""}
+    status, calls = run_with_fakes(tmp_path, ".ci/run", programs=programs)
+    assert (status, "bash scripts/test --full" in calls) == ((1, False) if missing else (0, True))
+
+
+CHECKERS = dict.fromkeys(("ruff", "mypy", "mkdocs", "python"), "")
+
+
+def test_a_full_run_has_every_tier_of_every_folder(tmp_path):
+    status, calls = run_with_fakes(tmp_path, "scripts/test", "--full", programs=CHECKERS)
+    assert status == 0
+    folders = {path.relative_to(TOP).parts[1] for path in TOP.glob("tests/**/test_*.py")}
+    for folder in folders - {"clients", "deploy", "models", "releases"}:
+        for tier in TIERS if folder in FAST_FOLDERS else ("smoke", "slow"):
+            assert sum(f"--tier {tier} " in call and f"tests/{folder}" in call for call in calls) == 1, (folder, tier)
+
+
+@pytest.mark.parametrize("failing", CHECKERS)
+def test_any_check_fails_the_run(tmp_path, failing):
+    assert run_with_fakes(tmp_path, "scripts/test", programs=CHECKERS | {failing: "exit 1"})[0] == 1

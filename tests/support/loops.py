@@ -12,7 +12,7 @@ import asyncio
 import math
 import selectors
 from collections.abc import Callable, Coroutine
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 import uvloop
 
@@ -50,11 +50,24 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._jump.now_s += for_s
 
 
+class TickingLoop(VirtualLoop):
+    """The loop of unit tests. It refuses sockets and threads: its clock would not wait for them."""
+
+    def __init__(self) -> None:
+        super().__init__(TURN_S)
+        self._jump.register = self.run_in_executor = self._refuse
+
+    def _refuse(self, *_: object) -> NoReturn:
+        message = "this test waits for a socket, a pipe or a thread: mark it `real_time`"
+        self.call_exception_handler({"message": message})  # the tested code may catch the error
+        raise AssertionError(message)
+
+
 LOOPS: Final[dict[str, Callable[[], asyncio.AbstractEventLoop]]] = {
     "asyncio": asyncio.new_event_loop,
     "uvloop": uvloop.new_event_loop,
     "virtual": VirtualLoop,
-    "ticking": lambda: VirtualLoop(TURN_S),
+    "ticking": TickingLoop,
 }
 
 

@@ -80,8 +80,9 @@ NOT_IN_A_NODE = (
 
 @cache
 def nodes(path: Path) -> list[ast.AST]:
-    """Of a file's syntax tree. Several tests look at every file."""
-    return list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
+    """The nodes of a file's syntax tree that the tests look at. Several look at every file."""
+    wanted = (ast.Import, ast.ImportFrom, ast.If, ast.Try, ast.Call)
+    return [node for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))) if isinstance(node, wanted)]
 
 
 def is_module(name: str) -> bool:

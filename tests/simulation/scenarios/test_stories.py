@@ -21,6 +21,7 @@ from tests.simulation.scenarios.support import others, put, tell
 from tests.simulation.world import World, is_leader
 
 
+@pytest.mark.smoke
 def test_the_leader_dies_during_a_put_and_the_put_succeeds() -> None:
     async def story(cluster: Cluster) -> None:
         leader = await cluster.world.has_leader()
@@ -34,6 +35,7 @@ def test_the_leader_dies_during_a_put_and_the_put_succeeds() -> None:
     tell("leader dies during a put", story)
 
 
+@pytest.mark.smoke
 def test_seven_nodes_lose_three_at_once_and_go_on_after_an_election() -> None:
     async def story(cluster: Cluster) -> None:
         world = cluster.world
@@ -49,6 +51,7 @@ def test_seven_nodes_lose_three_at_once_and_go_on_after_an_election() -> None:
     tell("three of seven", story, nodes=7, jobs=True)
 
 
+@pytest.mark.smoke
 def test_a_partition_lets_the_majority_write_and_the_minority_promise_nothing() -> None:
     async def story(cluster: Cluster) -> None:
         world = cluster.world
@@ -130,6 +133,7 @@ def test_a_full_disk_stops_nobody_else_and_is_forgotten_when_there_is_space(who:
     tell(f"full disk of the {who}", story)
 
 
+@pytest.mark.smoke
 def test_everything_loses_power_and_nothing_that_was_acknowledged_is_lost() -> None:
     async def story(cluster: Cluster) -> None:
         for number in range(3):

@@ -25,8 +25,6 @@ from idunno.consensus.driver import RaftDriver
 from tests.support.memory_disk import MemoryDisk
 from tests.unit.consensus.drivers import FAST, WAIT_S, Cluster, outcome, until
 
-pytestmark = pytest.mark.ticking_time
-
 LEFT_MS = 4_000
 
 

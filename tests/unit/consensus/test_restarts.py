@@ -10,8 +10,6 @@ from idunno.base.ids import NodeId
 from idunno.consensus.storage.log import Log
 from tests.unit.consensus.drivers import CONFIG, WAIT_S, Snapshotting, until
 
-pytestmark = pytest.mark.ticking_time
-
 NAME = NodeId("n1")
 SELDOM = replace(CONFIG, snapshot_entries=1_000)
 

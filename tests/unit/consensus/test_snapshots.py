@@ -13,8 +13,6 @@ from idunno.consensus.core.messages import Install, InstallResponse, RaftMessage
 from idunno.consensus.storage import snapshot_file as files
 from tests.unit.consensus.drivers import BIG, CONFIG, WAIT_S, Snapshotting, until
 
-pytestmark = pytest.mark.ticking_time
-
 
 @pytest.mark.slow
 async def test_a_snapshot_is_taken_the_log_is_cut_and_a_restart_goes_on_from_both() -> None:

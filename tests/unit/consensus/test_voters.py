@@ -8,8 +8,6 @@ from idunno.base.ids import NodeId
 from idunno.consensus.core.voters import encode_voters
 from tests.unit.consensus.drivers import WAIT_S, Snapshotting, outcome, until
 
-pytestmark = pytest.mark.ticking_time
-
 
 @pytest.mark.slow
 async def test_voters_join_and_go_one_at_a_time_and_stay_so_after_a_restart() -> None:

@@ -62,6 +62,7 @@ async def test_rg_counts_what_python_counts(tmp_path, options):
         assert await count_lines(Order(query, "n1", str(tmp_path), 1)) == 2 * search.found.count, pattern
 
 
+@pytest.mark.real_time
 async def test_without_rg_the_count_is_left_to_python(tmp_path, monkeypatch):
     (tmp_path / "node.jsonl").write_bytes(TEXT)
     monkeypatch.setenv("PATH", str(tmp_path))

@@ -73,6 +73,7 @@ def both_ways(path, content, model, options, step, kind="csv"):
     st.booleans(),
 )
 @settings(max_examples=examples(150), deadline=None)
+@pytest.mark.slow
 def test_delimited_text_is_read_as_by_the_careful_reader(tmp_path_factory, lines, end, model, options, step, packed):
     lines = ["id,a,b,c", *(f'r,{n}.5,"w",{n}' for n in range(40)), *lines]
     content = end.join(lines).encode(errors="surrogateescape")

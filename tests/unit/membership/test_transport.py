@@ -27,6 +27,8 @@ from idunno.membership.tcp_fallback import EXCHANGES_MAX, PROBES_MAX, ExchangeBy
 from idunno.wire.sealed_datagrams import Opener, Sealer
 from tests.unit.membership.net import node_id
 
+pytestmark = pytest.mark.real_time
+
 FAST = SwimConfig(
     period_ms=60,
     retry_ms=20,

@@ -41,6 +41,7 @@ class Starting(nodes.Node):
 
 
 @pytest.mark.parametrize("hangs", [True, False])
+@pytest.mark.slow
 def test_a_signal_while_a_node_starts_does_not_wait_for_threads_that_hang(
     hangs: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -167,6 +167,7 @@ assert not any(name.startswith(("idunno.runner.main", "idunno.node", "idunno.wor
 """
 
 
+@pytest.mark.slow
 def test_a_model_loads_in_a_plain_process_and_leaves_it_as_it_was(tmp_path):
     (tmp_path / "sum").mkdir()
     trees = xgboost.train({"nthread": 1}, xgboost.DMatrix([[1, 2], [3, 4]], [3, 7]), 40)

@@ -185,6 +185,7 @@ async def test_a_handlers_role_is_asked_for_and_the_refusal_names_it(loop: str, 
             await caller.call(WHO, Empty(), timeout_s=5, actor=Actor("bob", Role.USER))
 
 
+@pytest.mark.real_time
 async def test_a_node_acts_for_users_but_never_as_another_node() -> None:
     async with serving_unix() as (_, server, _):
         caller = LocalCaller(server, NODE)

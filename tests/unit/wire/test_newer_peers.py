@@ -15,6 +15,7 @@ NEWER = struct.pack(">2sBBIII", b"iD", 2, 8, 0, 0, 0)
 """The head of a frame of wire version 2, whatever that will be."""
 
 
+@pytest.mark.real_time
 async def test_who_asks_a_newer_node_is_told_both_versions(tmp_path: Path) -> None:
     async def newer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(NEWER)
@@ -27,6 +28,7 @@ async def test_who_asks_a_newer_node_is_told_both_versions(tmp_path: Path) -> No
             await connect_unix(path, timeout_s=5.0)
 
 
+@pytest.mark.real_time
 async def test_a_newer_peer_that_asks_is_answered_with_the_reason_and_cut(tmp_path: Path) -> None:
     server = Server(lambda fingerprint: None, name="old")
     path = str(tmp_path / "old.sock")

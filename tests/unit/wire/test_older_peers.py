@@ -18,6 +18,7 @@ from tests.unit.wire.support import ECHO, LOOPS, Text, cluster, encode_frame, se
 TAKE = Method("test.take", Empty, Empty, Role.ANYONE)
 
 
+@pytest.mark.real_time
 async def test_a_node_that_takes_less_gets_a_large_item_in_parts(tmp_path: Path) -> None:
     got: list[bytes] = []
 
@@ -75,6 +76,7 @@ async def test_a_node_that_offers_to_leave_tls_is_talked_to_in_tls(loop: str) ->
     assert came == [Kind.NOTIFY, Kind.REQUEST]
 
 
+@pytest.mark.real_time
 async def test_a_greeting_offers_no_older_caller_to_leave_tls() -> None:
     home = cluster("home")
 

@@ -28,6 +28,8 @@ from tests.unit.wire.support import (
     until,
 )
 
+pytestmark = pytest.mark.real_time
+
 HOME = "home"
 A_NODE, B_NODE = NodeId("a" * 16), NodeId("b" * 16)
 EITHER_LOOP = pytest.mark.parametrize("loop", LOOPS)

@@ -167,6 +167,7 @@ async def test_a_long_stream_leaves_nothing_held(loop: str, way: str) -> None:
         await until(lambda: [one.held for one in served] == [0])
 
 
+@pytest.mark.real_time
 async def test_streams_that_all_stand_still_are_refused_at_the_bound_of_their_connection() -> None:
     items = STREAM_CREDIT_BYTES // cost(b"", bytes(BODY_BYTES_MAX))
     count = HELD_BYTES_MAX // (items * BODY_BYTES_MAX) + 5

@@ -32,6 +32,8 @@ from idunno.wire.rpc import Limits, Server, connect_tcp, connect_unix
 from idunno.wire.server import short_path
 from tests.unit.wire.support import ECHO, HANG, HELLO, LOOPS, NODES_ONLY, WHO, Text, cluster, serving_tls, until
 
+pytestmark = pytest.mark.real_time
+
 HOME, FOREIGN = "home", "foreign"
 EITHER_LOOP = pytest.mark.parametrize("loop", LOOPS)
 
@@ -255,6 +257,7 @@ async def test_garbage_leaves_the_server_healthy_and_nothing_behind(loop: str) -
 
 
 @EITHER_LOOP
+@pytest.mark.slow
 async def test_connections_are_bounded_and_silent_or_idle_ones_are_cut(loop: str) -> None:
     home = cluster(HOME)
     limits = Limits(connections_max=4, anonymous_max=2, first_frame_s=0.3, anonymous_idle_s=1.0)

@@ -32,6 +32,8 @@ from idunno.worker.tasks import task
 from tests.support.worker import EXAMPLES, assigned_models, held_tasks, labels, until
 from tests.unit.worker.support import ME, Processes, world
 
+pytestmark = pytest.mark.real_time
+
 
 async def test_an_assigned_model_is_fetched_set_up_and_reported_and_one_not_assigned_is_dropped(tmp_path: Path) -> None:
     processes = Processes()

@@ -1,11 +1,14 @@
 # Every user may search the logs of the nodes.
 from __future__ import annotations
 
+import pytest
+
 from idunno.base.errors import InvalidArgument
 from tests.support.worker import until
 from tests.unit.worker.support import Processes, world
 
 
+@pytest.mark.real_time
 async def test_the_log_names_a_failed_attempt_without_the_data_of_its_job(tmp_path, caplog) -> None:
     processes = Processes()
     async with world(tmp_path, processes) as w:

@@ -63,6 +63,7 @@ async def lines_for_each_model(folder, count):
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 async def test_the_work_of_a_restart_grows_in_proportion_to_the_models(tmp_path, monkeypatch):
     monkeypatch.setattr(loads, "QUIET_MS", 0)
     monkeypatch.setattr(quick_loads, "SAVE_S", 0)
@@ -70,6 +71,7 @@ async def test_the_work_of_a_restart_grows_in_proportion_to_the_models(tmp_path,
     assert many < 1.5 * few
 
 
+@pytest.mark.real_time
 async def test_a_new_model_does_not_make_the_worker_report_all_others_again(tmp_path):
     (folder := tmp_path / "model").mkdir()
     async with world(tmp_path, model=False) as w:

@@ -21,6 +21,7 @@ async def network(folder, *, kind="upstream", owner="root@local", is_upstream=Tr
     return await worker(folder, store, **VARIABLES).network(assignment, files)
 
 
+@pytest.mark.real_time
 async def test_the_process_gets_only_the_named_key(tmp_path):
     found = await network(tmp_path)
     assert found.variables.items() & VARIABLES.items() == {(KEY, "first-secret")}
@@ -39,6 +40,7 @@ async def test_the_process_gets_only_the_named_key(tmp_path):
         ({"key_env": f"{KEY}3"}, "is not set on this node"),
     ],
 )
+@pytest.mark.real_time
 async def test_the_worker_refuses(tmp_path, wrong, message):
     with pytest.raises(IdunnoError, match=message):
         await network(tmp_path, **wrong)

@@ -154,6 +154,7 @@ async def test_nodes_that_are_silent_are_waited_for(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("refusal", [Unavailable("its disk is gone"), Exhausted("64 blocks are being read")])
+@pytest.mark.real_time
 async def test_a_stream_finds_a_living_connection_and_leaves_a_node_that_failed_it(refusal: IdunnoError) -> None:
     fake = FakeCluster()
     content = bytes(range(256)) * 64  # larger than a small file: it is read by a stream

@@ -46,6 +46,7 @@ async def cancelled_at(gate: Gate, getting: asyncio.Task[None], cancels: int) ->
 
 @pytest.mark.parametrize("cancels", [1, 2, 3])
 @pytest.mark.parametrize(("sink", "step"), [(sink_into, "write_sparse"), (sink_of, "start_writing")])
+@pytest.mark.real_time
 async def test_what_a_cancelled_get_still_writes_goes_into_no_other_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sink: Callable[[IO[bytes]], Sink], step: str, cancels: int
 ) -> None:
@@ -79,6 +80,7 @@ async def test_what_a_cancelled_get_still_writes_goes_into_no_other_file(
 
 
 @pytest.mark.parametrize("cancels", [1, 2, 3])
+@pytest.mark.real_time
 async def test_a_file_that_is_given_its_place_has_it_before_a_cancelled_get_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cancels: int
 ) -> None:

@@ -26,6 +26,8 @@ from idunno.coordinator.api import TAKE_BACKUP
 from idunno.sdfs.core.api import ListRow
 from tests.support.fake_cluster import FakeCluster
 
+pytestmark = pytest.mark.real_time
+
 
 def play(fake: FakeCluster, body: Callable[[Cluster], Awaitable[None]], *, timeout_s: float | None = None) -> None:
     async def story() -> None:

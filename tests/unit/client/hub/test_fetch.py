@@ -189,6 +189,7 @@ def test_secrets_are_taken_out_of_messages():
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 async def test_a_download_reports_progress_sends_no_telemetry_and_ends_when_it_is_cancelled(hub):
     hub.commit("org/toy", TOY | {"model.safetensors": bytes(24_000_000)})  # the library writes 10 MiB at a time
     hub.stalls, begun = "model.safetensors", asyncio.Event()

@@ -129,6 +129,7 @@ def test_a_deploy_that_fails_half_way_leaves_no_files(folder: Path) -> None:
     assert (puts > 2, fake.world.files) == (True, {})
 
 
+@pytest.mark.real_time
 async def test_a_deploy_that_is_interrupted_leaves_no_files(folder: Path) -> None:
     fake = FakeCluster()
 

@@ -275,6 +275,7 @@ def test_waiting_reports_progress_and_ends_with_the_job() -> None:
     assert (info.state, heard) == ("success", [0, 4, 10])
 
 
+@pytest.mark.real_time
 async def test_a_program_hears_once_how_its_input_was_read(caplog: pytest.LogCaptureFixture) -> None:
     fake = ready()
 

@@ -11,6 +11,7 @@ from idunno.scheduler.api.calls import CHUNK_NOTE, Prediction
 from idunno.wire.calls import Item
 
 
+@pytest.mark.real_time
 async def test_what_the_node_waited_for_is_not_hidden_by_a_second_try(tmp_path):
     said = ["it waits for memory", "node n3 has no process"]
 

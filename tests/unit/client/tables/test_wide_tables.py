@@ -100,6 +100,7 @@ def test_only_a_slow_model_shortens_the_chunks_of_a_wide_table(columns, model_ro
 
 
 @pytest.mark.parametrize("format", ["csv", "parquet", "xlsx"])
+@pytest.mark.real_time
 async def test_a_cancelled_save_stops_and_leaves_the_old_file(tmp_path, monkeypatch, format):
     monkeypatch.setattr(block_joiner, "COLUMN_BYTES", 0)
     monkeypatch.setattr(writers, "GROUP_BYTES", 0)

@@ -11,6 +11,8 @@ from idunno.connectors.folder.cli import current_entries
 from idunno.connectors.folder.main import QUIET_S, ModelFolder
 from tests.support.python_models import write
 
+pytestmark = pytest.mark.real_time
+
 CODE = "def predict(batch): return batch\n"
 
 

@@ -4,13 +4,9 @@ from __future__ import annotations
 import asyncio
 import random
 
-import pytest
-
 from idunno.consensus.core.batching import COMPANY_MIN, QUIET_S, STALE_S, WAIT_MAX_S, Gathering
 from idunno.consensus.core.messages import Append
 from tests.unit.consensus.drivers import WAIT_S, Cluster
-
-pytestmark = pytest.mark.ticking_time
 
 
 def answered(callers: int, at_s: float = 1.0) -> Gathering:

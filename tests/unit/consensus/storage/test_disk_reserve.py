@@ -22,8 +22,6 @@ from tests.support.memory_disk import MemoryDisk, _MemoryFile
 from tests.unit.consensus.drivers import BIG, CONFIG, WAIT_S, Snapshotting, until
 from tests.unit.consensus.storage.support import add, content, run
 
-pytestmark = pytest.mark.ticking_time
-
 KB = 1024
 MORE = b"more" * 2 * KB
 PATH = "log/space"

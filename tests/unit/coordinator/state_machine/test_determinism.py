@@ -26,6 +26,7 @@ from tests.unit.coordinator.replay import history
 SNAPSHOT = snapshot_of(history(5, 200).machine)
 
 
+@pytest.mark.slow
 def test_the_random_log_does_something_of_every_kind() -> None:
     missing = {kind.__name__ for kind in c.Command.__args__} | {"success", "failed", "cancelled"}
     for seed in range(9, 15):  # some commands seldom succeed

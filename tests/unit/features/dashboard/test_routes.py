@@ -21,6 +21,8 @@ from idunno.wire.rpc import Server, connect_socket
 from tests.support.fake_models import FakePredictions
 from tests.support.state_machine import N1, SYSTEM, World, c, user
 
+pytestmark = pytest.mark.real_time
+
 
 class Site:
     def __init__(self):

@@ -118,6 +118,7 @@ def small_windows(monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(100 if os.environ.get("IDUNNO_LONG") else 6))
+@pytest.mark.slow
 def test_splits_of_text_have_the_rows_of_the_whole_file(tmp_path, seed):
     rng = random.Random(seed)
     file = OneFile(tmp_path, "csv" if seed % 3 else "jsonl", (messy_csv if seed % 3 else messy_json)(rng).encode())

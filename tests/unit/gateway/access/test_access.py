@@ -170,6 +170,7 @@ async def test_a_key_has_its_rate_and_the_role_of_its_user() -> None:
     assert (status, answer["error"]) == (403, "this needs the role user, but rita has the role reader")
 
 
+@pytest.mark.real_time
 async def test_a_change_counts_once() -> None:
     world = World(is_open=True)
     world.keys.change([Key("k3", hash_key(SHOP.encode()), "shop", "user", 1)])
@@ -198,6 +199,7 @@ async def test_wrong_keys_wait_and_are_logged_without_them(
     assert "login token" in answer["error"]
 
 
+@pytest.mark.real_time
 async def test_on_this_machine_everybody_predicts_and_only_known_persons_change_anything() -> None:
     world = World()
     assert (await world.ask("POST", "/models/digits", ROW, authorization="Bearer EMPTY"))[0] == 200
@@ -208,6 +210,7 @@ async def test_on_this_machine_everybody_predicts_and_only_known_persons_change_
     assert [(user, asked.loaded) for user, asked in world.node.asked] == [("shop", False)]
 
 
+@pytest.mark.real_time
 async def test_the_nodes_user_needs_no_key_unless_others_may_stand_behind_the_request() -> None:
     world = World(owner=ME)
     assert (await world.ask("POST", UNLOAD)) == (200, {})
@@ -221,6 +224,7 @@ async def test_the_nodes_user_needs_no_key_unless_others_may_stand_behind_the_re
     assert len(world.node.asked) == 2
 
 
+@pytest.mark.real_time
 async def test_load_takes_what_clients_send_and_no_get_changes_anything() -> None:
     world = World(owner=ME)
     load = UNLOAD.replace("unload", "load")

@@ -15,6 +15,7 @@ from idunno.wire.rpc import Server, connect_socket
 from tests.support.state_machine import N1, SYSTEM, World, c, user
 
 
+@pytest.mark.real_time
 async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_the_user() -> None:
     world, server, heard = World.newest(), Server(lambda fingerprint: None, name="n1"), []
     world.do(c.AddUser(user("ada"), "t-user"), SYSTEM)
@@ -44,6 +45,7 @@ async def test_the_node_serves_a_connection_with_the_role_that_its_roster_gives_
 
 
 @pytest.mark.parametrize("name", ["../x.onnx", "/x.onnx", "a/../../x", ""])
+@pytest.mark.real_time
 async def test_an_uploaded_name_stays_in_its_folder(name: str) -> None:
     with pytest.raises(InvalidArgument, match="name"):
         async with folder_of({name: b"x"}):

@@ -144,6 +144,7 @@ async def written(transport):
 
 @pytest.mark.parametrize("address", ADDRESSES)
 @pytest.mark.parametrize("protocol", ["", GRPC, MLFLOW + OWN, *PROTOCOLS])
+@pytest.mark.real_time
 async def test_every_route_with_each_kind_of_key(protocol, address, node_calls):
     if protocol == GRPC:
         pytest.importorskip("h2")

@@ -18,6 +18,8 @@ from idunno.ipc.inference import BatchResponse, RowsRequest
 from tests.support.worker import until
 from tests.unit.gateway.fake_replicas import Process, Request, World, hang, next_of, world
 
+pytestmark = pytest.mark.real_time
+
 KEY = ("m", 1)
 
 

@@ -26,6 +26,8 @@ from idunno.models.signature import Signature
 from tests.support.gguf import conversation
 from tests.unit.gateway.fake_replicas import Process, Request, hang, world
 
+pytestmark = pytest.mark.real_time
+
 SLOTS = 4
 
 

@@ -22,6 +22,8 @@ from idunno.models.timeouts import TIMED_OUT
 from tests.support.worker import until
 from tests.unit.gateway.fake_replicas import Process, Request, hang, next_of, world
 
+pytestmark = pytest.mark.real_time
+
 
 async def test_requests_that_come_together_are_asked_together_and_answered_each() -> None:
     async with world() as w:

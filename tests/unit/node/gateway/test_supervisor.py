@@ -36,6 +36,8 @@ from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from tests.support.worker import until
 from tests.unit.node.gateway.support import Registry, machine_with, record
 
+pytestmark = pytest.mark.real_time
+
 
 class Gateways:
     """Starts gateways that are ends of a socket in this process."""

@@ -16,6 +16,8 @@ from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.loopback import LocalCaller
 from idunno.wire.server import Server
 
+pytestmark = pytest.mark.real_time
+
 NONCE = bytes(range(NONCE_BYTES))
 
 
@@ -61,6 +63,7 @@ def test_an_address_where_nobody_listens_is_refused() -> None:
         asyncio.run(check(f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"))
 
 
+@pytest.mark.slow
 async def test_the_direction_that_fails_is_named() -> None:
     port = free_port()
     # Somebody else's UDP socket is where the newcomer's should be seen: TCP passes, UDP does not.

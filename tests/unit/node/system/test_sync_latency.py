@@ -60,6 +60,7 @@ def test_the_loop_stands_still_for_a_small_part_of_the_time_however_often_a_disk
     assert 15 < still_s < 1_000 / RESTS + 0.1
 
 
+@pytest.mark.real_time
 async def test_a_prompt_disk_syncs_on_the_loop_and_what_is_large_or_fails_does_as_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

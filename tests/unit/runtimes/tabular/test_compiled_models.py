@@ -17,6 +17,7 @@ from idunno.runner.adapters.batches import batch_of
 from idunno.runner.load import load_model
 from idunno.runtimes.trees import library
 from tests.support.python_models import serve, write  # noqa: F401
+from tests.tiers import smoke_sample
 
 pytestmark = pytest.mark.filterwarnings("ignore")
 NUMBERS, WORDS = ["a", "b", "c", "d"], ["plan", "city"]
@@ -33,6 +34,7 @@ def make(name, **settings):
                 return made.set_params(iterations=12, verbose=0, thread_count=1, allow_writing_files=False)
             usual = {"random_state": 0, "n_estimators": 12, "verbose": -1 if module == "lightgbm" else 0}
             usual |= {"max_iter": 12} if name.startswith("Hist") else {}
+            usual |= {"n_jobs": 1} if module in ("xgboost", "lightgbm") else {}
             known = made.get_params().keys() | ({"verbose"} if module == "lightgbm" else set())
             return made.set_params(**{key: usual[key] for key in usual.keys() & known - settings.keys()})
     raise AssertionError(name)
@@ -273,7 +275,8 @@ ENCODERS = [
 
 
 @pytest.mark.parametrize("last", ["LogisticRegression", "RandomForestClassifier", "XGBClassifier", "LGBMClassifier"])
-@pytest.mark.parametrize("case", range(len(ENCODERS)))
+@pytest.mark.parametrize("case", smoke_sample(range(len(ENCODERS)), every=7))
+@pytest.mark.slow
 def test_a_pipeline_equals_its_library(deploy, case, last):
     table, values = training("three", missing=True)
     table["d"] = table["d"].fillna(0)
@@ -304,6 +307,7 @@ def test_a_pipeline_equals_its_library(deploy, case, last):
         ("HistGradientBoostingClassifier", "two", "isotonic", "last"),
     ],
 )
+@pytest.mark.slow
 def test_trees_under_a_calibrator(deploy, name, target, method, place):
     from sklearn.calibration import CalibratedClassifierCV
     from sklearn.frozen import FrozenEstimator
@@ -409,6 +413,7 @@ def test_many_blocks_of_rows_and_another_method(deploy):
     hold(deploy(model, api="decision_function"), model.decision_function, table.sample(40_000, replace=True))
 
 
+@pytest.mark.slow
 def test_files_of_boosters_mlserver_and_mlflow(tmp_path, serve):
     import mlflow
     import xgboost

@@ -13,6 +13,7 @@ from idunno.ipc.inference import BodyRequest
 from tests.support.python_models import Process, serve  # noqa: F401
 from tests.support.samples.fitted_models import BOOSTERS, FORESTS, WRAPPERS, draw, files_of
 from tests.support.seeds import cases
+from tests.tiers import smoke_sample
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
 MODELS = [
@@ -46,7 +47,7 @@ def request(served, content, kind):
 
 
 @pytest.mark.parametrize("seed", cases([0], range(1, 10)))
-@pytest.mark.parametrize(("estimator", "wrapper"), MODELS)
+@pytest.mark.parametrize(("estimator", "wrapper"), smoke_sample(MODELS, every=13))
 def test_a_model_gives_its_librarys_outputs(tmp_path, serve, estimator, wrapper, seed):
     case = draw(tmp_path, estimator, wrapper, seed)
     served, table = serve(case.path), case.table[:60]

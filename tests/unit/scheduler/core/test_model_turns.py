@@ -66,6 +66,7 @@ def complaints_of_some() -> Iterator[str]:
         yield from turns(seed)
 
 
+@pytest.mark.slow
 def test_a_model_that_loses_what_it_is_owed_while_it_waits_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FairClock, "credit", property(lambda self: 0.0, lambda self, value: None), raising=False)
     assert any(" gets " in one for one in complaints_of_some())
@@ -83,6 +84,7 @@ def test_shares_that_count_tasks_instead_of_queries_are_noticed(monkeypatch: pyt
     assert any(" gets " in one for seed in range(10) for one in changes(seed))
 
 
+@pytest.mark.slow
 def test_workers_that_never_change_models_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ModelSwitching, "_due_switches", lambda *_: iter(()))
     assert any(" gets 0/s" in one for one in complaints_of_some())

@@ -142,6 +142,7 @@ async def test_a_tracked_model_keeps_the_signature_of_a_version_that_is_gone() -
 
 
 @pytest.mark.usefixtures("hours")
+@pytest.mark.slow
 async def test_a_finished_job_goes_thirty_days_later_and_a_clock_that_leaps_takes_none(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

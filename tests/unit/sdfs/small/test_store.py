@@ -223,6 +223,7 @@ async def test_few_segments_are_open_at_once_and_each_is_opened_once_while_it_is
     await store.close()
 
 
+@pytest.mark.real_time
 async def test_many_readers_of_a_segment_at_once_leave_one_descriptor_open(tmp_path: Path) -> None:
     def descriptors() -> int:
         links = (f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd"))

@@ -366,6 +366,7 @@ async def test_nothing_is_swept_while_somebody_reads_what_was() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_time
 async def test_who_reads_a_segment_that_goes_reads_on_and_nothing_stays_open(tmp_path: Path) -> None:
     offload = ThreadOffload(4, "test")
     store = SmallStore(RealDisk(str(tmp_path), offload), offload)

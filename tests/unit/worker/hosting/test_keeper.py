@@ -22,6 +22,7 @@ def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("idunno.worker.core.model_memory.ONLINE_MS", 1)
 
 
+@pytest.mark.real_time
 async def test_kept_processes_take_the_memory_of_an_idle_model_and_end_when_they_are_not_wanted(tmp_path: Path) -> None:
     processes = Processes()
     async with full_world(tmp_path, processes, "abcd", room_for=3, slots=4) as w:
@@ -36,6 +37,7 @@ async def test_kept_processes_take_the_memory_of_an_idle_model_and_end_when_they
 
 
 @pytest.mark.parametrize(("used", "at_once"), [(1.0, 4), (2.1, 2), (3.6, 1)])
+@pytest.mark.real_time
 async def test_tasks_get_as_many_processes_as_fill_the_cores(tmp_path: Path, used: float, at_once: int) -> None:
     processes = Processes()
     processes.cores_used, processes.automatic = used, False

@@ -15,6 +15,8 @@ from tests.support.worker import assigned_models, held_tasks, until
 from tests.unit.worker.hosting.support import NEED, full_world, states
 from tests.unit.worker.support import FakeRunner, Processes, World
 
+pytestmark = pytest.mark.real_time
+
 
 def loaded(w: World) -> set[str]:
     found = w.scheduler.polls[-1].loaded
@@ -245,6 +247,8 @@ async def test_a_version_that_comes_back_is_ready_only_when_one_worker_has_loade
         back = msgspec.structs.replace(w.scheduler.assignments[0], is_untried=True)
         for error, told in (("its library is gone", back), ("", msgspec.structs.replace(back, is_untried=False))):
             w.scheduler.assign()
+            # A failed model is also gone for a moment before its next try.
+            await until(lambda: w.scheduler.polls[-1].assignments_seen == w.scheduler.mark)
             await until(lambda: not assigned_models(w.agent))
             w.scheduler.reports.clear()
             processes.load_errors = [ModelFailed("its library is gone")]

@@ -12,6 +12,7 @@ from idunno.worker.hosting.shared_files import SharedFiles
 
 
 @pytest.mark.parametrize(("runs_code", "has_onnx"), [(True, True), (True, False), (False, True)])
+@pytest.mark.real_time
 async def test_external_data_is_copied_only_for_code_that_has_the_package_onnx(tmp_path, runs_code, has_onnx):
     weights = onnx.numpy_helper.from_array(numpy.arange(1000.0), "w")
     model = onnx.helper.make_model(onnx.helper.make_graph([], "g", [], [], [weights]))

@@ -17,6 +17,8 @@ from tests.support.worker import until
 from tests.unit.worker.hosting.support import NEED, states
 from tests.unit.worker.support import Processes, World, world
 
+pytestmark = pytest.mark.real_time
+
 
 @pytest.fixture(autouse=True)
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:

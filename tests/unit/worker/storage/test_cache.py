@@ -14,6 +14,8 @@ from idunno.worker.storage import cache as cache_module
 from idunno.worker.storage.cache import Cache, Part
 from tests.support.worker import MemoryFiles, until
 
+pytestmark = pytest.mark.real_time
+
 
 @asynccontextmanager
 async def opened(folder: Path, files: MemoryFiles, bytes_max: int = 1_000) -> AsyncIterator[Cache]:

@@ -61,6 +61,7 @@ async def test_what_another_model_left_under_the_name_does_not_count(content: by
     assert files.files[signature_name("m", 1)][0] == 8
 
 
+@pytest.mark.real_time
 async def test_a_worker_is_ready_when_the_signature_is_stored_and_another_process_gets_it(tmp_path: Path) -> None:
     processes = Processes()
     processes.signature = TOGETHER
@@ -78,6 +79,7 @@ async def test_a_worker_is_ready_when_the_signature_is_stored_and_another_proces
 
 
 @pytest.mark.parametrize("faster", [None, TOGETHER, ALONE])
+@pytest.mark.real_time
 async def test_what_real_queries_settle_is_stored_or_the_task_runs_again_as_another_worker_has_settled_it(
     tmp_path: Path, faster: Signature | None
 ) -> None:
@@ -102,6 +104,7 @@ async def test_what_real_queries_settle_is_stored_or_the_task_runs_again_as_anot
         assert decode(w.files.files[name][1]).batched is (faster is not ALONE)
 
 
+@pytest.mark.real_time
 async def test_what_a_task_settles_is_not_changed_by_one_that_ran_beside_it(tmp_path: Path) -> None:
     processes = Processes()
     processes.signature, processes.automatic = OPEN, False
@@ -121,6 +124,7 @@ async def test_what_a_task_settles_is_not_changed_by_one_that_ran_beside_it(tmp_
         assert decode(w.files.files[signature_name("m", 1)][1]).batched is True
 
 
+@pytest.mark.real_time
 async def test_a_worker_hears_before_its_next_task_what_another_one_has_settled(tmp_path: Path) -> None:
     processes = Processes()
     processes.signature = OPEN
@@ -140,6 +144,7 @@ def test_rules_differ_where_inputs_are_read_otherwise() -> None:
     assert rules_of(OPEN).startswith("2:")
 
 
+@pytest.mark.real_time
 async def test_a_model_that_made_up_queries_kill_is_loaded_without_them(tmp_path: Path) -> None:
     processes = Processes()
     processes.signature, processes.made_up_kills = OPEN, True

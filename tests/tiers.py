@@ -1,0 +1,68 @@
+"""The pytest plug-in that sorts tests into the tiers of `scripts/test` (CONTRIBUTING.md).
+
+Each test is in exactly one tier, so the three together are the whole suite.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+
+import pytest
+
+TIERS = ("fast", "smoke", "slow")
+FAST_FOLDERS = ("unit", "integration")
+REPORTED_CPU_S = 1.0
+"""Four times the limit of the mark `slow`: machines differ, and a test may be the first to import
+a library."""
+
+
+def folder_of(item: pytest.Item) -> str:
+    """The test's folder directly below tests/."""
+    return item.nodeid.split("/")[1]
+
+
+def tier_of(item: pytest.Item) -> str:
+    if item.get_closest_marker("smoke"):
+        return "smoke"
+    return "fast" if folder_of(item) in FAST_FOLDERS and not item.get_closest_marker("slow") else "slow"
+
+
+def smoke_sample(cases: Iterable, every: int) -> list:
+    """The parameters of a slow test, of which one in `every` is also in the default run."""
+    return [
+        pytest.param(*(case if isinstance(case, tuple) else [case]), marks=() if at % every else pytest.mark.smoke)
+        for at, case in enumerate(cases)
+    ]
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", action="append", choices=TIERS, help="run only the tests of this tier; may be repeated")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if tiers := config.getoption("tier"):
+        config.hook.pytest_deselected(items=[item for item in items if tier_of(item) not in tiers])
+        items[:] = [item for item in items if tier_of(item) in tiers]
+
+
+def _cpu_s() -> float:
+    """The CPU time of this process, and of its children that have ended."""
+    return sum(os.times()[:4])
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item):
+    before_s = _cpu_s()
+    try:
+        return (yield)
+    finally:
+        item.user_properties += [("cpu_s", round(_cpu_s() - before_s, 2)), ("tier", tier_of(item))]
+
+
+def pytest_terminal_summary(terminalreporter) -> None:
+    """List the tests that are too slow for their tier. They do not fail, since times vary."""
+    for report in terminalreporter.getreports("passed"):
+        found = dict(report.user_properties)
+        if found["tier"] == "fast" and found["cpu_s"] >= REPORTED_CPU_S:
+            terminalreporter.line(f"{found['cpu_s']:.1f} s of CPU time, and not marked slow: {report.nodeid}")
