@@ -121,6 +121,7 @@ def imports(path: Path, *, types_too: bool = True) -> list[str]:
     return found
 
 
+@pytest.mark.smoke
 def test_imports_follow_the_order_of_packages_and_stay_in_their_process() -> None:
     wrong = []
     for path in sorted(TOP.rglob("*.py")):

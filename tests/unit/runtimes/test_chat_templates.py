@@ -10,7 +10,8 @@ from idunno.models.kinds.repositories import Choices
 from idunno.models.openai import CHAT
 from idunno.runtimes.common.conversations import NO_IMAGE
 from tests.support.gguf import TOOL_TEMPLATE
-from tests.unit.runtimes.test_gguf import WEATHER, refusal, served
+from tests.unit.runtimes.conversations import HI, IMAGE, IN_TURN, MORE, NO_IMAGE, PARALLEL, calls, result, says
+from tests.unit.runtimes.gguf_models import WEATHER, refusal, served
 
 # The variable `rules` turns them on. They refuse without a reason, so no repair can rely on one.
 RULES = """
@@ -33,27 +34,6 @@ RULES = """
     {%- set turn.last = m.role %}
   {%- endif %}
 {%- endfor %}"""
-IMAGE = [{"type": "image_url", "image_url": {"url": "data:image/png;base64,AA=="}}]
-
-
-def says(role, content):
-    return {"role": role, "content": content}
-
-
-def calls(ids, arguments="{}"):
-    function = {"name": "weather", "arguments": arguments}
-    return says("assistant", "") | {
-        "tool_calls": [{"id": one, "type": "function", "function": function} for one in ids]
-    }
-
-
-def result(call_id, content="rain"):
-    return says("tool", content) | {"tool_call_id": call_id}
-
-
-HI, MORE = says("user", "hi"), says("user", "more")
-PARALLEL = [HI, calls("ab"), result("b", "sun"), result("a")]
-IN_TURN = [HI, calls("a"), result("a"), calls("b"), result("b", "sun")]
 
 
 def with_template(folder, template):

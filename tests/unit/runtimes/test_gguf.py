@@ -26,23 +26,12 @@ from idunno.runtimes.gguf.header import Header
 from idunno.runtimes.gguf.slots import WAITING_MAX, Slots, Work
 from idunno.runtimes.gguf.stops import until_stop
 from tests.support.gguf import CALL, END, TOOL_TEMPLATE, conversation, token, write_gguf
-from tests.support.python_models import Process, Served
+from tests.support.python_models import Process
+from tests.unit.runtimes.gguf_models import WEATHER, refusal, served
 
 HI = [{"role": "user", "content": "hi"}]
 HI_TOKENS = len("^user\nhi$\n^assistant\n")
 GREEDY = {"temperature": 0, "max_tokens": 12}
-WEATHER = {
-    "type": "function",
-    "function": {
-        "name": "weather",
-        "parameters": {"type": "object", "properties": {"city": {"enum": ["Oslo"]}}, "required": ["city"]},
-    },
-}
-
-
-def served(folder: Path, choices: Choices | None = None, **model) -> Served:
-    write_gguf(folder / "given" / "tiny.gguf", **model)
-    return Served(folder / "given", folder, choices=choices)
 
 
 @pytest.fixture(scope="module")
@@ -54,13 +43,6 @@ def tiny(tmp_path_factory):
 
 def text_of(response) -> str:
     return response["choices"][0]["message"]["content"]
-
-
-def refusal(model: Served, endpoint: str, **body) -> ApiError:
-    with pytest.raises(ApiError) as raised:
-        model.call(endpoint, **body)
-    assert raised.value.http_status == 400
-    return raised.value
 
 
 # -- selecting files -------------------------------------------------------------------------------

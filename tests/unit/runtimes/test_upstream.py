@@ -4,7 +4,6 @@ from __future__ import annotations
 import base64
 import json
 import struct
-import time
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -25,9 +24,9 @@ from idunno.runtimes.upstream.responses import Events
 from tests.support.gguf import conversation
 from tests.support.python_models import Process
 from tests.support.samples.openai_servers import USAGE, Server, chunk, event
+from tests.unit.runtimes.upstream_calls import HELLO, advance, ask
 
 KEY, VARIABLE = "sk-very/secret", "IDUNNO_UPSTREAM_KEY_TEST"
-HELLO = {"model": "ours", "messages": [{"role": "user", "content": "hi"}]}
 
 
 @pytest.fixture
@@ -50,23 +49,6 @@ def load(tmp_path, monkeypatch):
         return model
 
     return loaded
-
-
-def advance(calls, opened, until):
-    ends_s = time.monotonic() + 10
-    while not until():
-        assert time.monotonic() < ends_s
-        calls.advance(opened)
-
-
-def ask(model, endpoint=CHAT, file=b"", **body):
-    """The events, and the ending."""
-    calls = Calls()
-    call = calls.open(
-        1, handler_of(model, endpoint, model.context()), (HELLO if endpoint == CHAT else {"model": "ours"}) | body, file
-    )
-    advance(calls, [call], lambda: call.ending)
-    return [json.loads(bytes(one)) for one in call.events], call.ending
 
 
 def answer(model, *args, **body):

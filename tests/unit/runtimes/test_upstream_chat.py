@@ -12,8 +12,8 @@ from idunno.models.kinds import upstream
 from idunno.models.kinds.repositories import Choices
 from idunno.runner.load import load_model
 from tests.support.samples.openai_servers import Server, chunk, event
-from tests.unit.runtimes.test_chat_templates import HI, IMAGE, IN_TURN, MORE, NO_IMAGE, PARALLEL, calls, result
-from tests.unit.runtimes.test_upstream import ask
+from tests.unit.runtimes.conversations import HI, IMAGE, IN_TURN, MORE, NO_IMAGE, PARALLEL, calls, result
+from tests.unit.runtimes.upstream_calls import ask
 
 GET, GET_ALL = TOOLS = [{"type": "function", "function": {"name": name}} for name in ("get", "get_all")]
 THOUGHT = {"role": "assistant", "content": "a", "reasoning_content": "hm"}

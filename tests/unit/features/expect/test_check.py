@@ -28,6 +28,8 @@ from idunno.runner.requests import answer_example
 from idunno.worker.hosting.example_check import ExampleCheck
 from tests.support.python_models import Served, serve, write  # noqa: F401 - a fixture
 
+pytestmark = pytest.mark.real_time
+
 DIGITS = Path(__file__).parents[4] / "examples" / "digits"
 X = pd.DataFrame(np.random.default_rng(0).normal(size=(12, 3)), columns=["a", "b", "c"])
 TRUTH = np.array(["no", "yes"] * 6)

@@ -11,13 +11,12 @@ from idunno.gateway.channels.channel import finish
 from idunno.gateway.protocols.chat_apis import routes
 from idunno.gateway.protocols.chat_apis.core import answers
 from idunno.models.openai import COUNT_TOKENS, MESSAGES, RESPONSES, ApiError, Reply
+from tests.unit.gateway.protocols.chat_apis.support import HI, PLAIN, chunk, send
 from tests.unit.gateway.protocols.served_api import events, served
 
 pytestmark = pytest.mark.virtual_time
 both = pytest.mark.parametrize("path", [MESSAGES, RESPONSES])
 
-HI = {"role": "user", "content": "hi"}
-PLAIN = {RESPONSES: {"input": "hi"}, MESSAGES: {"messages": [HI], "max_tokens": 5}, COUNT_TOKENS: {"messages": [HI]}}
 USAGE = {"prompt_tokens": 9, "completion_tokens": 5, "prompt_tokens_details": {"cached_tokens": 7}}
 SCHEMA, IMAGE = {"type": "object"}, "data:image/png;base64,AA=="
 
@@ -27,23 +26,12 @@ def api(monkeypatch):
     return served(monkeypatch)
 
 
-def chunk(reason=None, **delta):
-    return {"choices": [{"delta": delta, "finish_reason": reason}]}
-
-
 def piece(index, arguments, name=None, call_id=None):
     return {"index": index, "id": call_id, "function": {"name": name, "arguments": arguments}}
 
 
 def completion(message, usage=USAGE, **ending):
     return Reply({"choices": [{"message": message, "finish_reason": "stop", **ending}], "usage": usage})
-
-
-def send(api, path, *steps, **body):
-    api.feed(*steps)
-    client = api.post(path, **PLAIN.get(path, {}) | body)
-    api.serve()
-    return client
 
 
 def ask(api, path, *steps, **body):

@@ -8,8 +8,8 @@ import json
 import pytest
 
 from idunno.models.openai import CHAT, MESSAGES, RESPONSES, ApiError, Reply
+from tests.unit.gateway.protocols.chat_apis.support import chunk, send
 from tests.unit.gateway.protocols.served_api import events, served
-from tests.unit.gateway.protocols.test_chat_apis import chunk, send
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.parametrize("path", [CHAT, MESSAGES, RESPONSES])]
 
