@@ -5,6 +5,7 @@ pyarrow and numpy are imported on first use, since every client imports this mod
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -27,6 +28,8 @@ from idunno.models.signature import Signature
 
 if TYPE_CHECKING:
     from idunno.formats.outputs import Form, Values
+
+log = logging.getLogger("idunno.client")
 
 
 class LocalModel(Predictor):
@@ -140,6 +143,8 @@ def load(
         )
     name = local.resolve().name
     backend, signature = Carried.load(name, found)
+    for text in signature.warnings:
+        log.warning("%s: %s", name, text)
     plan = Plan(name, 0, signature, chosen, on_error == "column", per_partition, RETRY_S)
     plan.check_params()
     return LocalModel._of(backend, plan, sample, schema)

@@ -184,7 +184,8 @@ def _catboost_methods(model: Any) -> dict[str, Step]:
     if hasattr(model, "predict_proba"):
         if loss in ("MultiLogloss", "MultiCrossEntropy"):
             return {"predict": lambda scores: (scores > 0).astype(np.int64), "predict_proba": _sigmoid}
-        methods = _of_probabilities(model.classes_, _softmax if loss == "MultiClass" else _sigmoid)
+        is_softmax = loss == "MultiClass" or (len(model.classes_) > 2 and loss != "MultiClassOneVsAll")
+        methods = _of_probabilities(model.classes_, _softmax if is_softmax else _sigmoid)
         if not loss.startswith("MultiClass") and (threshold := model.get_probability_threshold()) != 0.5:
             methods["predict"] = lambda scores: model.classes_.take(_sigmoid(scores) > threshold)
         return methods

@@ -78,7 +78,9 @@ class _Compiler:
 
     def with_offset(self, steps: Sequence[Any], features: Sequence[Feature], offset: Offset) -> Estimator:
         """It takes a matrix of these features, one of which is the offset."""
-        place = [one.name for one in features].index(offset.name)
+        if offset.name not in (names := [one.name for one in features]):
+            raise Unsupported("its inputs are not the columns that it was trained with")
+        place = names.index(offset.name)
         own = np.array([at for at in range(len(features)) if at != place or offset.is_feature])
         estimator = self.steps(steps, Transform(unchanged, [features[at] for at in own]))
         features[place].probe_at(np.linspace(-3, 3, 20))

@@ -52,7 +52,7 @@ def _repeated(cells: Sequence[Any]) -> list[Any]:
 
 
 def _transformed(steps: Sequence[Any], columns: Mapping[Name, list[Any]]) -> dict[Name, list[Any]]:
-    """Empty if the steps need other cells, or return no DataFrame."""
+    """Empty if the steps need other cells, or return neither a DataFrame nor a list of dicts."""
     import pandas
 
     try:
@@ -60,6 +60,7 @@ def _transformed(steps: Sequence[Any], columns: Mapping[Name, list[Any]]) -> dic
             table = pandas.DataFrame(columns)
             for step in steps:
                 table = step.transform(table)
+            table = pandas.DataFrame(table) if isinstance(table, list) else table
             return {name: cells.tolist() for name, cells in table.items()}
     except Exception:  # noqa: BLE001 - the model's own code; its columns then keep the input's types
         return {}

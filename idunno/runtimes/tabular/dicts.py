@@ -41,10 +41,7 @@ class DictRestorer:
 
     def __init__(self, features: Sequence[Any], separator: str) -> None:
         self._features = {str(feature): feature for feature in features}  # a key of JSON is always a string
-        words = defaultdict(list)
-        for feature in self._features:
-            for key, word in _readings(feature, separator):
-                words[key].append(word)
+        words = categories_by_key(features, separator)
         self.words = {key: frozenset(some) for key, some in words.items()}
         """The categories by key."""
         self._categories = {key: Categories(key, categorical(some)) for key, some in words.items()}
@@ -102,19 +99,29 @@ class DictRestorer:
     def note(self, specs: Sequence[TensorSpec], arrays: Mapping[str, Any], origin: Origin) -> str:
         """About what the vectorizer drops: new categories, misspelt keys and whole rows."""
         given = [row for row in arrays[specs[0].name] if isinstance(row, dict)]
-        rows, notes, words = self._rows(given, origin)[0], [], defaultdict(list)
+        rows, notes = self._rows(given, origin)[0], []
         if empty := rows.count({}):
             notes.append(f"{empty} of {len(rows)} rows have none of the model's columns: {listed(self._keys)}")
         keys = set().union(*given)
         unknown = sorted(key for key in keys if key not in self.words and key not in self._features)
         meant = {self._by_folded.get(fold_name(key)): key for key in unknown}
         notes += [f"{key} is ignored: the model knows {own}" for own, key in meant.items() if own and own not in keys]
+        words: dict[str, list[str]] = defaultdict(list)
         for row in rows:
             for key in filter(self.words.__contains__, row):
                 cells = row[key] if isinstance(row[key], list) else [row[key]]
                 words[key] += [cell for cell in cells if isinstance(cell, str)]
         notes += [self._categories[key].note(np.array(cells, object)) for key, cells in words.items() if cells]
         return "; ".join(filter(None, notes))
+
+
+def categories_by_key(features: Sequence[Any], separator: str) -> dict[str, list[str]]:
+    """The strings that each key had in training."""
+    found: dict[str, list[str]] = {}
+    for feature in features:
+        for key, word in _readings(str(feature), separator):
+            found.setdefault(key, []).append(word)
+    return found
 
 
 def _readings(feature: str, separator: str) -> Iterator[tuple[str, str]]:

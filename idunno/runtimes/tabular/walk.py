@@ -26,6 +26,7 @@ from idunno.runtimes.tabular.columns import (
     categorical,
     is_missing,
 )
+from idunno.runtimes.tabular.dicts import categories_by_key
 
 Columns: TypeAlias = Sequence[Name | None]
 """For each column that a step gets, the input column that it is. None: an earlier step made it."""
@@ -238,17 +239,25 @@ class Walk:
         for encoded, categories in custom_steps.categories_of(step).items():
             self._use([inputs.get(encoded)], categorical(categories, is_complete=False, takes_null=True))
         first = next((at for at, one in enumerate(later) if _is_known(one) or custom_steps.categories_of(one)), None)
-        behind = None if first is None else Walk(_Steps(later[first:]), self._categoricals)
-        if behind is not None and behind.names and (columns or not self.width):
-            inputs = inputs or {name: name for name in behind.names}
-            unchanged = custom_steps.unchanged_by([step, *later[:first]], list(inputs), behind.columns)
-            for name, column in behind.columns.items():
+        behind = {} if first is None else self._named_columns(later[first:], has_names=bool(own))
+        if behind and (columns or not self.width):
+            inputs = inputs or {name: name for name in behind}
+            unchanged = custom_steps.unchanged_by([step, *later[:first]], list(inputs), behind)
+            for name, column in behind.items():
                 if column.holds_text and column.categories:
                     use = Use.CATEGORY if name in unchanged else Use.NONE
                     column = replace(column, use=use, is_complete=False, takes_null=True, markers=())
                     self._use([inputs.get(name)], column)
         self._derived = set()
         return ()
+
+    def _named_columns(self, steps: Sequence[Any], *, has_names: bool) -> dict[Name, TrainedColumn]:
+        """Those that the rest of a pipeline takes. `has_names`: the step before it gets a table."""
+        if has_names and class_of(steps[0]) == "sklearn.DictVectorizer":
+            words = categories_by_key(steps[0].feature_names_, steps[0].separator)
+            return {key: categorical(some) for key, some in words.items()}
+        rest = Walk(_Steps(steps), self._categoricals)
+        return rest.columns if rest.names else {}
 
 
 class _Steps:

@@ -85,6 +85,22 @@ def test_a_kept_column_still_reaches_the_model(fit, tmp_path):
     assert idunno.load(tmp_path / "given", keep="zone").predict(pd.DataFrame(RIDES))["output"].tolist() == own(RIDES)
 
 
+def as_records(table):
+    return table.to_dict("records")
+
+
+def test_codes_stay_strings_through_a_step_that_makes_the_dicts(tmp_path, serve):
+    from sklearn.feature_extraction import DictVectorizer
+    from sklearn.linear_model import Ridge
+    from sklearn.pipeline import make_pipeline
+    from sklearn.preprocessing import FunctionTransformer
+
+    table = pd.DataFrame(RIDES[:4])
+    model = make_pipeline(FunctionTransformer(as_records), DictVectorizer(), Ridge()).fit(table, range(4))
+    served = serve(write(tmp_path / "given", {"m.pkl": pickle.dumps(model)}))
+    assert served(table.to_csv(index=False), "csv") == pytest.approx(model.predict(table))
+
+
 def test_a_version_that_was_stored_without_columns_gets_them(fit):
     served, own = fit(RIDES)
     stored = replace(served.signature, schema=(), training=None, samples={})

@@ -67,10 +67,11 @@ def test_in_an_ensemble_only_xgboost_takes_zero_for_missing(tmp_path):
 
 @pytest.mark.parametrize("method", ["hist", "exact"])
 @pytest.mark.parametrize("table", TABLES)
-def test_only_sparse_training_gets_a_warning(tmp_path, table, method):
+def test_only_sparse_training_gets_a_warning(tmp_path, caplog, table, method):
     (warning,) = load(tmp_path, fitted(sparse(TABLES[table]), tree_method=method), form="file").signature.warnings
     assert "missing = 0" in warning
     assert "--expect" in warning
+    assert warning in caplog.text
     assert not load(tmp_path, fitted(TABLES[table], tree_method=method), form="file").signature.warnings
 
 
