@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.models import model_toml
+from idunno.models.kinds.usage import EXPECT
 from idunno.models.parts import Parts
 from idunno.runtimes.common.tables import has_only_raw_scores
 from idunno.runtimes.tabular.boosters import XGBoost
@@ -19,7 +19,7 @@ from idunno.runtimes.tabular.walk import Walk, split_last
 from idunno.runtimes.trees.ensemble import UnusableTrees
 from idunno.runtimes.trees.xgboost import groups_of
 
-PROOF: Final = "`idunno deploy --expect FILE` compares the model with your own outputs"
+_WHERE: Final = "the .toml file beside the saved model (`idunno docs table-models`)"
 ROUNDS_READ: Final = 30
 _WITH_EXPOSURE: Final = ("poisson", "tweedie", "gamma")
 _BESIDE_ONE: Final = np.array([2.00001, 2.000001, -0.00001, -0.000001])
@@ -33,19 +33,19 @@ def warnings_of(model: Any, walk: Walk, settings: Parts) -> Iterator[str]:
     if settings.missing_number is None and not gets_sparse and any(map(_looks_sparse, xgboosts)):
         yield (
             "the trees suggest that XGBoost was trained on a sparse matrix, where 0 is a missing value. If so, its "
-            f"outputs are wrong without missing = 0 in {model_toml.NAME}; if not, set missing = nan. {PROOF}"
+            f"outputs are wrong without missing = 0 in {_WHERE}; if not, set missing = nan; {EXPECT}"
         )
     last = split_last(model)[1]
     objective = walk.boosters[id(last)].objective if id(last) in walk.boosters else ""
     if not settings.offset and any(word in objective.lower() for word in _WITH_EXPOSURE):
         yield (
             f"the objective {objective} is often trained with an offset, such as log(exposure), which a model does not "
-            f'record. If this one was, its outputs are wrong without offset = "COLUMN" in {model_toml.NAME}. {PROOF}'
+            f'record. If this one was, its outputs are wrong without offset = "COLUMN" in {_WHERE}; {EXPECT}'
         )
     if has_only_raw_scores(model) or (objective == "binary:logitraw" and hasattr(last, "predict_proba")):
         yield (
             f"with its objective, this {type(last).__name__} returns raw scores in place of probabilities: a model.py "
-            f"can convert them. {PROOF}"
+            f"can convert them; {EXPECT}"
         )
 
 
