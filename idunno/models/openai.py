@@ -50,8 +50,8 @@ STREAM: Final = "stream"
 INVOCATIONS: Final = "invocations"
 """In place of an endpoint: MLflow's, whose body is the call's file."""
 TOO_LONG: Final = re.compile(
-    r"maximum (context|model|prompt) length|(prompt|input)( \(\d+ tokens\))? is too long|`inputs` must have less than"
-    r"|(exceed|longer than|greater than|larger than).{0,40}(context (length|size|window)|maximum allowed length)",
+    r"maximum (context|model|prompt|input) length|(prompt|input)( \(\d+ tokens\))? is too long|tokens\) exceeds"
+    r"|(exceed|(longer|greater|larger) than).{0,40}context (length|size|window|limit)|`inputs` (must have|tokens \+)",
     re.IGNORECASE,
 )
 """How servers say that a request does not fit their context."""

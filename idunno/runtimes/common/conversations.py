@@ -17,6 +17,7 @@ Json: TypeAlias = dict[str, Any]
 Messages: TypeAlias = list[Json]
 
 NO_IMAGE: Final = "[An image was here, which you cannot see.]"
+NO_RESULT: Final = "[This call has no result.]"
 ID_CHARACTERS: Final = 9
 """What Mistral's templates demand of a call's id."""
 _SYSTEM: Final = ("system", "developer")
@@ -132,9 +133,12 @@ def with_one_system_message(messages: Messages) -> Messages:
 
 def with_alternating_roles(messages: Messages) -> Messages:
     """The user begins, and speaks again only after an answer. So its text after a tool's result is
-    appended to that result. An empty answer does not count."""
+    appended to that result, or to a placeholder for it. An empty answer does not count."""
     turns: list[Messages] = []
     for message in messages:
+        if message["role"] == "user" and turns:
+            unanswered = [call.get("id") for call in _calls(turns[-1][-1])]
+            turns += [[{"role": "tool", "tool_call_id": one, "content": NO_RESULT}] for one in unanswered]
         role, previous = message["role"], turns[-1][0]["role"] if turns else "system"
         if role == "assistant" and not (message.get("content") or _calls(message)):
             continue

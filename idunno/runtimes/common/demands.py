@@ -113,10 +113,8 @@ class Demands:
         except msgspec.ValidationError as error:
             raise ApiError(f"the model's response is not a chat completion: {error}", 502) from error
         for choice in choices:
-            answer, is_whole = (
-                self._answers.setdefault(choice.get("index") or 0, _Answer()),
-                bool(choice.get("message")),
-            )
+            answer = self._answers.setdefault(choice.get("index") or 0, _Answer())
+            is_whole = bool(choice.get("message"))
             delta = choice.get("message") or choice.get("delta") or {}
             if delta.get("tool_calls"):
                 pieces = [one for piece in delta.pop("tool_calls") for one in self._passed(answer, piece, is_whole)]

@@ -29,12 +29,14 @@ _LIMITS: Final = ("max_completion_tokens", "max_tokens")
 _OF_TEMPLATE: Final = re.compile(r"jinja|\btemplate\b|while executing \w+ at line|must alternate")
 _OF_REQUEST: Final = re.compile(r"image input|think value")
 _OF_EFFORT: Final = re.compile(r"effort|reasoning value|think value|support thinking")
-_OF_LIMIT: Final = re.compile(r"max_\w*tokens|output|completion")
-_LIMIT_TOO_LARGE: Final = re.compile(r"max_\w*tokens.{0,30}(too large|not be greater|must be <=|less than or|exceeds)")
+_OF_LIMIT: Final = re.compile(r"max_\w{0,11}tokens|output|completion|requested")
+_LIMIT_TOO_LARGE: Final = re.compile(r"max_\w{0,11}tokens.{0,30}(too large|not be greater|be <=|less than or|exceed)")
 _CONTEXT: Final = re.compile(r"(?:context length (?:is |of |\()|must be <= )(\d{1,10})")
 _PROMPT: Final = re.compile(
     r"(?<!at least )(?<!bound for )\b(\d{1,10}) (?:`?inputs?`? tokens|in the messages|tokens from the input)"
 )
+_QUOTE: Final = re.compile(r"""['"]input['"]:|input_value=""")
+"""From here on, pydantic quotes the request, whose text must not choose a repair."""
 
 
 class Rewrite(NamedTuple):
@@ -51,7 +53,7 @@ ARGUMENTS: Final = Rewrite(
 IMAGES: Final = Rewrite(
     conversations.without_result_images,
     "the model does not take the images in or after tool results, and got a placeholder for each",
-    r"image|multi-?modal|vision",
+    r"image|multi-?modal|vision|after role .tool",
 )
 SINGLE_CALLS: Final = Rewrite(
     conversations.with_single_calls,
@@ -67,7 +69,7 @@ _REWRITES: Final = (
     Rewrite(
         conversations.with_alternating_roles,
         "for the chat template, messages were joined so that the user and the assistant alternate",
-        r"alternate|after role|assistant message must have|must start with",
+        r"alternate|after role|assistant message must have|must start with|number of function calls",
     ),
     SINGLE_CALLS,
     Rewrite(conversations.with_short_ids, "for the chat template, earlier tool calls got other ids", r"[ _]ids?\b"),
@@ -78,7 +80,7 @@ _OMISSIONS: Final = (
     Rewrite(
         conversations.without_reasoning,
         "for the chat template, earlier reasoning was left out",
-        r"only text .* in assistant",
+        r"only text .{0,80} in assistant",
     ),
     Rewrite(
         conversations.without_text_beside_calls,
@@ -106,7 +108,7 @@ def is_refusal(error: ApiError) -> bool:
 
 def without_trace(message: str) -> str:
     """llama.cpp quotes the template's source before it gives the reason."""
-    return re.sub(r"(?s)\A.*While executing \w+ at line.*?Error: (Jinja Exception: )?", "", message)
+    return re.sub(r"(?s)\A(?>.*While executing \w+ at line).*?Error: (Jinja Exception: )?", "", message)
 
 
 class ChatRequest:
@@ -155,14 +157,18 @@ class ChatRequest:
 
     def _candidates(self, error: ApiError) -> Iterator[_Repair]:
         """The likeliest first."""
-        words = f"{without_trace(str(error))} {error.param or ''}".lower()
-        is_template = bool(_OF_TEMPLATE.search(str(error).lower()))
+        message = _QUOTE.split(str(error), maxsplit=1)[0]
+        words = f"{without_trace(message)} {error.param or ''}".lower()
+        is_template = bool(_OF_TEMPLATE.search(message.lower()))
         if TOO_LONG.search(words) or _LIMIT_TOO_LARGE.search(words):
-            yield from self._lower_limits(words)
+            yield from self._lower_limits(words.replace(",", ""))  # as in 32,768
             return
-        yield from self._without_named_fields(words)
+        if "chat_template" in words and _variables(self.body).keys() <= {"enable_thinking", _EFFORT}:
+            yield self._without_field(_VARIABLES)
         if _OF_EFFORT.search(words):
             yield from self._other_efforts(words, is_template=is_template)
+        else:
+            yield from map(self._without_thoughts, sorted(set(re.findall(r"\breasoning(?:_content)?\b", words))))
         yield from (self._rewritten(one) for one in _REWRITES + _OMISSIONS if re.search(one.refusal, words))
         if is_template:
             yield from map(self._rewritten, _REWRITES)
@@ -185,9 +191,8 @@ class ChatRequest:
             return
         note = "the limit of output tokens was lowered to what the server has room for"
         if room is not None:
-            yield _Repair(
-                self.body | {name: min(one, room) for name, one in limits.items()}, "limit", f"{note}: {room}"
-            )
+            lowered = {name: min(one, room) for name, one in limits.items()}
+            yield _Repair(self.body | lowered, "limit", f"{note}: {room}")
         # vLLM may give only a lower bound of the prompt. Without a limit, it uses the room it has.
         yield _Repair(_without(self.body, *limits), "limit", note)
 
@@ -208,12 +213,6 @@ class ChatRequest:
         if _EFFORT in variables:
             note = f"the model has no reasoning effort {asked}: used its default"
             yield _Repair(self.body | {_VARIABLES: _without(variables, _EFFORT)}, "effort", note)
-
-    def _without_named_fields(self, words: str) -> Iterator[_Repair]:
-        if "chat_template" in words and _variables(self.body).keys() <= {"enable_thinking", _EFFORT}:
-            yield self._without_field(_VARIABLES)
-        if not _OF_EFFORT.search(words):
-            yield from map(self._without_thoughts, sorted(set(re.findall(r"\breasoning(?:_content)?\b", words))))
 
     def _without_field(self, name: str) -> _Repair:
         return _Repair(_without(self.body, name), name, f"left out {name}, since the server refused the request")

@@ -44,11 +44,9 @@ def _chat(relay: Relay, model: str, call: Call) -> Steps:
     request = ChatRequest(with_allowed_tools(call.body))
     request.add_spellings()
     while True:
-        demands = Demands(call.body, request.note)
+        demands, repaired = Demands(call.body, request.note), dataclasses.replace(call, body=request.body)
         try:
-            return (
-                yield from demands.enforce(_exchange(relay, model, CHAT, dataclasses.replace(call, body=request.body)))
-            )
+            return (yield from demands.enforce(_exchange(relay, model, CHAT, repaired)))
         except ApiError as error:
             if demands.has_events or not request.repair(error):
                 raise

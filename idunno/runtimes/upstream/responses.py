@@ -94,7 +94,7 @@ class Reader:
         return ApiError(message, status, code=code[:100] or None, param=param[:100] or None)
 
     def _first(self, fields: dict[str, Any], *names: str) -> str:
-        found = next((one for one in map(fields.get, names) if one and isinstance(one, str | list)), "")
+        found = next((one for one in map(fields.get, names) if one and isinstance(one, str | list | dict)), "")
         return self._hide("[address]", str(found))
 
     def _without_key(self, value: Any) -> Any:

@@ -8,9 +8,9 @@ import pytest
 
 from idunno.models.kinds.repositories import Choices
 from idunno.models.openai import CHAT
-from idunno.runtimes.common.conversations import NO_IMAGE
+from idunno.runtimes.common.conversations import NO_IMAGE, NO_RESULT
 from tests.support.gguf import TOOL_TEMPLATE
-from tests.unit.runtimes.conversations import HI, IMAGE, IN_TURN, MORE, NO_IMAGE, PARALLEL, calls, result, says
+from tests.unit.runtimes.conversations import HI, IMAGE, IN_TURN, MORE, PARALLEL, calls, result, says
 from tests.unit.runtimes.gguf_models import WEATHER, refusal, served
 
 # The variable `rules` turns them on. They refuse without a reason, so no repair can rely on one.
@@ -68,6 +68,7 @@ def assert_repaired(model, sent, meant):
         ("", [HI, calls("a", ""), result("a")], IN_TURN[:3]),
         ("", [HI, calls("a"), result("a", IMAGE)], [HI, calls("a"), result("a", NO_IMAGE)]),
         ("mistral", [*IN_TURN[:3], says("user", IMAGE)], [HI, calls("a"), result("a", f"rain\n\n{NO_IMAGE}")]),
+        ("mistral", [HI, calls("a"), MORE], [HI, calls("a"), result("a", f"{NO_RESULT}\n\nmore")]),
         ("mistral", [HI, says("assistant", ""), MORE], [says("user", "hi\n\nmore")]),
         ("mistral", [says("assistant", "Yes?"), HI], [says("user", ""), says("assistant", "Yes?"), HI]),
         ("qwen", [HI, says("developer", "more")], [HI, MORE]),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from types import SimpleNamespace
 
 import msgspec
@@ -11,8 +12,9 @@ import pytest
 from idunno.models.kinds import upstream
 from idunno.models.kinds.repositories import Choices
 from idunno.runner.load import load_model
+from idunno.runtimes.common.conversations import NO_IMAGE
 from tests.support.samples.openai_servers import Server, chunk, event
-from tests.unit.runtimes.conversations import HI, IMAGE, IN_TURN, MORE, NO_IMAGE, PARALLEL, calls, result
+from tests.unit.runtimes.conversations import HI, IMAGE, IN_TURN, MORE, PARALLEL, calls, result
 from tests.unit.runtimes.upstream_calls import ask
 
 GET, GET_ALL = TOOLS = [{"type": "function", "function": {"name": name}} for name in ("get", "get_all")]
@@ -110,6 +112,8 @@ def test_reasoning_is_sent_in_both_spellings(chat, thinks, effort):
         ({"chat_template_kwargs"}, "unknown field chat_template_kwargs"),
         ({"reasoning"}, "messages.1.reasoning: extra inputs are not permitted"),
         ({"reasoning_content"}, "property 'reasoning_content' is unsupported"),
+        ({"reasoning"}, [{"loc": ["messages", 1, "reasoning"], "input": "Perhaps the prompt is too long."}]),
+        ({"reasoning_content"}, {"detail": [{"loc": ["reasoning_content"], "input": "A template takes effort."}]}),
         ({"reasoning", "reasoning_effort"}, "bad request"),
     ],
 )
@@ -159,6 +163,10 @@ def test_a_refused_conversation_is_rewritten(chat, sent, why, meant):
         ("maximum context length of 800 tokens: 50 tokens from the input messages and 900 for the completion", 750),
         ("`inputs` tokens + `max_new_tokens` must be <= 800. Given: 50 `inputs` tokens", 750),
         ("maximum context length is 920. You requested 900 output tokens, with at least 21 input tokens", None),
+        ("max_tokens is too large: the maximum context length is 2,750 and your request has 2,000 input tokens", 750),
+        ("You passed 21 input tokens and requested 900 output tokens, with a maximum input length of 20", None),
+        ("The maximum context length is 800 tokens, but you requested 950", None),
+        ("input length and `max_tokens` exceed context limit: 50 + 900 > 800", None),
         ("max_tokens=900 cannot be greater than max_model_len=800", None),
     ],
 )
@@ -184,6 +192,19 @@ def test_a_limit_beyond_the_free_context_is_lowered(chat, why, limit, name):
 def test_other_refusals_are_passed_on(chat, messages, why):
     got = chat(messages=messages, max_tokens=9, refuses=lambda body: why)
     assert (len(got.sent), got.failure.status, why in got.failure.message) == (1, 400, True)
+
+
+def test_the_image_of_a_result_gives_way_if_the_user_may_not_follow_a_tool(chat):
+    why = "unexpected role 'user' after role 'tool'"
+    got = chat(messages=[*IN_TURN[:3], HI | {"content": IMAGE}], refuses=lambda body: body["messages"][3:] and why)
+    assert got.sent[-1]["messages"] == [*IN_TURN[:2], result("a", f"rain\n\n{NO_IMAGE}")]
+
+
+@pytest.mark.parametrize("words", ["max_", "only text ", "While executing a at line "])
+def test_a_long_refusal_is_read_quickly(chat, words):
+    began_s = time.process_time()
+    assert chat(refuses=lambda body: words * (60_000 // len(words))).failure.status == 400
+    assert time.process_time() - began_s < 0.5
 
 
 def test_a_stream_that_has_begun_is_not_sent_again(registered):

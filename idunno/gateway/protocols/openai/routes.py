@@ -36,17 +36,13 @@ BOM: Final = b"\xef\xbb\xbf"
 HEADERS_S: Final = 15.0
 """A model may read a prompt for minutes. Proxies give up after 30 or 60 s, Node.js after 300."""
 PING_S: Final = 5.0
-"""From then on, a stream gets an event without content after each such period without any."""
+"""A stream that has begun gets an event without content whenever it has been silent this long."""
 _OPTIONS: Final = {api: options.encode(options.Options(api=api)) for api in ENDPOINTS}
 _HALF_PAIR: Final = re.compile(rb"\\u[dD][89abAB]\w\w(?!\\u[dD][c-fC-F])")
 
 
 class _Named(msgspec.Struct):
     model: str
-
-
-class _Noted(msgspec.Struct):
-    note: str = ""
 
 
 class _Streamed(msgspec.Struct):
@@ -190,16 +186,9 @@ def _form(request: Request) -> Opening:
     return Opening(msgspec.json.encode({name.removesuffix("[]"): value for name, value in body.items()}), files[0])
 
 
-def _note_in(event: bytes) -> str:
+def _fields_of(event: bytes) -> dict[str, Any]:
     try:
-        return msgspec.json.decode(event, type=_Noted).note
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # [DONE], or a server's own field
-        return ""
-
-
-def _fields_of(event: bytes) -> dict[str, msgspec.Raw]:
-    try:
-        return msgspec.json.decode(event, type=dict[str, msgspec.Raw])
+        return msgspec.json.decode(event, type=dict[str, Any])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # [DONE]
         return {}
 
@@ -224,7 +213,8 @@ class ApiCall(HttpPrediction):
 
     def begin(self, first_event: bytes) -> bool:
         """Returns whether the client is still there."""
-        self.is_streaming = self.begin_events(_note_in(first_event))
+        note = _fields_of(first_event).get("note")  # it may be a server's own field
+        self.is_streaming = self.begin_events(note if isinstance(note, str) else "")
         return self.is_streaming
 
     def send_chunk(self, value: bytes) -> bool:
@@ -259,13 +249,13 @@ class ApiCall(HttpPrediction):
 class ChatCall(ApiCall):
     """A chat in any API, whose stream is never silent for long. A subclass implements `ping`."""
 
-    __slots__ = ("_has_sent", "_timer", "streams")
+    __slots__ = ("_timer", "streams")
 
     def __init__(
         self, service: InferenceService, request: Request, endpoint: ModelEndpoint, opening: Opening, *, streams: bool
     ) -> None:
         super().__init__(service, request, endpoint, opening, CHAT)
-        self.streams, self._has_sent = streams, False
+        self.streams = streams
         self._timer: asyncio.TimerHandle | None = None
 
     def ping(self) -> None:
@@ -274,39 +264,36 @@ class ChatCall(ApiCall):
 
     def start(self, name: str) -> None:
         super().start(name)
-        if self.streams and not self.finished:
-            self._timer = asyncio.get_running_loop().call_later(HEADERS_S, self._tick)
+        self._reset_timer(HEADERS_S)
 
     def send(self, data: bytes) -> bool:
-        self._has_sent |= bool(data)
+        if data:
+            self._reset_timer()
         return super().send(data)
 
-    def respond(self, outputs: Outputs) -> None:
-        self._stop_timer()
-        super().respond(outputs)
-
     def failed(self, error: IdunnoError) -> None:
-        self._stop_timer()
         super().failed(error)
+        self._reset_timer()
 
     def cancel(self) -> None:
-        self._stop_timer()
         super().cancel()
+        self._reset_timer()
 
-    def _tick(self) -> None:
-        self._timer = asyncio.get_running_loop().call_later(PING_S, self._tick)
-        if not self._has_sent:
-            self.number = self.number or self.service.history.next_number()  # for the id in the headers
-            self.ping()
-        self._has_sent = False
-
-    def _stop_timer(self) -> None:
+    def _reset_timer(self, seconds: float = PING_S) -> None:
+        """A request that has finished gets no new one."""
         if self._timer is not None:
             self._timer.cancel()
+        if self.streams and not self.finished:
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._on_silence)
+
+    def _on_silence(self) -> None:
+        self.number = self.number or self.service.history.next_number()  # for the id in the headers
+        self.ping()
 
 
 class _CompletionStream(ChatCall):
-    """A streamed chat completion. All its chunks have the id of the first, which may be a ping."""
+    """A streamed chat completion. All its chunks have the id of the first, which may be a ping.
+    Only that has the role: LangChain.js needs it there, and OpenAI's client would join two."""
 
     __slots__ = ("_began_early", "_head")
 
@@ -324,12 +311,15 @@ class _CompletionStream(ChatCall):
 
     def ping(self) -> None:
         self._began_early |= not self.is_streaming
-        choice = {"index": 0, "delta": {}, "finish_reason": None}
+        choice = {"index": 0, "delta": {} if self.is_streaming else {"role": "assistant"}, "finish_reason": None}
         super().send_chunk(msgspec.json.encode(self._head | {"choices": [choice]}))
 
     def send_chunk(self, value: bytes) -> bool:
         if not self.is_streaming:
             self._head |= {name: one for name, one in _fields_of(value).items() if name in self._head}
         elif self._began_early and "choices" in (fields := _fields_of(value)):
+            match fields["choices"]:
+                case [{"index": 0, "delta": dict(delta)}, *_]:
+                    delta.pop("role", None)
             value = msgspec.json.encode(fields | self._head)
         return super().send_chunk(value)

@@ -233,9 +233,8 @@ def _messages(asked: ResponsesRequest) -> list[Json]:
             conversation.add_call(call.call_id, call.chat_name, call.arguments or "{}")
         elif kind == "custom_tool_call":
             custom = read(item, _CustomCall, where)
-            conversation.add_call(
-                custom.call_id, custom.chat_name, msgspec.json.encode({"input": custom.input}).decode()
-            )
+            arguments = msgspec.json.encode({"input": custom.input}).decode()
+            conversation.add_call(custom.call_id, custom.chat_name, arguments)
         elif kind in _RESULTS:
             _add_result(conversation, read(item, _Result, where), where, answered)
         elif kind == "reasoning":

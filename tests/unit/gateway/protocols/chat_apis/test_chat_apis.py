@@ -264,12 +264,19 @@ async def test_tokens_are_counted_by_the_model_or_not_at_all(api):
     [
         "The input (9 tokens) is longer than the model's context length (8 tokens).",
         "The decoder prompt (length 9) is longer than the maximum model length of 8.",
+        "`inputs` tokens + `max_new_tokens` must be <= 8. Given: 9 `inputs` tokens",
+        "Input length (9 tokens) exceeds the maximum allowed length (8 tokens).",
         "the input length exceeds the context length",
     ],
 )
 async def test_an_overflow_gets_the_words_and_the_code_that_agents_know(api, why):
     error = ask(api, RESPONSES, ApiError(why))[1]["error"]
     assert (error["code"], error["message"]) == ("context_length_exceeded", f"prompt is too long: {why}")
+
+
+async def test_a_long_name_is_no_overflow(api):
+    why = "the name of a tool exceeds the maximum allowed length"
+    assert ask(api, RESPONSES, ApiError(why))[1]["error"]["message"] == why
 
 
 async def test_hidden_thinking_gets_a_note(api):

@@ -9,7 +9,7 @@ import pytest
 
 from idunno.models.openai import CHAT, MESSAGES, RESPONSES, ApiError, Reply
 from tests.unit.gateway.protocols.chat_apis.support import chunk, send
-from tests.unit.gateway.protocols.served_api import events, served
+from tests.unit.gateway.protocols.served_api import events, new_process, served
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.parametrize("path", [CHAT, MESSAGES, RESPONSES])]
 
@@ -47,6 +47,26 @@ async def test_a_silent_stream_begins_after_15_s_and_gets_events(api, path):
     (past,) = api.models.history.last("n1")
     assert f"x-request-id: {past.request}\r\n".encode() in client.transport.written
     assert api.models.endpoint("words").stats.first_token_s > 25  # a ping is no token
+
+
+async def test_a_stream_that_has_begun_by_itself_gets_events_as_soon(api, path):
+    client = send(api, path, chunk(role="assistant"), stream=True)
+    count = len(events(client))
+    await wait(api, 6)
+    assert len(events(client)) == count + 1
+
+
+async def test_after_pings_a_new_process_answers_with_its_note_and_one_role(api, path):
+    client = send(api, path, stream=True)
+    await wait(api, 22)
+    api.process = new_process()
+    choices = [{"index": index, "delta": {"role": "assistant"}} for index in (0, 1)]
+    await wait(api, 5, {"choices": choices, "note": "repaired"}, chunk("stop"), Reply(note="repaired"))
+    sent = [json.loads(event) for event in events(client) if event != "[DONE]"]
+    assert any("repaired" in event.get("note", "") for event in sent)
+    assert "assistant" in str(sent[0]) or path == RESPONSES
+    roles = [one["index"] for event in sent for one in event.get("choices", ()) if "role" in one["delta"]]
+    assert roles == ([0, 1] if path == CHAT else [])
 
 
 async def test_an_error_after_early_headers_is_an_event(api, path):
