@@ -38,10 +38,7 @@ _KEEPS_ARGUMENT: Final = (
 _KEEPS_RECEIVER: Final = ("resolve", "absolute", "expanduser", "as_posix", "strip", "rstrip", "values", "items")
 _LOOKUPS: Final = ("get", "pop", "getenv", "setdefault")
 _ELSEWHERE: Final = ("home", "gettempdir", "mkdtemp", "TemporaryDirectory")
-_READS_NOTHING: Final = (
-    *("print", "debug", "info", "warning", "chdir", "dump", *_SEARCH_PATH),
-    *("startswith", "endswith", "split", "rsplit", "partition", "replace", "removeprefix", "join"),
-)
+_READS_NOTHING: Final = ("print", "debug", "info", "warning", "chdir", "dump", "startswith", "replace", *_SEARCH_PATH)
 _PLACEHOLDER: Final = re.compile(r"\{[^{}]*\}|%[\d.]*[sd]")
 
 Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
@@ -89,7 +86,8 @@ class CodePaths:
         found: list[ast.expr] = []
         for call in self._calls:
             if not (self._is_own(call) or _name(call.func) in _READS_NOTHING or self._result(call)):
-                found += [_receiver(call), *call.args, *(one.value for one in call.keywords)]
+                given = [_receiver(call), *call.args, *(one.value for one in call.keywords)]
+                found += [one for one in given if _literal(one) != "." or _OPENS.fullmatch(_name(call.func))]
         return set(self._union(found))
 
     def words(self) -> set[str]:

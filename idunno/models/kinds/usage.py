@@ -130,11 +130,12 @@ def _signs(name: str) -> list[bytes]:
 
 
 def _named_by_code(code: CodePaths, files: Collection[str]) -> Iterator[str]:
-    paths = {posixpath.normpath(path) for path in code.passed() if path.strip("*/") and path != "."}
-    paths |= {"*"} if "." in code.passed() else set()
+    # Without a letter, and without the model's folder, a pattern such as "*.*" says nothing.
+    paths = {posixpath.normpath(path) for path in code.passed() if re.search(r"^[^\[]*\w|^\.(/|$)", path)}
+    paths |= {"*"} if "." in paths else set()
     complete = set(map(posixpath.basename, paths))
     # A name may reach a library in ways that are not followed.
-    paths |= {word for word in code.words() if "." in word[1:] and posixpath.basename(word) not in complete}
+    paths |= {word for word in code.words() if re.search(r".\.\w", word) and posixpath.basename(word) not in complete}
     for path in paths:
         found = _matching(path, files)
         yield from found or _matching(f"*/{path}", files)  # its start may be wrong, as after `chdir`

@@ -98,6 +98,8 @@ def _sibling_files(module: Path) -> tuple[list[ModelFile], list[str]]:
             files += files_in(path, f"{name}/") if path.is_dir() else [model_file(path, name)]
             named.update(path_candidates(parsed(path)) if path.suffix == ".py" else ())
         named &= there
+        if not named:
+            break
         paths = {file.name: folder / file.name for file in files}
         modules = modules_of(paths, [name for name in paths if "/" not in name])
         code = CodePaths(modules)

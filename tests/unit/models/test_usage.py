@@ -133,7 +133,7 @@ def ignored(tmp_path, files):
         {"model-settings.json": '{"implementation": "mlserver_sklearn.SKLearnModel"}', "model.joblib": PICKLE},
         {"MAR-INF/MANIFEST.json": json.dumps({"model": {"handler": "h", "serializedFile": "a.pt"}}), "a.pt": "x"},
         {"bento.yaml": "bentoml_version: 1.4.1", "src/a.pkl": PICKLE},
-        {"model.py": module("joblib.load(folder / 'a.pkl'), name.split('.')"), "a.pkl": PICKLE},
+        {"model.py": module("joblib.load(folder / 'a.pkl'), find(f'{a}.{b}', '.', '[a-z]*')"), "a.pkl": PICKLE},
     ],
     ids=lambda files: next(iter(files)),
 )
