@@ -114,7 +114,9 @@ def test_a_file_alone_predicts_as_its_release(deploy, name, tmp_path):
 def test_unpinned_requirements_get_the_saved_release(deploy, releases, name, tmp_path):
     package = next(package for package in releases if package.startswith(MODELS[name][0]))
     (tmp_path / "requirements.txt").write_text(f"{package}\nscikit-learn>=1\npandas\n")
-    assert deploy(tmp_path) == (True, "")
+    is_equal, said = deploy(tmp_path)
+    assert is_equal, said
+    assert name not in said
 
 
 def test_code_on_the_nodes_packages_is_told_of_the_saved_release(deploy, releases, name, tmp_path):

@@ -63,6 +63,13 @@ def test_a_librarys_own_file_has_a_preferred_release(tmp_path, name, content, re
     assert [lines[0] for lines in preferences] == releases.split()
 
 
+@pytest.mark.parametrize(("scaler", "beside"), [("1.7.2", ["constraint: scikit-learn<1.8"]), ("1.8.0", [])])
+def test_a_booster_limits_scikit_learn_unless_a_later_one_has_saved_a_file(tmp_path, scaler, beside):
+    files = {"model.py": CODE + "\nopen('m.json')", "saved": saved_by(scaler), "requirements.txt": "xgboost"}
+    content = sent(write(tmp_path, files | {"m.json": '{"learner":{},"version":[3,0,5]}'}))
+    assert read_preferences(content)[:2] == [[f"scikit-learn=={scaler}"], ["xgboost==3.0.5", *beside]]
+
+
 def warnings(signature):
     return [notice for notice in deploy_notices("m", signature) if "--expect" in notice]
 
