@@ -132,6 +132,14 @@ def test_the_image_has_the_extras_of_a_node(container):
     run(*container.command("python", "-c", "import confluent_kafka, google.protobuf, h2, obstore, pillow_heif, redis"))
 
 
+def test_the_image_has_the_pinned_versions_but_imposes_them_on_no_model(container):
+    pins = {line.split()[0] for line in (TOP / "constraints.txt").read_text().splitlines()}
+    installed = run(*container.command("pip", "freeze", "--exclude", "idunno")).lower().replace("_", "-").split()
+    assert installed
+    assert set(installed) <= pins
+    assert "constraint" not in run(*container.command("pip", "config", "list"))
+
+
 def test_the_image_has_the_tree_kernel_but_no_compiler(container):
     findings = json.loads(container.idunno("doctor", "--json"))["findings"]
     assert [one["level"] for one in findings if one["check"] == "tree kernel"] == ["ok"]
