@@ -11,7 +11,7 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.features.notebook.api import REQUEST_BYTES_MAX, STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, encode
 from idunno.worker.hosting.replays import VersionRefused
 from idunno.worker.hosting.runner import Runner
 
@@ -35,7 +35,7 @@ class ExampleCheck:
         """Serve steps until the verdict. The caller must then end the process, because it has seen
         the rows. Raises VersionRefused."""
         steps = self._steps = asyncio.Queue(STEPS_MAX)
-        waiting = ExampleAnswer(signature=signature, request_bytes_max=REQUEST_BYTES_MAX)
+        waiting = _waiting(signature)
         passed, file = None, bytearray()
         try:
             while passed is None:
@@ -54,6 +54,14 @@ class ExampleCheck:
                 steps.get_nowait()[1].set_result(None)
         if not passed:
             raise VersionRefused("it did not pass the check on its example; the deploying client has the details")
+
+
+def _waiting(signature: Signature | None) -> ExampleAnswer:
+    """The answer to a step without rows. It has the signature as JSON too, if there is room: an
+    older node that passes it on drops the fields that it does not know, such as warnings."""
+    copy = b"" if signature is None else encode(signature)
+    fits = 2 * len(copy) <= STEP_BYTES_MAX
+    return ExampleAnswer(signature=signature, outputs=copy if fits else b"", request_bytes_max=REQUEST_BYTES_MAX)
 
 
 async def _answer(runner: Runner, step: ExampleStep, file: bytearray) -> ExampleAnswer | None:

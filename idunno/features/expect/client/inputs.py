@@ -7,7 +7,7 @@ import io
 import json
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Final
 
 import pyarrow.ipc
 
@@ -21,6 +21,9 @@ from idunno.models.columns import listed
 from idunno.models.options import Options
 from idunno.models.signature import IMAGE, TEXT, Signature, takes_files, takes_frame, takes_raw
 
+KEYS_MAX: Final = 3
+"""How many columns before the inputs may be keys whose names do not show it."""
+
 
 @dataclass(frozen=True, slots=True)
 class Inputs:
@@ -28,6 +31,7 @@ class Inputs:
 
     columns: tuple[str, ...]
     is_bare: bool = False  # a row is the value in the only column, not an object that holds it
+    is_list: bool = False  # a row is a list of its cells, without their names
     are_files: bool = False  # the only column names the files that are the rows, or holds them
 
     def without(self, columns: Collection[str]) -> Inputs:
@@ -66,6 +70,7 @@ def possible_inputs(table: ExpectedTable, signature: Signature) -> list[Inputs]:
     found = [Inputs(tuple(some)) for some in _column_choices(table.columns, columns, features, signature) if some]
     if takes_raw(signature) and (is_packed or not takes_frame(signature)):
         found.insert(0 if len(features) == 1 else len(found), bare)
+        found.append(Inputs(tuple(features), is_list=True))
     return list(dict.fromkeys(found))
 
 
@@ -74,9 +79,9 @@ def _column_choices(every: list[str], columns: list[str], features: list[str], s
     ids and the possible outputs."""
     without_ids = [name for name in columns if not is_id(name)]
     if not takes_raw(signature) and (width := column_spec(signature).width):
-        return [some[:width] for some in (features, without_ids, columns, every[:-1]) if len(some) >= width] or [
-            columns
-        ]
+        shifted = (features[skipped:] for skipped in range(1, KEYS_MAX + 1))
+        choices = features, without_ids, columns, *shifted, every[:-1]
+        return [some[:width] for some in choices if len(some) >= width] or [columns]
     with_ids = [name for name in columns if not may_be_output(name)]
     declared = [name for name in every if name in {column.name for column in signature.schema}]
     as_request = [columns, with_ids] if takes_raw(signature) else []
@@ -94,13 +99,15 @@ def request_of(
     if inputs.is_bare:
         values = [row.get(names[0]) for row in records]
         return _json(list(map(parsed, values)) if table.is_text and signature.inputs[0].type != TEXT else values)
+    cells = [[row.get(name) for name in names] for row in records]
+    if table.is_text and (inputs.is_list or all(map(str.isdecimal, names))):  # such a header could pass for a row
+        return _json([[None if cell == "" else parsed(cell) for cell in row] for row in cells])
+    if inputs.is_list:
+        return _json(cells)
     if table.arrow is not None:
         return _arrow(table.arrow.select(names).slice(rows.start, len(rows)))
     if not table.is_text:
         return _json([{name: row[name] for name in names if name in row} for row in records])
-    cells = [[row[name] for name in names] for row in records]
-    if all(map(str.isdecimal, names)):  # such a header could be taken for a row
-        return _json([[None if cell == "" else parsed(cell) for cell in row] for row in cells])
     text = io.StringIO()
     csv.writer(text, quoting=csv.QUOTE_ALL).writerows([names, *cells])
     return text.getvalue().encode(), "csv"

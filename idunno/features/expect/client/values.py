@@ -7,8 +7,9 @@ import math
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
-from datetime import date
+from datetime import datetime
 from decimal import Decimal
 from typing import Any, Final, TypeAlias
 
@@ -20,6 +21,7 @@ ROUNDING_MAX: Final = 0.01
 """Of a column's largest value, or of 1. Coarser numbers, such as 0 and 1, are taken as exact."""
 FLOAT32_ERROR: Final = 1e-7
 """Relative. A rounded float32 is that far from its decimal."""
+_DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
 
 Place: TypeAlias = tuple[str | int, ...]
 """The keys and positions that lead to a value in an output."""
@@ -108,13 +110,17 @@ def unwrapped(value: Any) -> Any:
 
 def _typed_like(expected: Any, served: Any, *, is_text: bool) -> Any:
     """The expected value as the JSON of a response would have it."""
-    if isinstance(expected, date):
-        return expected.isoformat()
+    if isinstance(served, str) and _DATE.match(served):
+        with suppress(ValueError):  # then they are texts
+            if datetime.fromisoformat(str(expected)) == datetime.fromisoformat(served):
+                return served
     if is_text and isinstance(served, str):
         is_escaped = expected == f"'{served}" and served.startswith(tuple("=+-@\t\r"))  # as in the CSV of `infer`
         return served if is_escaped or str(expected).strip() == served.strip() else expected
-    if is_text and isinstance(expected, str):
+    if isinstance(expected, str) and (is_text or isinstance(served, float)):
         found = number(expected)
+        if isinstance(served, bool) and found in (0, 1):
+            return bool(found)
         expected = expected if found is None else found
     if isinstance(expected, float | Decimal):
         return float(expected) if math.isfinite(expected) else None

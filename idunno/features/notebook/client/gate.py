@@ -13,7 +13,7 @@ from idunno.base.errors import DeadlineExceeded, IdunnoError, ModelFailed
 from idunno.client.connection.base import POLL_PAUSE_S, Base, Deadline
 from idunno.features.notebook.api import CHECK_EXAMPLE, STEP_BYTES_MAX, STEP_S, ExampleAnswer, ExampleStep
 from idunno.models.options import Options
-from idunno.models.signature import Signature
+from idunno.models.signature import Signature, decode
 from idunno.scheduler.api.calls import ModelInfo
 
 REFUSE_S: Final = 2.0
@@ -92,7 +92,8 @@ class Gate:
             with suppress(_WorkerGone):
                 waiting = await self._send(node="")
                 self._step = replace(self._step, node=waiting.node)
-                self.signature, self.request_bytes_max = waiting.signature, waiting.request_bytes_max
+                self.signature = decode(waiting.outputs) if waiting.outputs else waiting.signature
+                self.request_bytes_max = waiting.request_bytes_max
                 if not self.results:  # after an election, a second worker may wait
                     self.results = await self._check_or_refuse(checks)
                 await self._send(passed=True)

@@ -160,6 +160,7 @@ async def test_a_model_without_column_names(serve, tmp_path, names, output):
     served = served_from(LogisticRegression().fit(X.to_numpy(), TRUTH), tmp_path)
     for save in (lambda table: table, lambda table: as_csv(table, tmp_path)):
         await assert_each_is_checked(served, X.set_axis(names, axis=1), {output: LABELS}, save)
+    await check(served, X.reset_index(names="customer").assign(prediction=LABELS))
     await check(served, X.reset_index().assign(**{output: LABELS}))
     await check(served, [{"input": X.iloc[0].tolist(), output: str(LABELS[0])}])
 
@@ -196,6 +197,7 @@ async def test_several_targets(serve, tmp_path, names):
             {"output": ['A, "B"\nC', "NA"]},
         ),
         ("list[str]", "[t.split() for t in batch]", {"text": ["a b", "c"]}, {"expected": [["a", "b"], ["c"]]}),
+        ("list", "[sum(one) for one in batch]", {"a": [1, 2], "b": [3, 4]}, {"expected": [4, 6]}),
         ("list", "[sum(one) for one in batch]", {"input": [[1, 2], [4]]}, {"expected": [3, 4]}),
     ],
 )
@@ -241,6 +243,12 @@ async def test_images_are_found_beside_the_table_and_may_exceed_a_step(serve, tm
         await check(served, folder / "right.csv", request_bytes_max=STEP_BYTES_MAX)
 
 
+async def test_the_signature_passes_a_node_that_does_not_know_its_fields(classifier):
+    assert "with probability_no" in await check(
+        classifier, X.assign(p_no=P[:, 0]), signature=replace(classifier.signature, labels=())
+    )
+
+
 async def test_every_request_of_a_long_table_is_compared(classifier, monkeypatch):
     monkeypatch.setattr("idunno.features.expect.client.check.REQUEST_ROWS", 5)
     with pytest.raises(ModelFailed, match=r"1 of 12 rows .* row 11 "):
@@ -254,6 +262,8 @@ async def test_every_request_of_a_long_table_is_compared(classifier, monkeypatch
         ([0.12, 0.5, 0.5], [0.1249, 0.504, 0.51], [2]),
         ([152, 75], [151.6, 75.6], [1]),
         ([0, 1], [0.2, 0.9], [0, 1]),
+        (["0.25", "0.25"], [0.25, 0.35], [1]),
+        ([pd.Timestamp(2024, 1, 5), "2024-01-05", "2024-01-06"], ["2024-01-05T00:00:00.000"] * 3, [2]),
         ([0.5], [0.53], [0]),
         ([1_000_000], [1_000_001], [0]),
         ([1, None, float("nan"), 1.5], ["1", 0.0, None, None], [0, 1, 3]),
