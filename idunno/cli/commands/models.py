@@ -232,7 +232,7 @@ def deploy(
                             f"version {old.version} has the reference {old.table}, which a new one does not inherit: "
                             f"see `idunno drift --help`"
                         )
-        if info.replay is not None and info.replay.rows:  # real rows say more than synthetic ones
+        if expect or (info.replay is not None and info.replay.rows):  # real rows say more than synthetic ones
             return info
         with suppress(IdunnoError):  # the model is deployed all the same
             if warning := _untried(info, await cluster.signature(name)):
