@@ -28,6 +28,8 @@ def xgboost_model(path: Path) -> Any:
         return booster
     estimator = xgboost.XGBClassifier if saver.endswith("classifier") else xgboost.XGBRegressor
     model = estimator(enable_categorical=True)
+    # XGBoost 3.0 and earlier expect this of scikit-learn, which has removed it in 1.8.
+    model._estimator_type = "classifier" if saver.endswith("classifier") else "regressor"
     model.load_model(str(path))
     model.missing = recorded_missing(booster)
     _restore_best_iteration(model.get_booster(), recorded)
