@@ -108,6 +108,7 @@ def _options(ctx: click.Context, param: click.Parameter, given: tuple[str, ...])
 @click.option(
     "--expect",
     type=LOCAL,
+    multiple=True,
     metavar="FILE",
     help="Refuse the version unless it reproduces this table: rows, and their outputs in a column such as `prediction`.",
 )
@@ -137,7 +138,7 @@ def deploy(
     reference: str | None,
     reference_exclude: tuple[str, ...],
     strict: bool,
-    expect: str | None,
+    expect: tuple[str, ...],
     keep_owner: bool,
     yes: bool,
 ) -> None:
@@ -161,6 +162,8 @@ def deploy(
     """
     if max_workers and max(workers or 0, min_workers) > max_workers:
         raise usage(f"--max-workers {max_workers} is less than the {max(workers or 0, min_workers)} workers requested")
+    if len(expect) > 1:
+        raise usage("--expect takes one table: put all rows in one file")
     if canary and shadow:
         raise usage("a version is either a canary or a shadow: give --canary or --shadow")
     rule = None if rule == NO_RULE else rule
@@ -212,7 +215,7 @@ def deploy(
                 shadow=shadow,
                 strict=strict,
                 must_answer=must_answer,
-                expect=expect,
+                expect=expect[0] if expect else None,
                 rule=rule,
                 reference=reference,
                 reference_exclude=reference_exclude,

@@ -1,8 +1,4 @@
-"""Runs a table's rows through a new version, and compares its outputs (decision 68).
-
-A column is either sent to the model or compared, never both. So a wrong guess about the columns can
-refuse a good version, but a model cannot pass by repeating what it gets.
-"""
+"""Runs a table's rows through a new version, and compares its outputs (decision 68)."""
 
 from __future__ import annotations
 
@@ -22,7 +18,6 @@ from idunno.features.expect.client.table import ExpectedTable
 from idunno.features.notebook.api import STEP_BYTES_MAX, STEP_S, ExampleAnswer
 from idunno.features.notebook.client.gate import Encode, Gate
 from idunno.inputs.common.column_matching import column_spec
-from idunno.models.openai import CHAT
 from idunno.models.signature import Signature
 
 REQUEST_ROWS: Final = 4_096
@@ -59,10 +54,9 @@ class Expectation:
         if not outcome.differing:
             return f"reproduces {count:,} of {count:,} rows of {table.name}: {tolerance}"
         self._report(outcome.differences_in_words())
-        sampling = "; the replies of a chat model repeat only without sampling" if CHAT in signature.endpoints else ""
         raise gate.refusal(
             f"{len(outcome.differing):,} of {count:,} rows of {table.name} differ, first "
-            f"{outcome.row_in_words(outcome.differing[0])}; it must give {tolerance}{sampling}; {SEE_DOCS}"
+            f"{outcome.row_in_words(outcome.differing[0])}; it must give {tolerance}; {SEE_DOCS}"
         )
 
 
@@ -74,24 +68,24 @@ class _Run:
         self._rows = range(len(table.rows))
 
     async def best_outcome(self) -> Outcome:
-        """That of the input columns with which the fewest rows differ."""
-        outcomes, errors = list[Outcome](), list[Exception]()
+        """That of the first inputs that the model takes, unless others cover it and fit better."""
+        best: Outcome | None = None
+        errors = list[Exception]()
         for inputs in possible_inputs(self._table, self._signature):
             try:
-                outcomes.append(await self._outcome(inputs))
+                outcome = await self._outcome(inputs)
             except (InvalidArgument, ModelFailed) as error:
-                if isinstance(error, MissingOutput) and not outcomes:  # it must not pass for an input
+                if isinstance(error, MissingOutput) and best is None:  # it must not pass for an input
                     raise
                 errors.append(error)
                 continue
-            if not outcomes[-1].differing:
+            if best is None or (outcome.covers(best) and len(outcome.differing) < len(best.differing)):
+                best = outcome
+            if not best.differing:
                 break
-        if not outcomes:
+        if best is None:
             raise errors[0]
-        # Other inputs must not make a column that differs disappear from the comparison.
-        required = {one.column for one in outcomes[0].compared}
-        complete = (outcome for outcome in outcomes if required <= {one.column for one in outcome.compared})
-        return min(complete, key=lambda outcome: len(outcome.differing))
+        return best
 
     async def _outcome(self, inputs: Inputs) -> Outcome:
         size = await self._request_rows(inputs)

@@ -7,9 +7,7 @@ import io
 import json
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, Final
-
-import pyarrow.ipc
+from typing import Any
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.expect.client.names import is_id, is_output, may_be_output
@@ -20,9 +18,6 @@ from idunno.inputs.common.column_matching import column_spec, is_index, is_text_
 from idunno.models.columns import listed
 from idunno.models.options import Options
 from idunno.models.signature import IMAGE, TEXT, Signature, takes_files, takes_frame, takes_raw
-
-KEYS_MAX: Final = 3
-"""How many columns before the inputs may be keys whose names do not show it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,8 +74,7 @@ def _column_choices(every: list[str], columns: list[str], features: list[str], s
     ids and the possible outputs."""
     without_ids = [name for name in columns if not is_id(name)]
     if not takes_raw(signature) and (width := column_spec(signature).width):
-        shifted = (features[skipped:] for skipped in range(1, KEYS_MAX + 1))
-        choices = features, without_ids, columns, *shifted, every[:-1]
+        choices = features, without_ids, columns, every[:-1]
         return [some[:width] for some in choices if len(some) >= width] or [columns]
     with_ids = [name for name in columns if not may_be_output(name)]
     declared = [name for name in every if name in {column.name for column in signature.schema}]
@@ -105,7 +99,7 @@ def request_of(
     if inputs.is_list:
         return _json(cells)
     if table.arrow is not None:
-        return _arrow(table.arrow.select(names).slice(rows.start, len(rows)))
+        return encode(table.arrow.select(names).slice(rows.start, len(rows)), signature, Options())
     if not table.is_text:
         return _json([{name: row[name] for name in names if name in row} for row in records])
     text = io.StringIO()
@@ -125,10 +119,3 @@ def _json(rows: Sequence[Any]) -> tuple[bytes, str]:
     """Lines show where a row ends, but a single line is read as a list of rows."""
     lines = [json.dumps(row, default=str) for row in rows]
     return ("\n".join(lines) if len(lines) > 1 else f"[{lines[0]}]").encode(), "jsonl"
-
-
-def _arrow(table: Any) -> tuple[bytes, str]:
-    file = io.BytesIO()
-    with pyarrow.ipc.new_file(file, table.schema) as writer:
-        writer.write_table(table.unify_dictionaries())
-    return file.getvalue(), "arrow"

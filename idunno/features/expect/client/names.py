@@ -21,8 +21,8 @@ RESULTS: Final = frozenset(("label", "class", "result"))
 
 
 def words(name: str) -> str:
-    """A name in lower case, with underscores between its words. The class -1 keeps its sign."""
-    return re.sub(r"(?:[\s_.()\[\]=]|-(?!\d))+|(?<=[a-z])(?=[A-Z])", "_", name).strip("_").casefold()
+    """A name in lower case, with underscores between words. Classes -1 and A- keep their sign."""
+    return re.sub(r"(?:[\s_.()\[\]=]|-(?!\d|$))+|(?<=[a-z])(?=[A-Z])", "_", name).strip("_").casefold()
 
 
 def unmarked(name: str) -> str | None:
@@ -38,12 +38,16 @@ def class_of(name: str) -> str | None:
 
 
 def is_output(name: str) -> bool:
-    """Whether the name is so typical of an output that the column must not go unchecked."""
+    """Whether the name is so typical of an output that the column is hardly an input."""
     return _SURE.fullmatch(words(name)) is not None
 
 
+def must_be_compared(name: str) -> bool:
+    return is_output(name) or unmarked(name) is not None or class_of(name) == ""
+
+
 def may_be_output(name: str) -> bool:
-    return words(name) in RESULTS or unmarked(name) is not None or class_of(name) is not None or is_output(name)
+    return must_be_compared(name) or words(name) in RESULTS or class_of(name) is not None
 
 
 def is_id(name: str) -> bool:

@@ -30,13 +30,21 @@ class Outcome:
         """The numbers of the rows that differ."""
         return sorted({row for one in self.compared for row in one.differences})
 
-    def columns_in_words(self) -> str:
+    @cached_property
+    def ignored(self) -> list[str]:
         used = {*self.inputs, *(one.column for one in self.compared)}
-        ignored = [name for name in self.table.columns if name not in used]
+        return [name for name in self.table.columns if name not in used]
+
+    def covers(self, other: Outcome) -> bool:
+        """Whether it compares all that the other does, and ignores nothing more than ids."""
+        compares_all = {one.column for one in self.compared} >= {one.column for one in other.compared}
+        return compares_all and all(is_id(name) or name in other.ignored for name in self.ignored)
+
+    def columns_in_words(self) -> str:
         pairs = [one.column if one.column == one.output else f"{one.column} with {one.output}" for one in self.compared]
         return (
             f"{self.table.name}: the model got {some_of(self.inputs)}; compared {some_of(pairs, COLUMNS_SHOWN)}; "
-            f"ignored {some_of(ignored, COLUMNS_SHOWN) or 'no column'}"
+            f"ignored {some_of(self.ignored, COLUMNS_SHOWN) or 'no column'}"
         )
 
     def tolerance_in_words(self) -> str:

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import enum
 import re
 from collections.abc import Iterator, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.features.expect.client import names
 from idunno.features.expect.client.table import ExpectedTable
-from idunno.features.expect.client.values import Comparison, Output, compare, parsed, unwrapped
+from idunno.features.expect.client.values import Comparison, Output, compare, decimals_of, largest, parsed, unwrapped
 from idunno.formats import outputs
 from idunno.models.columns import listed
 from idunno.models.results import OUTPUT, column_labels
@@ -24,24 +23,6 @@ _POSITION: Final = re.compile(r"(?:logits?|emb|embeddings?|vector|dim)?_?(\d+)")
 
 class MissingOutput(InvalidArgument):
     """The table has an output that the model does not give."""
-
-
-class Claim(enum.IntEnum):
-    """How surely a name means an output. Only the surest columns are compared with it: beside
-    `prediction`, `label` is the true label."""
-
-    POSSIBLE = enum.auto()  # class, score
-    OWN_NAME = enum.auto()  # label, for the output of that name
-    MARKED = enum.auto()  # predicted_price
-    SURE = enum.auto()  # prediction, probability_yes
-
-
-class Header(NamedTuple):
-    """What the names of all columns say about the meaning of each."""
-
-    classes: list[str]  # those whose probability has a column
-    marked: list[str]  # the columns with names such as predicted_price
-    has_probability: bool
 
 
 class ServedOutputs:
@@ -63,51 +44,48 @@ class ServedOutputs:
         scores = [part for part in self._parts if _is_scores(part)]
         scores = [part for part in scores if part.name in outputs.PROBABILITIES] or scores
         self._scores = scores[0] if len(scores) == 1 else None
+        self._vectors = [list(_leaves(value)) for value in self._scores.values] if self._scores else []
         self._by_position = [one for one, part in zip(self.columns, owners, strict=True) if part is self._scores]
         if self._scores is not None and isinstance(by_class := self._scores.values[0], dict):
             self._labels = tuple(by_class)
         fits = len(self._labels) == len(self._by_position)
         self._by_class = dict(zip(map(names.words, self._labels), self._by_position, strict=True)) if fits else {}
-        is_one_number = len(self.columns) == 1 and set(map(type, self.columns[0].values)) == {float}
-        self._only = self.columns[0].values if is_one_number else ()
-        """A booster of two classes gives only the probability of the second."""
+        self._of_classes = self._by_position
+        if len(self.columns) == 1 and set(map(type, only := self.columns[0].values)) == {float}:
+            # A booster of two classes gives only the probability of the second.
+            self._of_classes = [Output("1 - output", [1 - value for value in only]), self.columns[0]]
 
     def has(self, column: str) -> bool:
         return names.words(column) in self._named or names.unmarked(column) in self._named
 
-    def meanings(self, column: str, cells: Sequence[Any], header: Header) -> tuple[Claim, list[Output]]:
-        """The outputs that a column may hold."""
-        classes, marked = header.classes, header.marked
+    def meanings(self, column: str, cells: Sequence[Any], header: Sequence[str]) -> list[Output]:
+        """The outputs that a column may hold. `header`: all columns that are no inputs."""
         own, rest, of_class = names.words(column), names.unmarked(column), names.class_of(column)
-        is_sure = names.is_output(column) or own.startswith("expected_")
-        claim = Claim.SURE if is_sure else Claim.POSSIBLE if rest is None else Claim.MARKED
-        if of_class and len(classes) == len(self._by_position) and not set(classes) <= set(self._by_class):
-            return claim, [self._by_position[classes.index(of_class)]]
         if own in self._named and own != OUTPUT:
-            return max(claim, Claim.OWN_NAME), [self._named[own]]
+            return [self._named[own]]
         if rest in self._named:
-            return Claim.SURE, [self._named[rest]]
+            return [self._named[rest]]
         if of_class is not None:
-            found = self._score_of(of_class)
-            return claim, found or (self._probabilities(cells, of_class) if claim is Claim.SURE or not of_class else [])
+            return self._score_of(of_class) or self._probabilities(column, cells, header)
         if (rest or own) in self._by_class:
-            return claim, [self._by_class[rest or own]]
+            return [self._by_class[rest or own]]
         if position := _POSITION.fullmatch(rest or own):
-            return claim, self._by_position[int(position[1]) :][:1]
-        if rest and len(marked) == len(self._by_position) == len(self.columns):
-            return claim, [self.columns[marked.index(column)]]
+            return self._by_position[int(position[1]) :][:1]
         if rest is None and own not in names.RESULTS:
-            return claim, []
-        if self._only and header.has_probability and not _has_fractions(cells):
-            return claim, [Output("output > 0.5", [int(value > 0.5) for value in self._only]), *self.columns]
-        return claim, self.results(cells)
+            return []
+        if rest and len(marked := list(filter(names.unmarked, header))) == len(self._by_position) == len(self.columns):
+            return [self.columns[marked.index(column)]]
+        has_probability = any(names.class_of(name) is not None for name in header)
+        if self._of_classes and self._scores is None and has_probability and not _has_fractions(cells):
+            return [Output("output > 0.5", [int(value > 0.5) for value in self.columns[0].values]), *self.columns]
+        return self.results(cells)
 
     def results(self, cells: Sequence[Any]) -> list[Output]:
         """What a column named `prediction` may hold, judged by the kind of its cells."""
         if isinstance(first := unwrapped(parsed(cells[0])), list | dict):
             return [self._whole, *self._parts] if isinstance(first, dict) else [*self._parts[::-1], self._whole]
         if _has_fractions(cells):
-            return [*self._probabilities(cells, "1"), *self._parts]
+            return [*self._single_scores(), *self._parts]
         if self._label is not None:
             return [self._label]
         return self._best_class() if self._parts == [self._scores] else self._parts
@@ -116,35 +94,43 @@ class ServedOutputs:
         """The probability of the class with this name or position."""
         if name in self._by_class:
             return [self._by_class[name]]
-        if name == "0" and self._only:
-            return [Output("1 - output", [1 - value for value in self._only])]
-        return self._by_position[int(name) :][:1] if name.isdecimal() else []
+        return self._of_classes[int(name) :][:1] if name.isdecimal() else []
 
-    def _probabilities(self, cells: Sequence[Any], of_class: str) -> list[Output]:
+    def _probabilities(self, column: str, cells: Sequence[Any], header: Sequence[str]) -> list[Output]:
         """What a column of probabilities may hold, if its name has none of the model's classes."""
+        if of_class := names.class_of(column):
+            classes = list(filter(None, map(names.class_of, header)))
+            if len(classes) == len(self._of_classes) and not any(map(self._score_of, classes)):
+                return [self._of_classes[classes.index(of_class)]]
+            return self._single_scores() if names.is_output(column) else []
         if self._scores is None:
-            return [one for one in self.columns if not one.is_label and float in map(type, one.values)]
+            return self._single_scores()
         if isinstance(parsed(cells[0]), list | dict):
             return [self._scores]
-        second = self._by_position[1:] if len(self._by_position) == 2 else []
-        return second if of_class else [*second, Output("the highest probability", list(map(max, self._vectors())))]
+        highest = [Output("the highest probability", list(map(max, self._vectors)))]
+        # Only a label beside the highest probability shows that two classes are not swapped.
+        has_label = any(names.may_be_output(name) and names.class_of(name) is None for name in header)
+        return self._single_scores() + highest if has_label else self._single_scores() or highest
+
+    def _single_scores(self) -> list[Output]:
+        """The probability of the second of two classes, or else all outputs that are floats."""
+        if self._scores is None:
+            return [one for one in self.columns if not one.is_label and float in map(type, one.values)]
+        return self._by_position[1:] if len(self._by_position) == 2 else []
 
     def _best_class(self) -> list[Output]:
-        best = [vector.index(max(vector)) for vector in self._vectors()]
+        best = [vector.index(max(vector)) for vector in self._vectors]
         position = Output("the position of the highest output", best)
         if not self._by_class:
             return [position]
-        return [Output("the class of the highest output", [parsed(self._labels[at]) for at in best]), position]
-
-    def _vectors(self) -> list[list[float]]:
-        assert self._scores is not None
-        return [list(_leaves(value)) for value in self._scores.values]
+        label = Output("the class of the highest output", [parsed(self._labels[at]) for at in best])
+        return [label] if any(map(str.isdecimal, self._labels)) else [label, position]
 
 
 def _output(name: str, values: list[Any], *, is_label: bool = False) -> Output:
     first, margin = unwrapped(values[0]), 0.0
     if isinstance(first, list) and sum(type(one) is float for one in _leaves(first, list)) >= LONG_VECTOR:
-        margin = OF_LONG_VECTOR * max(abs(one) for one in _leaves(values, list) if type(one) is float)
+        margin = OF_LONG_VECTOR * largest([one for one in _leaves(values, list) if type(one) is float])
     return Output(name, values, is_label or name in outputs.LABELS, margin)
 
 
@@ -170,14 +156,12 @@ def _has_fractions(cells: Sequence[Any]) -> bool:
 def comparisons(table: ExpectedTable, spare: Sequence[str], served: ServedOutputs) -> list[Comparison]:
     """Compare those of the `spare` columns that are outputs. Raises MissingOutput, and
     InvalidArgument if there is nothing to compare."""
-    classes = [found for found in map(names.class_of, spare) if found is not None]
-    header = Header(list(filter(None, classes)), list(filter(names.unmarked, spare)), bool(classes))
-    meanings = {name: served.meanings(name, table.cells(name), header) for name in spare}
+    meanings = {name: served.meanings(name, table.cells(name), spare) for name in spare}
     own = f"the model's outputs are {listed([one.name for one in served.columns])}"
-    if lacking := [name for name, (claim, found) in meanings.items() if claim is Claim.SURE and not found]:
+    if lacking := [name for name in spare if not meanings[name] and names.must_be_compared(name)]:
         raise MissingOutput(f"it has {listed(lacking)}, but {own}: rename or remove what the model need not give")
-    meanings = {name: meaning for name, meaning in meanings.items() if meaning[1]} or _by_order(table, spare, served)
-    compared = list(_surest(table, meanings))
+    meanings = {name: found for name, found in meanings.items() if found} or _by_order(table, spare, served)
+    compared = list(_surest(table, meanings, served))
     if not compared:
         raise InvalidArgument(
             f"none of its columns ({listed(table.columns, 9)}) is an output: {own}, so add a column of such a name, or "
@@ -188,26 +172,26 @@ def comparisons(table: ExpectedTable, spare: Sequence[str], served: ServedOutput
     return compared
 
 
-def _surest(table: ExpectedTable, meanings: dict[str, tuple[Claim, list[Output]]]) -> Iterator[Comparison]:
-    """Each column with the output that fits it best, unless surer columns hold all it may mean."""
+def _surest(table: ExpectedTable, meanings: dict[str, list[Output]], served: ServedOutputs) -> Iterator[Comparison]:
+    """Each column with the output that fits it best, unless surer columns hold all it may mean:
+    beside `prediction`, `label` is the true label, and so is `class` beside `label`."""
+    cells = _leaves([list(map(parsed, table.cells(name))) for name in meanings])
+    rounding = decimals_of([cell for cell in cells if type(cell) is float and abs(cell) <= 1])
+    rank = {name: 2 if names.must_be_compared(name) else int(served.has(name)) for name in meanings}
     best, choices = dict[str, Comparison](), dict[str, set[str]]()
-    for name, (_, found) in meanings.items():
-        each = (compare(name, table.cells(name), output, is_text=table.is_text) for output in found)
+    for name, found in meanings.items():
+        each = (compare(name, table.cells(name), one, is_text=table.is_text, rounding=rounding) for one in found)
         best[name], choices[name] = min(each, key=lambda one: len(one.differences)), {one.name for one in found}
-    for name, (claim, _) in meanings.items():
-        surer = [other for other in meanings if meanings[other][0] > claim]
+    for name in meanings:
+        surer = [other for other in meanings if rank[other] > rank[name]]
         is_taken = choices[name] <= {best[other].output for other in surer}
         if not is_taken and all(choices[other] != choices[name] for other in surer):
             yield best[name]
 
 
-def _by_order(
-    table: ExpectedTable, spare: Sequence[str], served: ServedOutputs
-) -> dict[str, tuple[Claim, list[Output]]]:
+def _by_order(table: ExpectedTable, spare: Sequence[str], served: ServedOutputs) -> dict[str, list[Output]]:
     """The meanings of columns whose names say nothing: there must be one, or one for each value."""
     left = [name for name in spare if not names.is_id(name)]
     if len(left) == 1:
-        return {left[0]: (Claim.POSSIBLE, served.results(table.cells(left[0])))}
-    if len(left) == len(served.columns):
-        return {name: (Claim.POSSIBLE, [output]) for name, output in zip(left, served.columns, strict=True)}
-    return {}
+        return {left[0]: served.results(table.cells(left[0]))}
+    return {name: [served.columns[at]] for at, name in enumerate(left) if len(left) == len(served.columns)}

@@ -124,6 +124,8 @@ def read(given: object, encode: Encode) -> ExpectedTable:
 
 
 def _open(path: str, kind: str) -> Reader:
+    if Path(path).is_fifo():
+        raise InvalidArgument("it is a pipe: save it as a file first")
     want = column_spec(_ANY_TABLE, _ALL_COLUMNS)
     if kind == "csv":
         want = dataclasses.replace(want, names=_numbered_header(path))

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
+from statistics import median_low
 from typing import Any, Final, TypeAlias
 
 from idunno.features.notebook.api import OF_LARGEST, RELATIVE
@@ -18,7 +19,9 @@ from idunno.inputs.common.cells import number
 
 DECIMALS_MAX: Final = 12
 ROUNDING_MAX: Final = 0.01
-"""Of a column's largest value, or of 1. Coarser numbers, such as 0 and 1, are taken as exact."""
+"""Of a column's median, or of 1. Coarser numbers, such as 0 and 1, are taken as exact."""
+OUTLIER: Final = 100
+"""Times the median. Larger values do not widen the tolerance of the others."""
 FLOAT32_ERROR: Final = 1e-7
 """Relative. A rounded float32 is that far from its decimal."""
 _DATE: Final = re.compile(r"\d{4}-\d\d-\d\d")
@@ -48,8 +51,11 @@ class Comparison:
     decimals: int | None  # the fewest to which numbers were taken as rounded, if that mattered
 
 
-def compare(column: str, cells: Sequence[Any], output: Output, *, is_text: bool) -> Comparison:
-    """`is_text`: the cells are from a file without types, where 1 and "1" look the same."""
+def compare(
+    column: str, cells: Sequence[Any], output: Output, *, is_text: bool, rounding: int | None = None
+) -> Comparison:
+    """`is_text`: the cells are from a file without types, where 1 and "1" look the same.
+    `rounding`: the decimals of all fractions in the table, for lists and for columns of 0 and 1."""
     by_place = defaultdict[Place, list[tuple[int, Any, Any]]](list)
     for row, (cell, value) in enumerate(zip(cells, output.values, strict=True)):
         for place, expected, served in _pairs(cell, value, ()):
@@ -57,8 +63,10 @@ def compare(column: str, cells: Sequence[Any], output: Output, *, is_text: bool)
     differences, values, roundings = dict[int, tuple[Place, Any, Any]](), 0, list[int]()
     for place, pairs in by_place.items():
         numbers = [expected for _, expected, served in pairs if _are_numbers(expected, served)]
-        largest = max(map(abs, numbers), default=0.0)
-        margin, decimals = max(output.margin, OF_LARGEST * largest), _decimals(numbers, largest)
+        margin = max(output.margin, OF_LARGEST * largest(numbers))
+        decimals = decimals_of(numbers)
+        if rounding is not None and (decimals is None or (place and isinstance(place[-1], int))):
+            decimals = max(rounding, decimals or 0)
         for row, expected, served in pairs:
             values += expected is not None
             if expected == served:
@@ -78,11 +86,20 @@ def _are_numbers(expected: Any, served: Any) -> bool:
     return type(served) is float and type(expected) in (int, float)
 
 
-def _decimals(numbers: Sequence[float], largest: float) -> int | None:
+def _median(numbers: Sequence[float]) -> float:
+    return median_low([abs(one) for one in numbers if one] or [0.0])
+
+
+def largest(numbers: Sequence[float]) -> float:
+    """The largest magnitude, apart from outliers."""
+    return min(max(map(abs, numbers), default=0.0), max(1.0, OUTLIER * _median(numbers)))
+
+
+def decimals_of(numbers: Sequence[float]) -> int | None:
     """The decimals to which all numbers may have been rounded."""
     for decimals in range(DECIMALS_MAX + 1):
         if all(abs(one - round(one, decimals)) <= FLOAT32_ERROR * abs(one) for one in numbers):
-            return decimals if 0.5 / 10**decimals <= ROUNDING_MAX * max(1.0, largest) else None
+            return decimals if 0.5 / 10**decimals <= ROUNDING_MAX * max(1.0, _median(numbers)) else None
     return None
 
 

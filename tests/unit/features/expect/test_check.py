@@ -3,6 +3,7 @@
 # ruff: noqa: F811 - `serve` is a fixture
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -10,11 +11,13 @@ import joblib
 import numpy as np
 import pandas as pd
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
 from PIL import Image
 from sklearn.linear_model import LogisticRegression, Ridge
 
 from idunno.base.errors import InvalidArgument, ModelFailed, TooLarge
+from idunno.cli.commands.models import deploy
 from idunno.client.connection.base import Deadline
 from idunno.client.serving.predictions import encoded
 from idunno.features.expect.client.check import Expectation
@@ -160,7 +163,7 @@ async def test_a_model_without_column_names(serve, tmp_path, names, output):
     served = served_from(LogisticRegression().fit(X.to_numpy(), TRUTH), tmp_path)
     for save in (lambda table: table, lambda table: as_csv(table, tmp_path)):
         await assert_each_is_checked(served, X.set_axis(names, axis=1), {output: LABELS}, save)
-    await check(served, X.reset_index(names="customer").assign(prediction=LABELS))
+    await check(served, X.reset_index(names="customer_id").assign(prediction=LABELS))
     await check(served, X.reset_index().assign(**{output: LABELS}))
     await check(served, [{"input": X.iloc[0].tolist(), output: str(LABELS[0])}])
 
@@ -282,3 +285,91 @@ def test_the_table_and_its_images_are_not_among_the_files_of_their_folder(tmp_pa
     assert {file.name for file in table.withheld_from(find_model(tmp_path)).local} == {"model.py", "b.png"}
     with pytest.raises(InvalidArgument, match="example"):
         table.withheld_from(find_model(write(tmp_path, {"model.toml": 'example = "rows.csv"'})))
+
+
+def test_a_pipe_is_refused_without_waiting_for_it(tmp_path):
+    os.mkfifo(tmp_path / "rows.csv")
+    with pytest.raises(InvalidArgument, match="is a pipe"):
+        read(tmp_path / "rows.csv", encoded)
+
+
+def fixed(serve, outputs):
+    """A model that gives these outputs, for the rows of `numbered`."""
+    return serve(f"def predict(batch: list[dict]): return [{outputs!r}[int(row['n'])] for row in batch]")
+
+
+def numbered(columns):
+    return pd.DataFrame(columns).reset_index(names="n")
+
+
+def ranking(**scores):
+    return [{"label": label, "score": score} for label, score in scores.items()]
+
+
+RIGHT_AND_WRONG = {
+    "an outlier": ({"prediction": [1e9, 1.125, 2.125]}, [1e9, 1.125, 2.125], [1e9, 9.0, 17.0]),
+    "an outlier among whole numbers": ({"prediction": [90, 0, 1]}, [90.0, 0.0, 1.0], [90.0, 0.4, 0.6]),
+    "a mask in a vector": ({"output": [[-1e9] + [0.125] * 40]}, [[-1e9] + [0.125] * 40], [[-1e9] + [7.0] * 40]),
+    "tiny probabilities": ({"probability": [1e-8, 3e-8]}, [1e-8, 3e-8], [8e-8, 24e-8]),
+    "positions out of order": (
+        {"proba_1": [0.75], "proba_0": [0.25]},
+        [{"probabilities": [0.25, 0.75]}],
+        [{"probabilities": [0.75, 0.25]}],
+    ),
+    "swapped classes": ({"probability": [0.75, 0.875]}, [[0.25, 0.75], [0.125, 0.875]], [[0.75, 0.25], [0.875, 0.125]]),
+    "classes that look like positions": (
+        {"label": [1]},
+        [{"p": {"1": 0.75, "0": 0.25}}],
+        [{"p": {"1": 0.25, "0": 0.75}}],
+    ),
+    "names that differ in a sign": ({"A": [0.75], "A-": [0.25]}, [{"A": 0.75, "A-": 0.25}], [{"A": 0.25, "A-": 0.25}]),
+    "a class rounded to zero": (
+        {"p_0": [0.0], "p_1": [0.2512], "p_2": [0.7488]},
+        [[0.00002, 0.25119, 0.74879]],
+        [[0.002, 0.25119, 0.74879]],
+    ),
+    "a rounded list": ({"output": [[0.0, 0.25, 0.7488]]}, [[0.00002, 0.25, 0.74879]], [[0.0, 0.254, 0.7488]]),
+    "a second prediction": (
+        {"prediction": [2.5], "predicted_upper": [3.5]},
+        [{"prediction": 2.5, "upper": 3.5}],
+        [2.5],
+    ),
+    "a score that is lost": ({"label": ["a"], "confidence": [0.75]}, [{"label": "a", "confidence": 0.75}], ["a"]),
+    "the best of a ranking": (
+        {"label": ["cat"], "score": [0.75]},
+        [ranking(cat=0.75, dog=0.25)],
+        [ranking(cat=0.625, dog=0.375)],
+    ),
+    "a prediction of a ranking": (
+        {"prediction": ["cat"]},
+        [ranking(cat=0.75, dog=0.25)],
+        [ranking(dog=0.75, cat=0.25)],
+    ),
+    "names for one probability": ({"proba_no": [0.75], "proba_yes": [0.25]}, [0.25], [0.75]),
+    "classes of one probability": ({"prediction": [0, 1], "proba": [0.25, 0.75]}, [0.25, 0.75], [0.75, 0.25]),
+}
+
+
+@pytest.mark.parametrize("case", RIGHT_AND_WRONG)
+async def test_the_right_model_passes(serve, tmp_path, case):
+    columns, right, _ = RIGHT_AND_WRONG[case]
+    assert "ignored no column" in await check(fixed(serve, right), as_csv(numbered(columns), tmp_path))
+
+
+@pytest.mark.parametrize("case", RIGHT_AND_WRONG)
+async def test_the_wrong_model_is_refused(serve, tmp_path, case):
+    columns, _, wrong = RIGHT_AND_WRONG[case]
+    with pytest.raises((InvalidArgument, ModelFailed)):
+        await check(fixed(serve, wrong), as_csv(numbered(columns), tmp_path))
+
+
+async def test_no_input_is_left_out_to_make_the_outputs_fit(serve):
+    served = serve("def predict(batch: list[dict]): return [row['net'] + row.get('tax', 0) for row in batch]")
+    with pytest.raises(ModelFailed, match="12 instead of 10"):
+        await check(served, [{"net": 10, "tax": 2, "prediction": 10}])
+
+
+def test_a_second_table_is_not_ignored():
+    result = CliRunner().invoke(deploy, ["m", "example:echo", "--expect", "a.csv", "--expect", "b.csv"])
+    assert result.exit_code == 2
+    assert "one table" in result.output
