@@ -101,10 +101,11 @@ def test_ci_runs_all_tests_or_fails_for_a_missing_server(tmp_path, missing):
 
 
 CHECKERS = dict.fromkeys(("ruff", "mypy", "mkdocs", "python"), "")
+GREP = {"grep": 'echo "$@"'}  # as if each folder had smoke tests
 
 
 def test_a_full_run_has_every_tier_of_every_folder(tmp_path):
-    status, calls = run_with_fakes(tmp_path, "scripts/test", "--full", programs=CHECKERS)
+    status, calls = run_with_fakes(tmp_path, "scripts/test", "--full", programs=CHECKERS | GREP)
     assert status == 0
     folders = {path.relative_to(TOP).parts[1] for path in TOP.glob("tests/**/test_*.py")}
     for folder in folders - {"clients", "deploy", "models", "releases"}:
@@ -114,4 +115,4 @@ def test_a_full_run_has_every_tier_of_every_folder(tmp_path):
 
 @pytest.mark.parametrize("failing", CHECKERS)
 def test_any_check_fails_the_run(tmp_path, failing):
-    assert run_with_fakes(tmp_path, "scripts/test", programs=CHECKERS | {failing: "exit 1"})[0] == 1
+    assert run_with_fakes(tmp_path, "scripts/test", programs=CHECKERS | GREP | {failing: "exit 1"})[0] == 1
