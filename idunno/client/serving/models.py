@@ -48,7 +48,7 @@ from idunno.features.machines import client as needs
 from idunno.features.machines.api import StatedNeeds
 from idunno.features.notebook.client import save_object
 from idunno.features.notebook.client.gate import Check, Gate
-from idunno.features.replay.core import MUST_ANSWER, fails_all, in_words
+from idunno.features.replay.core import fails_all, in_words
 from idunno.features.streams.api import STREAMS
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, find_model, upstream
@@ -173,7 +173,8 @@ class Models(Base):
 
         A new version first answers recent rows of the serving one; `replay` of the response has the
         result. With `strict`, it is refused if it fails any, if its inputs differ, or if the rows
-        cannot be tried. With `must_answer`, it is refused if it fails all of them.
+        cannot be tried. With `must_answer`, it is refused if it fails all of them; that needs state
+        machine version 8.
 
         An admin who deploys a version of another user's model becomes its owner, unless
         `keep_owner` is set.
@@ -245,7 +246,7 @@ class Models(Base):
                     model=model,
                     runtime=found.runtime,
                     files=files,
-                    request=request + MUST_ANSWER if must_answer else request,
+                    request=request,
                     workers=workers,
                     batch_size=batch_size,
                     weight=weight,
@@ -259,6 +260,7 @@ class Models(Base):
                     fingerprint=fingerprint_with(fingerprint, given),
                     followed=resolved.followed,
                     has_example=bool(checks),
+                    must_answer=must_answer,
                     needs=stated,
                     is_unattended=resolved.is_unattended,
                 ),
@@ -304,9 +306,7 @@ class Models(Base):
             back = f"`idunno rollback {model}` goes back to version {info.replay.against}"
             report(f"warning: version {info.version} {in_words(info.replay)}; {back}")
             if must_answer and fails_all(info.replay):
-                report(
-                    "it was not held back, because its worker runs an earlier release: use --strict until the upgrade"
-                )
+                report("it was not held back, because that begins with `idunno upgrade`: until then, use --strict")
         elif before:
             report(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
         if reference is not None:

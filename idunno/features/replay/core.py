@@ -21,11 +21,9 @@ EXCEPTIONS: Final = frozenset(
 )
 ERRORS: Final = EXCEPTIONS | {UNREADABLE, PARAMETER, SANDBOX, CRASH, OTHER}
 """Not the names of a model's own exceptions: it could make them from a row."""
-MUST_ANSWER: Final = "-must-answer"
-"""Ends the request id of a deploy whose version is refused if it fails all rows. The version's
-record has that id, so this needs no new state machine version."""
 ANSWERS_NONE: Final = ", so it does not take over"
-"""Ends the reason for that refusal. Clients look for this text, so it must not change."""
+"""The end of the reason why a version with `must_answer` is refused. Clients look for this text, so
+it must not change."""
 
 
 def fails_all(replay: Replay) -> bool:

@@ -23,17 +23,7 @@ from idunno.base.text import one_line
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, STRICT_REFUSAL, ModelRecord
 from idunno.features.replay import api
-from idunno.features.replay.core import (
-    ANSWERS_NONE,
-    CRASH,
-    ERRORS,
-    MUST_ANSWER,
-    OTHER,
-    SANDBOX,
-    fails_all,
-    in_words,
-    input_changes,
-)
+from idunno.features.replay.core import ANSWERS_NONE, CRASH, ERRORS, OTHER, SANDBOX, fails_all, in_words, input_changes
 from idunno.ipc.replay_page import RING_BYTES, Record
 from idunno.membership.core.messages import MemberView
 from idunno.models.signature import Signature
@@ -111,8 +101,7 @@ class ReplayService:
                 signature = await StoredSignature(self._store, model, serving.version, serving.files).read()
         except (IdunnoError, TimeoutError):  # the result says that the replay is incomplete
             signature, records, silent = None, [], ["the file store"]
-        must_answer = new.request.endswith(MUST_ANSWER)
-        return Replayer(serving.version, signature, records, silent, is_strict=new.strict, must_answer=must_answer)
+        return Replayer(serving.version, signature, records, silent, is_strict=new.strict, must_answer=new.must_answer)
 
     async def _gather(self, serving: ModelRecord) -> tuple[list[Record], list[str]]:
         """The version's records, and the nodes that may have more but did not send them."""

@@ -48,6 +48,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     has_example: bool = False  # it serves only after CHECK_EXAMPLE; needs state machine version 7
     needs: StatedNeeds = StatedNeeds()  # the serving version supplies the rest; needs state machine version 7
     is_unattended: bool = False  # the files are from a watched folder, to which not only admins may write
+    must_answer: bool = False  # as in ModelRecord; below state machine version 8 it is not recorded
 
     @property
     def is_guarded(self) -> bool:

@@ -176,6 +176,7 @@ class ModelCalls:
             keep_owner=request.keep_owner,
             has_example=request.has_example,
             needs=needs,
+            must_answer=request.must_answer and machine.roster.machine_version >= 8,
             assign=(),
         )
         command = msgspec.structs.replace(command, assign=self._first_workers(command, actor.name))

@@ -1,8 +1,8 @@
 # Two releases in one cluster of real processes: node by node to the new one, one back, each side
 # leading; then `idunno upgrade`. A job of the old client is unfinished all that time.
 #
-# The old releases are taken from the repository's history: the previous one, and the last commit of
-# the machine version before, or the one that IDUNNO_OLD_COMMIT names.
+# The old releases are taken from the repository's history: the previous one, and 0.3.0 or the
+# commit that IDUNNO_OLD_COMMIT names.
 from __future__ import annotations
 
 import itertools
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.cluster
 PREVIOUS, PREVIOUS_COMMIT = "0.4.0", "5eb4f59e046e353c9e367288d37c86a4d3d7a3bb"
 LAST_COMMIT_BEFORE = "e2d7df0b92ba45f2e80e6052129584cd559bb794"
 """The last one on main of machine version 6: release 0.3.0."""
-assert STATE_MACHINE_VERSION == 7, "a new machine version: LAST_COMMIT_BEFORE is another one now"
+assert STATE_MACHINE_VERSION == 8, "a new machine version: PREVIOUS is another one now"
 
 ROWS = 300 * max(1, (os.cpu_count() or 1) // 3)  # in proportion to the slots of a node
 MODEL = "import time\n\ndef predict(batch):\n    time.sleep(0.05)\n    return batch[:, 0] * 2\n"
@@ -185,12 +185,20 @@ def test_nodes_and_clients_of_the_previous_release_run_beside_this_one(tmp_path:
         cluster.restart("n2", TOP)
         cluster.led_by(["n1", "n2"], old)
         advance(cluster, job, "n3")
-        check_jobs_after_upgrade(cluster, lake, job)  # both have the same machine version
-        cluster.command("deploy", "double", str(tmp_path / "double.py"), "--workers", "3")
+        check_jobs_after_upgrade(cluster, lake, job)  # both releases have these
+        with idunno.connect(cluster.directory / "n1") as client:  # the old node could not read that flag in the log
+            client.deploy("double", tmp_path / "double.py", workers=3, must_answer=True)
         check_both_clients(cluster, [VERSION, VERSION, PREVIOUS])
         cluster.restart("n2", old)  # and back
         cluster.led_by(["n2", "n3"], TOP)
         check_both_clients(cluster, [VERSION, PREVIOUS, PREVIOUS])
+        for name in ("n2", "n3"):
+            cluster.restart(name, TOP)
+        assert cluster.json("upgrade")["version"] == STATE_MACHINE_VERSION
+        assert json.loads(cluster.old_command("predict", "double", "[4, 0]", "--json"))["outputs"] == [8]
+        (tmp_path / "broken.py").write_text("def predict(batch):\n    return batch[:, 7]\n")
+        with idunno.connect(cluster.directory) as client, pytest.raises(idunno.ModelFailed):
+            client.deploy("double", tmp_path / "broken.py", must_answer=True)
 
 
 def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path) -> None:
@@ -242,11 +250,7 @@ def test_a_cluster_goes_from_one_release_to_the_next_node_by_node(tmp_path: Path
         for name in ("n1", "n3"):
             cluster.restart(name, TOP)
         found = cluster.json("upgrade", "--check")
-        assert (found["version"], found["next"], found["ready"]) == (
-            STATE_MACHINE_VERSION - 1,
-            STATE_MACHINE_VERSION,
-            True,
-        )
+        assert (found["version"], found["next"], found["ready"]) == (6, STATE_MACHINE_VERSION, True)
         with pytest.raises(CommandFailed, match="needs state machine version 7"):
             cluster.command("token", "new", "--role", "user", "--name", "alice")
         check_refused(cluster, lake, "n1")

@@ -193,6 +193,7 @@ def _command(rng: random.Random, nodes: list[NodeId], at: int, world: World) -> 
                 trial=10 * (at % 3),
                 keep_owner=is_new,
                 has_example=is_new,
+                must_answer=is_new and world.machine.roster.machine_version >= 8,
                 fingerprint=str(at % 5) * is_new,
             ),
             person,

@@ -142,6 +142,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     followed: str = ""
     has_example: bool = False  # these two as in ModelRecord
     needs: Needs = ANY_NODE
+    must_answer: bool = False  # as in ModelRecord; only from state machine version 8 on
 
 
 class Promote(Record, frozen=True, tag="promote"):

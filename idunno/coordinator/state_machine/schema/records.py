@@ -19,7 +19,7 @@ from idunno.features.pipelines.api import Pipeline
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
-STATE_MACHINE_VERSION: Final = 7
+STATE_MACHINE_VERSION: Final = 8
 """The newest state machine version that this release knows. Which log entries are allowed depends
 on the cluster's own version (roster.machine_version). `idunno upgrade` raises that when all nodes
 know the next one."""
@@ -242,6 +242,7 @@ class ModelRecord(Record, frozen=True):
     source: str = ""  # where the client got it, such as "models:/churn/3"; written from state machine version 7 on
     has_example: bool = False  # its deployer must accept its answers first; from state machine version 7 on
     needs: Needs = ANY_NODE  # a GPU only if an admin has deployed it; written from state machine version 7 on
+    must_answer: bool = False  # it is refused if it fails all replayed rows; from state machine version 8 on
 
 
 def awaits_example(record: ModelRecord) -> bool:

@@ -247,6 +247,7 @@ class Registry:
                 before=NEVER_SERVED if machine_version >= 5 else 0,
                 strict=command.strict,
                 has_example=command.has_example,
+                must_answer=command.must_answer,
                 needs=command.needs,
                 source=command.source,
                 is_upstream=command.runtime == UPSTREAM and machine_version >= 6,
