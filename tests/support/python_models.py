@@ -139,7 +139,10 @@ def serve(tmp_path, monkeypatch):
             model = write(work / "given", files)
         return Served(model, work, api, Choices(**choices))
 
+    before = sys.modules.copy()
     yield load
-    for name, module in list(sys.modules.items()):
+    for name, module in sys.modules.copy().items():
+        if module is before.get(name):
+            continue
         if str(vars(module).get("__file__") if hasattr(module, "__dict__") else "").startswith(str(tmp_path)):
             del sys.modules[name]

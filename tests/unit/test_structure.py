@@ -17,6 +17,8 @@ from idunno.client.connection.base import Base
 from idunno.client.files.files import Files
 from idunno.sdfs.client.file_calls import FileCalls
 
+pytestmark = pytest.mark.smoke  # the first test parses every source file
+
 TOP = Path(__file__).parents[2] / "idunno"
 
 ORDER = [
@@ -121,7 +123,6 @@ def imports(path: Path, *, types_too: bool = True) -> list[str]:
     return found
 
 
-@pytest.mark.smoke
 def test_imports_follow_the_order_of_packages_and_stay_in_their_process() -> None:
     wrong = []
     for path in sorted(TOP.rglob("*.py")):

@@ -247,6 +247,7 @@ def test_a_child_that_does_not_stop_a_task_is_killed(tmp_path: Path, monkeypatch
     with_child(work, tmp_path, endless(tmp_path / "m"))
 
 
+@pytest.mark.slow
 def test_a_task_that_is_not_wanted_any_more_ends_and_the_child_lives_on(tmp_path: Path) -> None:
     wide, out = tmp_path / "in.npy", tmp_path / "out"
     rows = 4_000_000  # seconds of work
@@ -349,6 +350,7 @@ async def scripted(code: str, folder: Path) -> ChildRunner:
     return ChildRunner(Sandbox(str(folder / "box"), transport, pipes, Limits()))
 
 
+@pytest.mark.slow
 async def test_a_child_does_not_choose_what_its_refusal_means(tmp_path: Path) -> None:
     """A task that is "not ready" is given back and not counted: a hostile model could have it lent
     for ever."""

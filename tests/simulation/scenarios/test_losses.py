@@ -20,7 +20,6 @@ from tests.support.seeds import cases
         [(5, "wiped", 4, "3 wiped")],
     ),
 )
-@pytest.mark.smoke
 def test_after_three_losses_at_once_and_a_repair_everything_acknowledged_is_there(
     nodes: int, kind: str, seed: int, hit: str
 ) -> None:

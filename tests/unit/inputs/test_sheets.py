@@ -44,6 +44,7 @@ def test_a_row_without_a_value_is_a_row_and_is_told(tmp_path: Path) -> None:
     assert given(tmp_path / "x.csv", table.replace(",,,,", "").encode(), TITANIC)[1] == ""
 
 
+@pytest.mark.slow
 def test_a_blank_far_below_the_table_costs_little_and_is_no_row(tmp_path: Path) -> None:
     started = time.process_time()
     found, _ = rows(tmp_path, [*ANN, "1st"], *([None] for _ in range(100_000)), [" "])

@@ -264,6 +264,7 @@ async def test_a_peer_that_never_reads_its_answers_does_not_fill_memory(loop: st
 
 
 @pytest.mark.parametrize("loop", LOOPS)
+@pytest.mark.slow
 async def test_a_flood_of_small_requests_whose_errors_nobody_reads_is_not_read_either(loop: str) -> None:
     async with serving_unix() as (path, server, _):
         _, writer = await asyncio.open_unix_connection(path, limit=1024)

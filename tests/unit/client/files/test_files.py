@@ -506,6 +506,7 @@ def test_where_files_need_names_they_have_one(tmp_path: Path, monkeypatch: pytes
 
 
 @pytest.mark.parametrize("before", [b"", b"x" * (9 << 20)])
+@pytest.mark.slow
 def test_a_put_whose_content_stands_still_ends_with_its_time(before: bytes) -> None:
     reading, writing = os.pipe()
     os.set_blocking(writing, False)

@@ -91,6 +91,7 @@ class Exporter:
 
 
 @pytest.mark.parametrize("wrap", [lambda stream: stream, Exporter])
+@pytest.mark.slow
 def test_a_stream_is_written_in_groups_as_it_arrives(wrap, monkeypatch):
     monkeypatch.setattr(open_files, "GROUP_ROWS", 5_000)
     before, held = pa.total_allocated_bytes(), []

@@ -86,6 +86,7 @@ class Workers:
 
 
 @pytest.mark.parametrize("serve", [Workers.serve, Workers.serve_in_turn])
+@pytest.mark.slow
 def test_eight_conversations_share_four_workers_evenly_and_stay(serve):
     workers = Workers(4)
     for seed in range(200):

@@ -34,6 +34,7 @@ def make(name, **settings):
                 return made.set_params(iterations=12, verbose=0, thread_count=1, allow_writing_files=False)
             usual = {"random_state": 0, "n_estimators": 12, "verbose": -1 if module == "lightgbm" else 0}
             usual |= {"max_iter": 12} if name.startswith("Hist") else {}
+            usual |= {"Cs": 3, "cv": 2} if name == "LogisticRegressionCV" else {}
             usual |= {"n_jobs": 1} if module in ("xgboost", "lightgbm") else {}
             known = made.get_params().keys() | ({"verbose"} if module == "lightgbm" else set())
             return made.set_params(**{key: usual[key] for key in usual.keys() & known - settings.keys()})

@@ -75,6 +75,7 @@ def test_every_listed_class_exists():
 
 
 @pytest.mark.parametrize("packed", ["joblib", "mlflow"])
+@pytest.mark.slow
 def test_merged_requests_with_missing_values_get_the_librarys_answers(tmp_path, serve, packed):
     table = pandas.DataFrame({"plan": ["a", "b", None] * 20, "x": X[:, 0]})
     steps = make_column_transformer((OneHotEncoder(), ["plan"]), (SimpleImputer(), ["x"]))

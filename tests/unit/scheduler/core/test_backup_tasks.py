@@ -209,6 +209,7 @@ class Workers(World):
                 assert self.dispatch.workers[lease.node].leases[key] is lease
 
 
+@pytest.mark.slow
 def test_every_task_has_one_result_whatever_happens_to_its_copies() -> None:
     copied = 0
     for seed in range(60):

@@ -24,6 +24,7 @@ def test_models_that_fit_have_equal_rates_whatever_their_queries_cost_and_whatev
 
 
 @pytest.mark.parametrize("seed", [*seeds(25), 363, 472, 487])  # the last ones: a model got far ahead
+@pytest.mark.slow
 def test_models_that_do_not_fit_take_turns_without_losing_much_time(seed: int) -> None:
     assert turns(seed) == []
 
