@@ -47,7 +47,11 @@ def main():
     pickled("xgboost.pkl", stopped, table)
     stopped.save_model("classifier.json")
     record("classifier.json", table, stopped.predict_proba(table))
-    booster = xgboost.train({"objective": "count:poisson"}, xgboost.DMatrix(table.to_numpy(), counts), 8)
+    marked = table.fillna(-999).to_numpy()
+    regressor = xgboost.XGBRegressor(n_estimators=8, missing=-999 if xgboost.__version__ < "2" else np.nan)
+    regressor.fit(marked, counts).save_model("regressor.bin")  # only 1.x records `missing`
+    record("regressor.bin", marked.tolist(), regressor.predict(marked))
+    booster = xgboost.train({"objective": "reg:squaredlogerror"}, xgboost.DMatrix(table.to_numpy(), counts), 8)
     booster.save_model("booster.model")  # the release's default format
     record("booster.model", table.fillna(0).to_numpy().tolist(), booster.inplace_predict(table.fillna(0).to_numpy()))
 

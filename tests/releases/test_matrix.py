@@ -30,6 +30,7 @@ MODELS = {
         "DataFrame",
         "m = xgboost.XGBClassifier(); m.load_model(FILE); model = m.predict_proba",
     ),
+    "regressor.bin": ("xgboost", "ndarray", "m = xgboost.XGBRegressor(); m.load_model(FILE); model = m.predict"),
     "booster.model": ("xgboost", "ndarray", "model = xgboost.Booster(model_file=FILE).inplace_predict"),
     "lightgbm.pkl": ("lightgbm", "DataFrame", PICKLED),
     "lightgbm.txt": ("lightgbm", "DataFrame", "model = lightgbm.Booster(model_file=FILE).predict"),
@@ -116,7 +117,7 @@ def test_unpinned_requirements_get_the_saved_release(deploy, releases, name, tmp
     (tmp_path / "requirements.txt").write_text(f"{package}\nscikit-learn>=1\npandas\n")
     is_equal, said = deploy(tmp_path)
     assert is_equal, said
-    assert name not in said
+    assert not said
 
 
 def test_code_on_the_nodes_packages_is_told_of_the_saved_release(deploy, releases, name, tmp_path):

@@ -5,6 +5,7 @@ They rest on guesses, so they never change how a model is called (decision 74).
 
 from __future__ import annotations
 
+import json
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any, Final
@@ -16,11 +17,11 @@ from idunno.models.parts import Parts
 from idunno.runtimes.common.tables import has_only_raw_scores
 from idunno.runtimes.tabular.boosters import XGBoost
 from idunno.runtimes.tabular.walk import Walk, split_last
-from idunno.runtimes.trees.ensemble import UnusableTrees
-from idunno.runtimes.trees.xgboost import groups_of
 
 _WHERE: Final = "the .toml file beside the saved model (`idunno docs table-models`)"
 ROUNDS_READ: Final = 30
+SPARSE_SPLITS_MIN: Final = 0.02
+"""A share of all splits, by their rows. Chance seldom gives a dense table with gaps so many."""
 _WITH_EXPOSURE: Final = ("poisson", "tweedie", "gamma")
 _BESIDE_ONE: Final = np.array([2.00001, 2.000001, -0.00001, -0.000001])
 """Where XGBoost's tree methods split a column that has only ones and missing values."""
@@ -50,31 +51,37 @@ def warnings_of(model: Any, walk: Walk, settings: Parts) -> Iterator[str]:
 
 
 def _looks_sparse(model: XGBoost) -> bool:
-    """Whether a column has had only ones, or most splits are on columns with missing values.
-    Without such values, all splits send them to the same side."""
+    """Whether a column has had only ones, or positive columns were mostly missing."""
     if model.booster.feature_types or not np.isnan(model.missing):  # only a DataFrame gives it types
         return False
-    with_missing = total = 0
-    for splits in _splits_by_column(model):
-        thresholds, sides = np.array(splits).T
-        if (np.abs(thresholds[:, None] - _BESIDE_ONE).min(axis=1) < 2e-7).all():
+    sparse = total = 0
+    for splits in _splits_by_column(model.booster):
+        thresholds, is_left, rows, shares = map(np.array, zip(*splits, strict=True))
+        share = np.average(shares, weights=rows)
+        if np.isin(thresholds.round(6), _BESIDE_ONE).all() and share > 1 / 3:
             return True
-        excess = thresholds % 2  # a split that isolates missing values is just above twice the largest count
-        is_beyond_counts = ((excess > 0) & (excess < 2e-5)).any()
-        with_missing += len(splits) if is_beyond_counts or len(set(sides)) > 1 else 0
-        total += len(splits)
-    return 2 * with_missing > total
+        # A split that isolates missing values is just below 0, just above twice the largest count,
+        # or above all splits that send them left.
+        excess = np.where(thresholds > 2, thresholds % 2, -thresholds)
+        isolates = ((excess > 0) & (excess < 2e-5)) | (thresholds > max(thresholds[is_left], default=np.inf))
+        if share > 0.5 and thresholds.min() > -2e-5:
+            sparse += rows[isolates & (shares > 0.5)].sum()
+        total += rows.sum()
+    return sparse > total * SPARSE_SPLITS_MIN
 
 
-def _splits_by_column(model: XGBoost) -> list[list[tuple[float, bool]]]:
-    """The thresholds of the first trees, each with the side of a missing value."""
+def _splits_by_column(booster: Any) -> list[list[tuple[float, bool, float, float]]]:
+    """For each split of the first trees: its threshold, whether missing values go left, the weight
+    of its training rows, and the share of that on the side of missing values."""
     try:
-        first = model.booster[: min(ROUNDS_READ, model.booster.num_boosted_rounds())]
-        groups = groups_of(first.save_raw("json"))
-    except (UnusableTrees, ValueError, IndexError, TypeError, AttributeError):
-        return []  # it has no trees, or a release before 1.6 runs it, which does not show them
+        first = booster[: min(ROUNDS_READ, booster.num_boosted_rounds())]
+        nodes = list(map(json.loads, first.get_dump(with_stats=True, dump_format="json")))
+    except (ValueError, IndexError, TypeError, AttributeError):
+        return []  # it has no trees, or its release does not show them
     found = defaultdict(list)
-    for tree in (tree for group in groups for tree in group):
-        for node in np.flatnonzero(tree.left >= 0):
-            found[tree.feature[node]].append((tree.threshold[node], tree.missing_left[node]))
+    for node in nodes:  # grows during the loop
+        if node.get("cover") and isinstance(threshold := node.get("split_condition"), int | float):
+            nodes += node["children"]
+            is_left, rows = node["missing"] == node["yes"], node["cover"]
+            found[node["split"]].append((threshold, is_left, rows, node["children"][not is_left]["cover"] / rows))
     return list(found.values())

@@ -75,6 +75,15 @@ def test_only_sparse_training_gets_a_warning(tmp_path, caplog, table, method):
     assert not load(tmp_path, fitted(TABLES[table], tree_method=method), form="file").signature.warnings
 
 
+@pytest.mark.parametrize("table", TABLES)
+def test_some_missing_values_are_not_taken_for_a_sparse_matrix(tmp_path, table):
+    random = np.random.default_rng(1)
+    rows = np.column_stack([TABLES[table], random.normal(TARGET, 2), random.random(len(TARGET))])
+    assert load(tmp_path, fitted(sparse(rows)), "accelerate = false").signature.warnings
+    rows[random.random(rows.shape) < 0.1] = np.nan
+    assert not load(tmp_path, fitted(rows), "accelerate = false").signature.warnings
+
+
 def test_a_setting_or_an_encoder_in_the_model_ends_the_warning(tmp_path):
     from sklearn.pipeline import make_pipeline
     from sklearn.preprocessing import OneHotEncoder
