@@ -21,16 +21,16 @@ LENGTH_MAX: Final = 1024
 DEPTH_MAX: Final = 60
 """Of expressions and variables that refer to each other; far from Python's limit on recursion."""
 _OPENS: Final = re.compile(
-    r"\w*open|open_\w+|load\w*|\w+_load|(im)?read|(read|scan)_\w+|\w*from_?(pretrained|file|disk|dir|path|txt)\w*"
-    r"|\w*(Path|Model|Transformer|Encoder|Tokenizer|Translator|Loader|Reader|Session|Layer|Dataset|Folder|File)"
-    r"|(list|scan|ch|is|addsite|iter)dir|isfile|exists|walk|[ir]?glob|copytree|abspath|realpath|normpath|dataset"
+    r"(?!urlopen|loads$|read_sql)(\w*open|open_\w+|load\w*|\w+_(load|checkpoint)|(im)?read|(read|scan)_\w+)"
+    r"|\w*from_?(pretrained|file|disk|dir|path|txt)\w*"
+    r"|\w*(Path|Model|Transformer|Encoder|Tokenizer|Translator|Loader|Reader|Session|SMLayer|Dataset|Folder|File)"
+    r"|(list|scan|ch|is|addsite|iter)dir|isfile|exists|stat|walk|[ir]?glob|copytree|abspath|realpath|normpath|dataset"
 )
 """Functions and classes whose first argument is a path."""
-_PATH_KEYWORD: Final = re.compile(
-    r"(?!record_path|xpath)\w*(path|dir|directory|folder|file|filename|uri)s?|model|tokenizer"
-)
+_PATH_NAME: Final = re.compile(r"(?i)(?!record_path|xpath|\w*profile)\w*(path|dir|directory|folder|file(name)?|uri)s?")
+_PATH_KEYWORD: Final = re.compile(rf"{_PATH_NAME.pattern}|model|tokenizer|root")
 _SEARCH_PATH: Final = ("append", "insert", "extend")
-_JOINS: Final = ("Path", "PurePath", "PosixPath", "PurePosixPath")
+_JOINS: Final = ("Path", "PurePath", "PosixPath", "PurePosixPath", "pjoin", "path_join")
 _KEEPS_ARGUMENT: Final = (
     *("str", "fspath", "abspath", "realpath", "normpath", "expanduser", "glob", "iglob"),
     *("list", "tuple", "set", "sorted", "reversed", "next", "iter", "min", "max", "enumerate", "zip"),
@@ -77,7 +77,9 @@ class CodePaths:
             elif name in _SEARCH_PATH and _name(_receiver(call)) == "path":
                 found += call.args
             elif not self._is_own(call) and name != "dict":
-                found += call.args[:1] if _OPENS.fullmatch(name) else []
+                found += call.args[:1] if _OPENS.fullmatch(name) else call.args[1:2] if name == "pipeline" else []
+                if name[:1].isupper() or name == "connect":  # as in Tagger(MODEL_DIR)
+                    found += [one for one in call.args if _PATH_NAME.fullmatch(_name(one))]
                 found += [one.value for one in call.keywords if _PATH_KEYWORD.fullmatch(one.arg or "")]
         return set(self._union(found))
 
@@ -155,6 +157,8 @@ class CodePaths:
             if isinstance(one, ast.Dict):
                 pairs = [[key, value] for key, value in zip(one.keys, one.values, strict=True) if key]
                 items += [ast.Tuple(pair) if method == "items" else pair[0] for pair in pairs]
+            elif isinstance(one, ast.Call) and _name(one.func) in ("zip", "enumerate"):
+                items.append(ast.Tuple(one.args if _name(one.func) == "zip" else [ast.Constant(0), *one.args[:1]]))
             else:
                 items += one.elts if isinstance(one, ast.List | ast.Tuple) else [one]
         for item in items[:VALUES_MAX]:
@@ -211,7 +215,7 @@ class CodePaths:
             case ast.Attribute(attr="sep"):
                 return ["/"]
             case ast.Attribute(path, "parent") | ast.Subscript(ast.Attribute(path, "parents"), ast.Constant(0)):
-                return map(posixpath.dirname, self._values(path))
+                return (".." if one in (".", "..") else posixpath.dirname(one) for one in self._values(path))
             case ast.Attribute(attr="parents"):
                 return ["."]
             case ast.Attribute(attr="value") | ast.FormattedValue() | ast.Starred() | ast.NamedExpr():
@@ -219,8 +223,10 @@ class CodePaths:
             case ast.Subscript() if not _name(node):
                 return self._values(node.value)
             case ast.Name() | ast.Attribute() | ast.Subscript():
-                return self._union(self._assigned.get((self._scope.get(node), _name(node)), ()))
-            case ast.BinOp(op=ast.Div()):
+                values = self._union(self._assigned.get((self._scope.get(node), _name(node)), ()))
+                is_environment = isinstance(node, ast.Subscript) and _name(node.value) in ("environ", "os")
+                return values or ([f"/{UNKNOWN}"] if is_environment else [])
+            case ast.BinOp(op=ast.Div()) if _literal(node.right) or not isinstance(node.right, ast.Constant):
                 return self._combined(_joined, [node.left, node.right])
             case ast.BinOp(op=ast.Add()):
                 return self._combined("".join, [node.left, node.right])
@@ -262,7 +268,7 @@ class CodePaths:
                 return self._combined(_formatted, [receiver, *arguments, *(one.value for one in call.keywords)])
             case "field" | "Field", _:
                 return self._union([*arguments, *(one.value for one in call.keywords if one.arg == "default")])
-            case "cwd" | "getcwd", []:
+            case "cwd" | "getcwd" | "listdir", []:
                 return ["."]
             case _, [key, *default] if name in _LOOKUPS:
                 return self._union([ast.Subscript(receiver, key), *default])
@@ -316,8 +322,8 @@ def _receiver(call: ast.Call) -> ast.expr:
 
 def _is_join(call: ast.Call) -> bool:
     """Strings and DataFrames have a `join` too."""
-    name = _name(call.func)
-    return name in _JOINS or (name == "join" and _name(_receiver(call)).endswith(("path", "osp", "op", "join")))
+    name, receiver = _name(call.func), _name(_receiver(call))
+    return name in _JOINS or (name == "join" and (receiver in ("osp", "op", "join") or receiver.endswith("path")))
 
 
 def _parameters(function: Function) -> list[str]:
