@@ -97,7 +97,7 @@ class DictRestorer:
         return found.tolist() if isinstance(cell, list) else found[0]
 
     def note(self, specs: Sequence[TensorSpec], arrays: Mapping[str, Any], origin: Origin) -> str:
-        """About what the vectorizer drops: new categories, misspelt keys and whole rows."""
+        """About new categories, misspelt keys, rows without a known key, and missing numbers."""
         given = [row for row in arrays[specs[0].name] if isinstance(row, dict)]
         rows, notes = self._rows(given, origin)[0], []
         if empty := rows.count({}):
@@ -106,6 +106,8 @@ class DictRestorer:
         unknown = sorted(key for key in keys if key not in self.words and key not in self._features)
         meant = {self._by_folded.get(fold_name(key)): key for key in unknown}
         notes += [f"{key} is ignored: the model knows {own}" for own, key in meant.items() if own and own not in keys]
+        if nulls := {str(key) for row in rows for key in row if key not in self.words and is_missing(row[key])}:
+            notes.append(f"a missing value of {listed(sorted(nulls))} is NaN to the model, but an absent key is 0")
         words: dict[str, list[str]] = defaultdict(list)
         for row in rows:
             for key in filter(self.words.__contains__, row):

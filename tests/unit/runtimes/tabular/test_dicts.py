@@ -25,8 +25,8 @@ def fit(tmp_path, serve):
     from sklearn.linear_model import Ridge
     from sklearn.pipeline import make_pipeline
 
-    def fit(rows, **settings):
-        model = make_pipeline(DictVectorizer(**settings), Ridge()).fit(rows, np.arange(len(rows)) ** 2)
+    def fit(rows, *steps, **settings):
+        model = make_pipeline(DictVectorizer(**settings), *steps, Ridge()).fit(rows, np.arange(len(rows)) ** 2)
         served = serve(write(tmp_path / "given", {"m.pkl": pickle.dumps(model)}))
         return served, lambda rows: pytest.approx(model.predict(rows))
 
@@ -76,6 +76,16 @@ def test_text_in_place_of_a_number_is_an_error_of_its_row(fit):
     for wrong, *right in (served([{"km": "far"}, RIDES[0]]), served("zone,km\n7,far\n100,0.5\n", "csv")):
         assert "km" in wrong
         assert right == own(RIDES[:1])
+
+
+def test_a_missing_number_is_nan_and_gets_a_note(fit):
+    from sklearn.impute import SimpleImputer
+
+    served, own = fit(RIDES, SimpleImputer())
+    rows = [RIDES[0], {"zone": "7", "km": None}]
+    for kind, content in files_of(pd.DataFrame(rows)).items():
+        assert served(content, kind) == own(rows), kind
+        assert "km" in served.note
 
 
 def test_a_kept_column_still_reaches_the_model(fit, tmp_path):
