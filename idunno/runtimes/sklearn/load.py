@@ -5,12 +5,10 @@ A classifier returns its label and its probabilities, each by the library's own 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import cache, partial
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -21,11 +19,11 @@ from idunno.models.kinds.contents import head
 from idunno.models.kinds.files import REQUIREMENTS
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.interface import Predictor, Setup
+from idunno.models.kinds.releases import mismatches
 from idunno.runtimes.boosters import load as boosters
 from idunno.runtimes.common.tables import library_of, predict_of
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.python.load import enter
-from idunno.runtimes.sklearn.find import saved_versions
 from idunno.runtimes.tabular.formulas import of_formula
 
 
@@ -99,11 +97,4 @@ def _naming_versions(path: Path) -> Iterator[None]:
 
 @cache
 def _mismatch(path: Path) -> str:
-    found = []
-    for package, saved in saved_versions(path).items():
-        installed = next(
-            (one.version for name in (package, f"{package}-cpu") for one in metadata.distributions(name=name)), ""
-        )
-        if saved and installed and not re.match(rf"{re.escape(saved)}\b", installed):
-            found.append(f"{package} {saved}, but {installed} is installed")
-    return f"{path.name} was saved with {'; '.join(found)}: pin the saved release in requirements.txt" if found else ""
+    return "; ".join(mismatches({path.name: path}))

@@ -45,11 +45,7 @@ def explainer_of(model: Any, walk: Walk, rounds: int = 0) -> Explainer:
         return Explainer(why_not=f"it predicts with {type(last).__name__}")
     own_names = booster.names if booster is not None else list(getattr(last, "feature_names_in_", ()))
     rows_min = _catboost_rows(last) if isinstance(booster, CatBoost) else 1
-    return Explainer(
-        _Steps(steps, compute, own_names, classes, walk.offset),
-        size,
-        rows_min,
-    )
+    return Explainer(_Steps(steps, compute, own_names, classes, walk.offset), size, rows_min)
 
 
 def _catboost_rows(model: Any) -> int:
