@@ -27,9 +27,10 @@ COLUMNS_MAX: Final = 2_000
 """More keys are the words of a vocabulary. Each node keeps each signature, so it omits them."""
 
 
-def of_dicts(vectorizer: Any, call: Callable[..., Any]) -> RestoringPredictor:
-    """The Predictor of a model whose first step is this DictVectorizer."""
-    restore = DictRestorer(vectorizer.feature_names_, vectorizer.separator)
+def of_dicts(vectorizers: Sequence[Any], call: Callable[..., Any]) -> RestoringPredictor:
+    """The Predictor of a model whose first steps are these DictVectorizers."""
+    features = dict.fromkeys(feature for one in vectorizers for feature in one.feature_names_)
+    restore = DictRestorer(list(features), vectorizers[0].separator)
     samples = samples_of({str(one.name): restore.words.get(str(one.name), ()) for one in restore.schema})
     return RestoringPredictor(call, "values", schema=restore.schema, samples=samples, restore=restore)
 

@@ -28,7 +28,7 @@ from idunno.runtimes.tabular.dicts import of_dicts
 from idunno.runtimes.tabular.example_types import is_opaque, like_example
 from idunno.runtimes.tabular.offsets import add_offset
 from idunno.runtimes.tabular.restore import Restorer
-from idunno.runtimes.tabular.walk import Walk, steps_of
+from idunno.runtimes.tabular.walk import Walk, first_steps, steps_of
 from idunno.runtimes.tabular.warnings import warnings_of
 
 
@@ -159,8 +159,9 @@ def _predictor(model: Any, walk: Walk, call: Callable[..., Any]) -> Predictor:
     steps, names = steps_of(model), walk.names
     if hasattr(steps[0], "build_analyzer"):
         return Predictor(call, "texts")
-    if class_of(steps[0]) == "sklearn.DictVectorizer":
-        return of_dicts(steps[0], call)
+    firsts = first_steps(model) if walk.width is None else steps[:1]
+    if all(class_of(one) == "sklearn.DictVectorizer" and one.separator == firsts[0].separator for one in firsts):
+        return of_dicts(firsts, call)
     if type(steps[0]).__name__ in ("DictVectorizer", "FeatureHasher"):
         return Predictor(call, "values")
     if walk.saved is not None and is_opaque(walk, walk.saved):

@@ -121,6 +121,7 @@ class Walk:
 
     def _step(self, step: Any, columns: Columns) -> Columns:
         self.has_sparse |= any(getattr(step, name, None) is True for name in _MAKES_SPARSE)
+        self.has_sparse |= class_of(step) == "sklearn.FeatureHasher" or getattr(step, "encode", "") == "onehot"
         if (booster := self.booster(step)) is not None:
             self.is_plain &= library_of(step) in _BOOSTERS
             self._each(columns, booster.columns())
@@ -293,6 +294,16 @@ def split_last(model: Any) -> tuple[list[Any], Any]:
     """The steps whose `transform` a row passes, and the estimator behind them."""
     *steps, last = steps_of(model, exact=library_of(model) != "imblearn")
     return [step for step in steps if step != "passthrough" and not hasattr(step, "fit_resample")], last
+
+
+def first_steps(model: Any) -> list[Any]:
+    """The steps that get the rows unchanged, also in scikit-learn's wrappers and ensembles."""
+    first = steps_of(model)[0]
+    is_wrapper = library_of(first) == "sklearn" and hasattr(first, "predict")
+    members = (
+        [one for one in _members(first) if _gets_rows(first, one) and hasattr(one, "predict")] if is_wrapper else []
+    )
+    return [step for member in members for step in first_steps(member)] or [first]
 
 
 def _members(model: Any) -> Iterator[Any]:

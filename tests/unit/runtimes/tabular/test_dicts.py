@@ -95,6 +95,19 @@ def test_a_kept_column_still_reaches_the_model(fit, tmp_path):
     assert idunno.load(tmp_path / "given", keep="zone").predict(pd.DataFrame(RIDES))["output"].tolist() == own(RIDES)
 
 
+def test_a_wrapper_takes_the_keys_of_all_its_vectorizers(tmp_path, serve):
+    from sklearn.calibration import CalibratedClassifierCV
+    from sklearn.feature_extraction import DictVectorizer
+    from sklearn.linear_model import RidgeClassifier
+    from sklearn.pipeline import make_pipeline
+
+    model = CalibratedClassifierCV(make_pipeline(DictVectorizer(), RidgeClassifier()), cv=2)
+    model.fit(RIDES, [0, 0, 1, 1, 0, 1, 0, 1, 1, 0])
+    served = serve(write(tmp_path / "given", {"m.pkl": pickle.dumps(model)}))
+    outputs = served(pd.DataFrame(RIDES).to_csv(index=False), "csv")
+    assert np.array([one["probabilities"] for one in outputs]) == pytest.approx(model.predict_proba(RIDES))
+
+
 def as_records(table):
     return table.to_dict("records")
 

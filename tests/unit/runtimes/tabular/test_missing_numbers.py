@@ -86,11 +86,12 @@ def test_some_missing_values_are_not_taken_for_a_sparse_matrix(tmp_path, table):
 
 def test_a_setting_or_an_encoder_in_the_model_ends_the_warning(tmp_path):
     from sklearn.pipeline import make_pipeline
-    from sklearn.preprocessing import OneHotEncoder
+    from sklearn.preprocessing import KBinsDiscretizer, OneHotEncoder
 
     model = fitted(sparse(FLAGS))
     assert not load(tmp_path, model, "missing = nan").signature.warnings
-    assert not load(tmp_path, make_pipeline(OneHotEncoder(), model).fit(FLAGS, TARGET)).signature.warnings
+    for encoder in (OneHotEncoder(), KBinsDiscretizer(strategy="uniform")):
+        assert not load(tmp_path, make_pipeline(encoder, model).fit(FLAGS, TARGET)).signature.warnings
 
 
 def test_a_sparse_input_is_taken_only_if_zero_is_missing(tmp_path):
