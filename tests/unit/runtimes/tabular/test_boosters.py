@@ -265,7 +265,7 @@ def test_a_failure_names_the_saved_and_the_installed_release(tmp_path, serve):
     model = lightgbm.LGBMRegressor(n_estimators=1, verbose=-1).fit(rows, rows[:, 0])
     model._n_classes = None  # as in LightGBM 3
     served = serve(write(tmp_path / "given", {"m.pkl": pickle.dumps(model).replace(b"version=v4", b"version=v3")}))
-    with pytest.raises(ValueError, match=f"every row fails.*lightgbm 3, but {lightgbm.__version__}") as caught:
+    with pytest.raises(ValueError, match=f"every row fails.*lightgbm 3.*, but {lightgbm.__version__}") as caught:
         served(rows.tolist())
     assert "model.py" not in str(caught.value)
 
