@@ -2,8 +2,8 @@
 #
 # Rule 1: a file is used if its kind opens it, or if a used module, pickle or configuration names
 #         it. A training script that nothing imports does not count.
-# Rule 2: the answer leads only to warnings and preferred releases. So a file that cannot be read or
-#         parsed fails no deploy here, and a path that is only partly known uses all that it may be.
+# Rule 2: the answer is a guess. So a file that cannot be read or parsed fails no deploy here, and a
+#         path that is only partly known uses all that it may be.
 from __future__ import annotations
 
 import ast
@@ -57,17 +57,22 @@ def files_below(folder: Path) -> dict[str, Path]:
 def used_models(files: Mapping[str, Path], opened: Iterable[str]) -> dict[str, Path]:
     """The model files among `files` that are in use. `opened`: those that the kind opens."""
     models = {name for name, path in files.items() if is_model_file(path)}
+    return {name: files[name] for name in used_files(files, opened, models) if name in models}
+
+
+def used_files(files: Mapping[str, Path], opened: Iterable[str], wanted: set[str]) -> list[str]:
+    """The files that `opened` lead to. The search ends once it has found all of `wanted`."""
     used, new = list[str](), {name for name in opened if name in files}
     while new:
         used += sorted(new)
-        if models.issubset(used):
+        if wanted.issubset(used):
             break
         others = files.keys() - set(used)
-        sought = [name for name in others if name in models or name.endswith(".py")]
+        sought = [name for name in others if name in wanted or name.endswith(".py")]
         new = {found for name in new for found in _named_in(files[name], sought)}
         modules = modules_of(files, used)
         new |= others & {*modules, *_named_by_code(CodePaths(modules), files)}
-    return {name: files[name] for name in used if name in models}
+    return used
 
 
 def modules_of(files: Mapping[str, Path], first: Iterable[str]) -> dict[str, ast.Module]:

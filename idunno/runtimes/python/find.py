@@ -6,6 +6,8 @@
 # Rule 2: a folder with an .onnx file is a Python model only if its model.py has both functions.
 # Rule 3: every user can read a model's files, and any word may be the name of a folder. So a
 #         folder, or a file without a suffix, goes along only if the code uses it as a path.
+# Rule 4: if the code names only some files of that folder, its other tables stay behind. The rest
+#         goes along, because a library may open it, as with the weights beside an ONNX graph.
 from __future__ import annotations
 
 import ast
@@ -23,9 +25,11 @@ from idunno.models import model_toml
 from idunno.models.kinds.code_paths import CodePaths, imports
 from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_file
 from idunno.models.kinds.interface import Found, Kind, ModelFile
-from idunno.models.kinds.usage import module_files, modules_of
+from idunno.models.kinds.usage import module_files, modules_of, used_files
 
 MODULE: Final = "model.py"
+_TABLE: Final = re.compile(r"(?i)/.*\.(csv|tsv|jsonl|ndjson|parquet|feather|xlsx?|ods|sqlite3?|db)(\.gz|\.zip)?$")
+"""Matches the name of a table in a subfolder."""
 
 
 def find(path: Path, api: str) -> Found | None:
@@ -49,6 +53,12 @@ def find(path: Path, api: str) -> Found | None:
         notes.append(
             f"left behind, because {path.name} has the name but does not seem to use it as a path: {some_of(doubtful)}; "
             f'if the model needs that, write Path("{doubtful[0].rstrip("/")}")'
+        )
+    if tables := _unused_tables(path, siblings):
+        files = {name: file for name, file in files.items() if name not in tables}
+        notes.append(
+            f"left behind, because {path.name} does not seem to read them: {some_of(sorted(tables))}; if the model "
+            "needs one, name it in a string"
         )
     return replace(found, files=sorted(files.values(), key=lambda file: file.name != path.name), notes=notes)
 
@@ -106,6 +116,16 @@ def _sibling_files(module: Path) -> tuple[list[ModelFile], list[str]]:
         used, words = set(_used_names(folder, modules, code)), set(map(_first_part, code.words()))
         new = {name for name in named if name in used or ("." in name and (folder / name).is_file())}
     return files, [name + "/" * (folder / name).is_dir() for name in sorted(named & words)]
+
+
+def _unused_tables(module: Path, files: list[ModelFile]) -> set[str]:
+    """The tables that nothing names, in folders of which the code names other files (rule 4)."""
+    paths = {file.name: module.parent / file.name for file in files}
+    tables = set(filter(_TABLE.search, paths))
+    used = set(used_files(paths, [module.name], tables))
+    packages = {_first_part(name) for name in used if name.endswith(".py")}  # they may load their data as resources
+    folders = set(map(_first_part, used)) - packages
+    return {name for name in tables - used if _first_part(name) in folders}
 
 
 def _used_names(folder: Path, modules: Mapping[str, ast.Module], code: CodePaths) -> Iterator[str]:

@@ -118,6 +118,31 @@ def test_an_imported_package_is_uploaded(tmp_path, top):
     assert [file.name for file in found.local] == ["dog.py", name]
 
 
+@pytest.mark.parametrize(
+    ("more", "is_sent"),
+    [
+        ("pass", False),
+        ("row['data']", False),
+        ("pd.read_csv(folder / 'data' / 'customers.csv')", True),
+        ("print('customers.csv')", True),
+        ("pd.read_csv(f'data/{name}.csv')", True),
+        ("open(folder / 'data' / name)", True),
+        ("os.listdir('data')", True),
+        ("[one.read_text() for one in (folder / 'data').iterdir()]", True),
+        ("len(list((folder / 'data').glob('*.csv')))", True),
+        ("Unknown(folder / 'data')", True),
+        ("open('data/settings.json')", True),
+    ],
+)
+def test_one_file_of_a_folder_does_not_publish_its_tables(tmp_path, more, is_sent):
+    files = dict.fromkeys(("data/net.onnx", "data/net.onnx.data", "data/customers.csv"), "1")
+    files["data/settings.json"] = '{"table": "customers.csv"}'
+    files["dog.py"] = module(f"Session(folder / 'data' / 'net.onnx'); {more}")
+    found = find_model(write(tmp_path, files) / "dog.py")
+    assert files.keys() - {file.name for file in found.files} == (set() if is_sent else {"data/customers.csv"})
+    assert any("data/customers.csv" in note for note in found.notes) != is_sent
+
+
 def test_long_chains_and_cycles_of_variables_end(tmp_path):
     top = "\n".join(f"a{n} = a{(n + 1) % 400} + a{n}" for n in range(400))
     assert deployed_alone(tmp_path, "open(a0), Path('data')", top) == (True, False)
