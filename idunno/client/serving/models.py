@@ -306,7 +306,9 @@ class Models(Base):
             back = f"`idunno rollback {model}` goes back to version {info.replay.against}"
             report(f"warning: version {info.version} {in_words(info.replay)}; {back}")
             if must_answer and fails_all(info.replay):
-                report("it was not held back, because that begins with `idunno upgrade`: until then, use --strict")
+                report(
+                    "it was not held back, because that begins with `idunno upgrade`: until then, use a strict deploy"
+                )
         elif before:
             report(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
         if reference is not None:
