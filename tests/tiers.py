@@ -19,7 +19,7 @@ a library."""
 
 def folder_of(item: pytest.Item) -> str:
     """The test's folder directly below tests/."""
-    return item.nodeid.split("/")[1]
+    return item.nodeid.removeprefix("tests/").partition("/")[0]
 
 
 def tier_of(item: pytest.Item) -> str:
