@@ -40,8 +40,10 @@ def leftovers(tmp_path, monkeypatch):
     return find
 
 
-def descendants(pid):
+def descendants(pid, without=()):
+    """The processes below `pid`, except its children in `without` and those below them."""
     children = [int(one) for path in Path(f"/proc/{pid}/task").glob("*/children") for one in path.read_text().split()]
+    children = [child for child in children if child not in without]
     return [*children, *(one for child in children for one in descendants(child))]
 
 
@@ -51,7 +53,9 @@ async def test_two_clusters_in_a_running_loop_are_apart_and_end_with_an_exceptio
         first.deploy("iris", "example:iris")
         assert (second.models(), len(second.members())) == ([], 2)
         assert len(leftovers()) >= 5
-        started = set(descendants(os.getpid())) - set(before)
+        # The browser and the servers of other tests may start processes meanwhile.
+        started = descendants(os.getpid(), without=before)
+        assert len(started) >= 5
         raise ZeroDivisionError
     assert leftovers() == []
     assert [pid for pid in started if Path(f"/proc/{pid}").exists()] == []
