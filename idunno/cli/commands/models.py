@@ -11,6 +11,7 @@ import click
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
 from idunno.cli.common import owners, render
 from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command
+from idunno.cli.common.project_options import key_values, project_options
 from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.features.canary.cli import NO_RULE, check_rule
@@ -26,20 +27,12 @@ SLOW_S: Final = 10.0
 NAMES_SHOWN: Final = 8
 
 
-def _options(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
-    found: dict[str, str] = {}
-    for key, equals, value in (one.partition("=") for one in given):
-        if not key or not equals or key in found:
-            raise click.BadParameter(f"{key} is given twice" if key in found else f"write KEY=VALUE, not {key[:80]!r}")
-        found[key] = value
-    return found
-
-
 @command(
     "deploy", section=Section.MODELS, brief="serve a model", example="idunno deploy digits digits.onnx --workers 3"
 )
 @click.argument("name", type=MODEL)
 @click.argument("path", type=LOCAL)
+@project_options
 @click.option(
     "--workers", type=Count(min=1), metavar="N", help="The number of workers that serve the model. [default: all]"
 )
@@ -73,7 +66,7 @@ def _options(ctx: click.Context, param: click.Parameter, given: tuple[str, ...])
     "options",
     type=TEXT,
     multiple=True,
-    callback=_options,
+    callback=key_values,
     metavar="KEY=VALUE",
     help="A setting of its kind. May be repeated.",
 )
@@ -141,6 +134,7 @@ def deploy(
     expect: tuple[str, ...],
     keep_owner: bool,
     yes: bool,
+    **project: Any,
 ) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
 
@@ -226,6 +220,7 @@ def deploy(
                 sent=bar.phase(f"{name}: sending") if bar else None,
                 progress=progress,
                 told=told,
+                **project,
             )
         if reference is None and info.replay is not None:
             with suppress(IdunnoError):  # the model is deployed all the same

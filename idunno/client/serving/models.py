@@ -6,6 +6,7 @@ import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
+from pathlib import Path
 from typing import Any, Final
 
 from idunno.base.errors import (
@@ -50,9 +51,12 @@ from idunno.features.notebook.client import save_object
 from idunno.features.notebook.client.gate import Check, Gate
 from idunno.features.replay.core import fails_all, in_words
 from idunno.features.streams.api import STREAMS
+from idunno.models.access import Access
 from idunno.models.examples import example_or_path
-from idunno.models.kinds import FoundModel, find_model, upstream
+from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.repositories import Choices
+from idunno.models.projects.find import find_project
+from idunno.models.projects.options import ProjectOptions
 from idunno.scheduler.api.applications import (
     CONFIGURE,
     PROMOTE,
@@ -127,6 +131,14 @@ class Models(Base):
         keep_owner: bool = False,
         require: Sequence[str] | None = None,
         device: str = "",
+        web: str = "",
+        route: str = "",
+        requirements: str | os.PathLike[str] | None = None,
+        relax: bool = False,
+        env: Mapping[str, str] | None = None,
+        env_file: str | os.PathLike[str] | None = None,
+        secrets: Sequence[str] = (),
+        network: Sequence[int] = (),
         downloaded: Callable[[int, int], None] | None = None,
         sent: Callable[[int, int], None] | None = None,
         progress: Callable[[ModelInfo], None] | None = None,
@@ -196,6 +208,17 @@ class Models(Base):
         check_reference(reference)
         rule = await self._checked_rule(model, rule)
         choices = Choices.of(task, quantize, options or {})
+        project = ProjectOptions(
+            web,
+            route,
+            Path(requirements) if requirements else None,
+            relax,
+            env or {},
+            Path(env_file) if env_file else None,
+        )
+        access = Access(tuple(sorted(set(secrets))), tuple(sorted(set(network))))
+        if access:
+            await self._check_upgraded(8, "a version with secrets or a network")
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
         given = StatedNeeds.of(require, device)
@@ -217,7 +240,7 @@ class Models(Base):
                 if sources.is_remote(resolved.path):
                     found = await copies.enter_async_context(sources.fetched(self, resolved, api, choices, downloaded))
                 else:
-                    found = await self._find(resolved.path, api, choices, report, downloaded)
+                    found = await self._find(resolved.path, api, choices, project, report, downloaded)
                 if expectation is not None:
                     found = await asyncio.to_thread(expectation.table.withheld_from, found)
                 source, fingerprint = await sources.provenance(resolved, found, api, choices)
@@ -261,6 +284,7 @@ class Models(Base):
                     followed=resolved.followed,
                     has_example=bool(checks),
                     must_answer=must_answer,
+                    access=access,
                     needs=stated,
                     is_unattended=resolved.is_unattended,
                 ),
@@ -353,6 +377,7 @@ class Models(Base):
         path: str | os.PathLike[str],
         api: str,
         choices: Choices,
+        project: ProjectOptions,
         report: Callable[[str], None],
         downloaded: Callable[[int, int], None] | None,
     ) -> FoundModel:
@@ -360,7 +385,7 @@ class Models(Base):
             return servers(str(path), api, choices)
         if (source := source_of(path)) is None:
             try:
-                return await asyncio.to_thread(find_model, example_or_path(path), api, choices)
+                return await asyncio.to_thread(find_project, example_or_path(path), api, choices, project)
             except FileNotFoundError as error:
                 is_url = str(path).startswith(("http:", "https:"))
                 if hint := "write openai:URL for an OpenAI-compatible server" if is_url else suggestion(path):

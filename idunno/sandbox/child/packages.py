@@ -20,6 +20,7 @@ from typing import Any, Final
 from idunno.sandbox.child.readable import SITES
 
 LENT: Final = {
+    "a2wsgi": "a2wsgi",
     "numpy": "numpy",
     "PIL": "pillow",
     "onnxruntime": "onnxruntime",

@@ -12,6 +12,7 @@ from idunno.features.datasets.api import DatasetInfo
 from idunno.features.machines.api import CPU, StatedNeeds
 from idunno.features.pipelines.api import Pipeline
 from idunno.features.replay.api import Replay
+from idunno.models.access import NO_ACCESS, Access
 from idunno.wire.calls import Empty, Method, Role
 
 # -- models ----------------------------------------------------------------------------------------
@@ -49,6 +50,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     needs: StatedNeeds = StatedNeeds()  # the serving version supplies the rest; needs state machine version 7
     is_unattended: bool = False  # the files are from a watched folder, to which not only admins may write
     must_answer: bool = False  # as in ModelRecord; below state machine version 8 it is not recorded
+    access: Access = NO_ACCESS  # needs state machine version 8
 
     @property
     def is_guarded(self) -> bool:

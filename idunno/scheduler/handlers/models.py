@@ -40,6 +40,7 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.canary.core import rules
 from idunno.features.gpus.core.devices import why_not_on_gpu
 from idunno.features.machines.api import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
+from idunno.models.web import WEB
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
     CHECK_NEEDS,
@@ -149,6 +150,8 @@ class ModelCalls:
             raise Conflict(f"state machine version {version} cannot keep a model's owner: run `idunno upgrade`")
         if request.has_example and (version := machine.roster.machine_version) < 7:
             raise Conflict(f"state machine version {version} cannot check an example: run `idunno upgrade`")
+        if (request.access or request.runtime == WEB) and (version := machine.roster.machine_version) < 8:
+            raise Conflict(f"state machine version {version} has no web apps, secrets or ports: run `idunno upgrade`")
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
         needs = self._granted_needs(request.model, request.needs, actor)
@@ -177,6 +180,7 @@ class ModelCalls:
             has_example=request.has_example,
             needs=needs,
             must_answer=request.must_answer and machine.roster.machine_version >= 8,
+            access=request.access,
             assign=(),
         )
         command = msgspec.structs.replace(command, assign=self._first_workers(command, actor.name))

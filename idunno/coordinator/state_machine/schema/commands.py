@@ -40,6 +40,7 @@ from idunno.coordinator.state_machine.schema.roster_commands import SetTimeBack 
 from idunno.coordinator.state_machine.schema.roster_commands import TakeDigest as TakeDigest
 from idunno.coordinator.state_machine.schema.roster_commands import UpdateNode as UpdateNode
 from idunno.features.machines.api import ANY_NODE, Needs
+from idunno.models.access import NO_ACCESS, Access
 
 FORMAT: Final = 1
 
@@ -143,6 +144,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     has_example: bool = False  # these two as in ModelRecord
     needs: Needs = ANY_NODE
     must_answer: bool = False  # as in ModelRecord; only from state machine version 8 on
+    access: Access = NO_ACCESS  # as in ModelRecord
 
 
 class Promote(Record, frozen=True, tag="promote"):

@@ -16,6 +16,7 @@ from idunno.base.errors import Incompatible
 from idunno.base.ids import APPLICATION_PREFIX, BlockId, NodeId
 from idunno.features.machines.api import ANY_NODE, Needs, Resources
 from idunno.features.pipelines.api import Pipeline
+from idunno.models.access import NO_ACCESS, Access
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""
@@ -243,6 +244,7 @@ class ModelRecord(Record, frozen=True):
     has_example: bool = False  # its deployer must accept its answers first; from state machine version 7 on
     needs: Needs = ANY_NODE  # a GPU only if an admin has deployed it; written from state machine version 7 on
     must_answer: bool = False  # it is refused if it fails all replayed rows; from state machine version 8 on
+    access: Access = NO_ACCESS  # from state machine version 8 on
 
 
 def awaits_example(record: ModelRecord) -> bool:

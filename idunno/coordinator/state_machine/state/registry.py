@@ -248,6 +248,7 @@ class Registry:
                 strict=command.strict,
                 has_example=command.has_example,
                 must_answer=command.must_answer,
+                access=command.access,
                 needs=command.needs,
                 source=command.source,
                 is_upstream=command.runtime == UPSTREAM and machine_version >= 6,

@@ -11,6 +11,7 @@ from idunno.coordinator.state_machine.schema.dataset_commands import CommitDatas
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.features.machines.api import ANY_NODE, Needs
 from idunno.features.pipelines.api import Pipeline
+from idunno.models.access import NO_ACCESS, Access
 from idunno.wire.calls import Empty, Method, Role
 
 
@@ -54,6 +55,7 @@ class Assignment(msgspec.Struct, frozen=True):
     is_reported: bool = False  # the log has this worker as ready, so it need not say so again
     awaits_example: bool = False  # its signature may be stored only after the check on its example
     needs: Needs = ANY_NODE  # as in ModelRecord: only this opens a sandbox for a GPU
+    access: Access = NO_ACCESS  # as in ModelRecord
 
 
 class AskFiles(msgspec.Struct, frozen=True):

@@ -141,6 +141,7 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
         owner=deployer_of(record),
         is_untried=is_untried,
         is_upstream=record.is_upstream,
+        access=record.access,
         awaits_example=awaits_example(record),
         needs=record.needs,
     )

@@ -1,0 +1,79 @@
+"""The options that `deploy` and `try` share. Each is an argument of `Cluster.deploy`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+import click
+
+from idunno.cli.common.options import LOCAL, TEXT
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def key_values(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for key, equals, value in (one.partition("=") for one in given):
+        if not key or not equals or key in found:
+            raise click.BadParameter(f"{key} is given twice" if key in found else f"write KEY=VALUE, not {key[:80]!r}")
+        found[key] = value
+    return found
+
+
+def ports(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> list[int]:
+    words = ",".join(given).replace(",", " ").split()
+    for word in words:
+        if not word.isdecimal() or len(word) > 5 or not 0 < int(word) < 65536:
+            raise click.BadParameter(f"write TCP ports, such as 5432,443, not {word[:80]!r}; hosts cannot be limited")
+    return [int(word) for word in words]
+
+
+_OPTIONS: Final = (
+    click.option(
+        "--web", default="", metavar="MODULE:NAME", help="The FastAPI or Flask app to serve. [default: the only one]"
+    ),
+    click.option(
+        "--route",
+        default="",
+        metavar="PATH",
+        help="The app's POST route that takes a row as JSON. It must have no side effects: it is retried, and runs jobs.",
+    ),
+    click.option(
+        "--requirements",
+        type=LOCAL,
+        metavar="FILE",
+        help="Take the packages from this requirements, lock or project file.",
+    ),
+    click.option("--relax", is_flag=True, help="Replace pins that have no wheel by the nearest releases that do."),
+    click.option(
+        "--env",
+        type=TEXT,
+        multiple=True,
+        callback=key_values,
+        metavar="NAME=VALUE",
+        help="An environment variable, which every user can read. May be repeated.",
+    ),
+    click.option("--env-file", type=LOCAL, metavar="FILE", help="Set the variables of this .env file, as secrets."),
+    click.option(
+        "--secret",
+        "secrets",
+        type=TEXT,
+        multiple=True,
+        metavar="NAME",
+        help="Pass this secret as an environment variable. May be repeated.",
+    ),
+    click.option(
+        "--network",
+        multiple=True,
+        callback=ports,
+        metavar="PORTS",
+        help="Let it connect to these TCP ports of any host, such as 5432,443. An admin must have granted them.",
+    ),
+)
+
+
+def project_options(function: F) -> F:
+    for option in reversed(_OPTIONS):
+        function = option(function)
+    return function

@@ -1,0 +1,37 @@
+"""How a project's code is started. The client writes this into ENTRY, and the runner reads it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.kinds.folders import ENTRY
+
+
+class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The start settings of a version. Folders are relative to the model's folder."""
+
+    app: str = ""  # of a web app: "MODULE:NAME", or "MODULE:NAME(LITERALS)" for a factory
+    route: str = ""  # the app's POST route that is declared free of effects
+    directory: str = ""  # the working directory, which is also first on sys.path
+    path: tuple[str, ...] = ()  # more folders for sys.path, such as "src"
+    env: dict[str, str] = {}  # environment variables; every user can read them
+
+
+class _Entry(msgspec.Struct):
+    launch: Launch = msgspec.field(default_factory=Launch)
+
+
+def launch_in(entry: bytes) -> Launch:
+    """From the content of ENTRY. Raises InvalidArgument."""
+    try:
+        return msgspec.json.decode(entry, type=_Entry).launch
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidArgument(f"{ENTRY} is damaged ({error}): delete it") from None
+
+
+def launch_of(folder: Path) -> Launch:
+    """From a worker's folder of a model. Raises InvalidArgument."""
+    return launch_in((folder / ENTRY).read_bytes()) if (folder / ENTRY).is_file() else Launch()

@@ -1,0 +1,1 @@
+"""Turns a project folder, as its owner keeps it, into the files of a version."""
