@@ -35,7 +35,9 @@ nav:
           - guides/mlflow.md
           - guides/model-registry.md
           - guides/onnx.md
+          - guides/web-apps.md
           - guides/python-models.md
+          - guides/secrets-and-network.md
           - guides/jvm-models.md
           - guides/text-encoders.md
           - guides/images.md
@@ -122,6 +124,8 @@ nav:
       - reference/environment.md
       - reference/table-models.md
       - reference/local-models.md
+      - reference/projects.md
+      - reference/web-apps.md
       - reference/model-py.md
       - reference/hub-sources.md
       - reference/hub-models.md
