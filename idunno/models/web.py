@@ -9,6 +9,7 @@ import msgspec
 WEB: Final = "web"
 """The kind of a version that is an ASGI or WSGI app."""
 BODY_BYTES_MAX: Final = 64 * 1024 * 1024
+NO_ROUTE: Final = "this web app takes no rows: call it below /web/, or deploy it with `--route PATH`"
 
 Headers: TypeAlias = list[tuple[bytes, bytes]]
 

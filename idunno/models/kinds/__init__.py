@@ -48,6 +48,7 @@ BUILT_IN: Final = {
     "encoder": "idunno.runtimes.encoder.find:KIND",
     "sparkml": "idunno.runtimes.sparkml.find:KIND",
     "upstream": "idunno.runtimes.upstream.find:KIND",
+    "web": "idunno.runtimes.web.find:KIND",
 }
 """The first kind that recognises a path wins. Kinds that wrap other models come first."""
 FILES_SHOWN: Final = 8

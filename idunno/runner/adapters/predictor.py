@@ -42,6 +42,7 @@ from idunno.runner.interface import stepwise
 from idunno.runner.interface.contributions import Contributions
 from idunno.runner.interface.model import ROWS_MAX, BatchRejected, CallContext, Model, OutputRejected, Results
 from idunno.runner.interface.outputs import Columns
+from idunno.runner.interface.web import WebApp
 
 FILES_MAX: Final = 16
 """The limit of images or files in one batch. Their size is unknown."""
@@ -58,6 +59,14 @@ class CachingPredictor(ExplainingPredictor):
     slots: Callable[[], SlotReport]
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WebPredictor(ExplainingPredictor):
+    """A web app. Its `predict` posts rows to its declared route."""
+
+    web: WebApp
+    route: str
+
+
 class PredictorModel(Model):
     def __init__(self, predictor: Predictor, folder: Path) -> None:
         self.predictor, self._folder = predictor, folder
@@ -66,6 +75,7 @@ class PredictorModel(Model):
         self.takes_any_strides = isinstance(predictor, RestoringPredictor)
         self.explainer = explainer_in(predictor)
         self.slots = predictor.slots if isinstance(predictor, CachingPredictor) else None
+        self.web = predictor.web if isinstance(predictor, WebPredictor) else None
         self._predict: Callable[[Group, CallContext], Any] = self._call_function
         if predictor.stream_only:
             self._predict = self._collect_streams

@@ -26,6 +26,7 @@ from idunno.models.openai import INVOCATIONS, ApiError, Call, Handler, SlotRepor
 from idunno.models.signature import Parameter, Signature, TensorSpec
 from idunno.runner.interface.contributions import NO_EXPLAINER, Contributions
 from idunno.runner.interface.outputs import Columns
+from idunno.runner.interface.web import WebApp
 
 CHUNK_BYTES: Final = 128 * 1024 * 1024
 """The limit of input tensor bytes per call: 200 images of 3x224x224. Larger batches are split."""
@@ -93,6 +94,8 @@ class Model(ABC):
     explainer = NO_EXPLAINER
     """Internal."""
     slots: Callable[[], SlotReport] | None = None
+    """Internal."""
+    web: WebApp | None = None
     """Internal."""
     inputs: Sequence[TensorSpec] = ()
     """(): model.toml specifies them."""

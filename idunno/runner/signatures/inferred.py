@@ -22,7 +22,7 @@ from idunno.models.batching import Reason
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import IMAGE, JSON, Signature, takes_frame, takes_raw
 from idunno.runner.adapters import code_errors
-from idunno.runner.adapters.predictor import PredictorModel
+from idunno.runner.adapters.predictor import PredictorModel, WebPredictor
 from idunno.runner.adapters.signature import ANY_OUTPUT, signature_for
 from idunno.runner.batching import synthetic
 from idunno.runner.batching.invariance import Check
@@ -44,6 +44,7 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
         stepwise=predictor.stepwise,
         concurrency=predictor.concurrency,
         source=predictor.source or setup.source,
+        route=predictor.route if isinstance(predictor, WebPredictor) else "",
     )
     signature = with_endpoints(signature, predictor.handlers, setup.watchdog)
     trial = _Trial(model, setup)

@@ -1,0 +1,32 @@
+"""A loaded web app, as the runner sees it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+
+from idunno.models.web import WebRequest
+
+if TYPE_CHECKING:
+    import asyncio
+
+Message: TypeAlias = Mapping[str, Any]
+"""An event of ASGI."""
+Receive: TypeAlias = Callable[[], Awaitable[Message]]
+Send: TypeAlias = Callable[[Message], Awaitable[None]]
+
+
+class WebApp(Protocol):
+    """An app whose event loop runs in a thread of its own."""
+
+    loop: asyncio.AbstractEventLoop
+
+    async def serve(self, request: WebRequest, receive: Receive, send: Send) -> None:
+        """Run one request, in `loop`. `receive` gives the whole body at once, and `send` does
+        nothing after a disconnect.
+
+        An exception of the app is printed. Before its response has begun, it becomes a 500. In the
+        middle of one, it raises ModelFailed."""
+
+    def close(self) -> None:
+        """Run the app's shutdown handlers, for a few seconds at most. Not in `loop`."""

@@ -1,0 +1,10 @@
+"""The kind of ASGI and WSGI apps. It recognises no path: models/projects/ discovers them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from idunno.models.kinds.interface import Kind
+from idunno.models.web import WEB
+
+KIND: Final = Kind(WEB, lambda path, api: None, "idunno.runtimes.web.load:load")

@@ -1,0 +1,71 @@
+"""Starts a web app, and makes a model of its declared route."""
+
+from __future__ import annotations
+
+import traceback
+from functools import partial
+from typing import Any, NoReturn
+
+from idunno.base.errors import ModelFailed
+from idunno.base.text import some_of
+from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
+from idunno.models.kinds.launch import launch_of
+from idunno.models.web import NO_ROUTE
+from idunno.runner.adapters.predictor import WebPredictor
+from idunno.runtimes.web import openapi
+from idunno.runtimes.web.host import Host
+from idunno.runtimes.web.importing import import_app
+from idunno.runtimes.web.route import Route, fetch
+
+
+def load(setup: Setup) -> Predictor:
+    launch = launch_of(setup.folder)
+    host = Host(partial(import_app, setup.folder, launch))
+    warnings: list[str] = []
+    fields = _checked_fields(host, launch.route, warnings) if launch.route and setup.signature is None else {}
+    return WebPredictor(
+        Route(host, launch.route) if launch.route else _refuse,
+        "values",
+        independent="each row is a request of its own",
+        schema=openapi.columns(fields),
+        samples=openapi.samples(fields),
+        warnings=warnings,
+        web=host,
+        route=launch.route,
+    )
+
+
+def _refuse(rows: list[Any]) -> NoReturn:
+    raise RowsRejected(dict.fromkeys(range(len(rows)), NO_ROUTE))
+
+
+def _checked_fields(host: Host, route: str, warnings: list[str]) -> dict[str, Any]:
+    """The schemas of a row's fields. Raises ModelFailed if the app has no such route."""
+    try:
+        document = _document(host)
+        routes = openapi.post_routes(document)
+        if (operation := routes.get(route.partition("?")[0])) is not None:
+            if why := openapi.why_no_rows(operation):
+                warnings.append(f"{route} {why}, but jobs and `idunno predict` send each row as a JSON body")
+            return openapi.fields(document, operation)
+    except Exception as error:  # noqa: BLE001 - an app serves well without a valid schema
+        traceback.print_exception(error)
+        warnings.append(f"its OpenAPI schema cannot be read ({type(error).__name__}), so column types are inferred")
+        document, routes = {}, {}
+    probe = host.wait(fetch(host, "OPTIONS", route))
+    lacks_post = probe.status == 200 and b"POST" not in probe.headers.get(b"allow", b"POST")
+    if probe.status in (307, 308, 404) or lacks_post or route in document.get("paths", ()):
+        rules = host.app.url_map.iter_rules() if hasattr(host.app, "url_map") else ()
+        known = [*routes, *(rule.rule for rule in rules if "POST" in (rule.methods or ()))]
+        raise ModelFailed(f"the app has no POST route {route}" + (f", only {some_of(known)}" if known else ""))
+    return {}
+
+
+def _document(host: Host) -> Any:
+    """The app's OpenAPI document, or an empty one."""
+    if hasattr(app := host.app, "openapi_schema"):  # FastAPI has one even if it does not publish it
+        cached, document = app.openapi_schema, app.openapi()
+        app.openapi_schema = cached  # the first request adds its root path
+        return document
+    found = host.wait(fetch(host, "GET", "/openapi.json")).value()
+    return found if isinstance(found, dict) else {}

@@ -1,0 +1,51 @@
+"""What an app's OpenAPI document says about the rows of a route."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from idunno.models.signature import JSON, TEXT, Column
+
+TYPES: Final = {"string": TEXT, "integer": "int64", "number": "float64", "boolean": "bool"}
+DEPTH_MAX: Final = 16
+"""References may form a cycle."""
+
+
+def post_routes(document: Any) -> dict[str, Any]:
+    """The POST operations, by path."""
+    return {path: methods["post"] for path, methods in document.get("paths", {}).items() if "post" in methods}
+
+
+def why_no_rows(operation: Any) -> str:
+    """Why the operation does not read a row from a JSON body; "" if it may."""
+    content = operation.get("requestBody", {}).get("content", {})
+    if content and not any("json" in name for name in content):
+        return f"takes {next(iter(content))}"
+    in_query = any(one.get("in") == "query" for one in operation.get("parameters", ()))
+    return "declares query parameters and no body" if in_query and not content else ""
+
+
+def fields(document: Any, operation: Any) -> dict[str, Any]:
+    """The schema of each field of the operation's body."""
+    body = operation.get("requestBody", {}).get("content", {}).get("application/json", {}).get("schema", {})
+    return {name: _plain(document, one) for name, one in _plain(document, body).get("properties", {}).items()}
+
+
+def columns(schemas: dict[str, Any]) -> list[Column]:
+    return [Column(name, TYPES.get(str(one.get("type")), JSON)) for name, one in schemas.items()]
+
+
+def samples(schemas: dict[str, Any]) -> dict[str, Any]:
+    """A valid value of each field that lists some."""
+    return {name: one["enum"][0] for name, one in schemas.items() if one.get("enum")}
+
+
+def _plain(document: Any, schema: Any) -> Any:
+    """The schema behind references and `Optional`."""
+    for _ in range(DEPTH_MAX):
+        choices = [one for one in schema.get("anyOf") or schema.get("allOf") or () if one.get("type") != "null"]
+        if len(choices) == 1:
+            schema = choices[0]
+        elif "$ref" in schema:
+            schema = document.get("components", {}).get("schemas", {}).get(schema["$ref"].rpartition("/")[2], {})
+    return schema
