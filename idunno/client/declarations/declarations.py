@@ -42,7 +42,10 @@ from idunno.client.serving.servers import with_servers
 from idunno.features.accuracy.api import ACCURACY, TRACK, GetAccuracy, Track, Tracking
 from idunno.features.streams.api import STREAMS, StreamSpec
 from idunno.features.streams.core.specs import check_beside
-from idunno.models.kinds import entry_of, find_model, kind, upstream
+from idunno.models.kinds import entry_of, kind, upstream
+from idunno.models.kinds.repositories import Choices
+from idunno.models.projects.find import find_project
+from idunno.models.projects.options import ProjectOptions
 from idunno.scheduler.api.applications import (
     APPLICATIONS,
     STORED_MODEL,
@@ -101,6 +104,9 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
             source = info.source or origin.source
             if source.startswith((PREFIX, "models:")) or (source.startswith("runs:") and info.runtime == "mlflow"):
                 entries[info.model] = replace(entries[info.model], path=source, **asdict(origin.choices))
+        if entries[info.model].path:
+            secrets, ports = list(stored.access.secrets), list(stored.access.ports)
+            entries[info.model] = replace(entries[info.model], secrets=secrets, network=ports)
         if info.source not in ("", entries[info.model].path):
             omitted.append(f"model {info.model}: its source, {one_line(info.source)}")
         if stored.settings.version == 1:
@@ -302,6 +308,6 @@ def _as_deployed(folder: Path, stored: StoredModel, runtime: str, start: Path) -
     for path in (folder, entry, *(folder / file.path for file in stored.files[:1])):
         for named in dict.fromkeys(("", api)):
             with suppress(InvalidArgument):  # try the next candidate
-                if is_stored(find_model(path, named), stored):
+                if is_stored(find_project(path, named, Choices(), ProjectOptions()), stored):
                     return os.path.relpath(path, start), named
     return os.path.relpath(folder, start), api

@@ -32,9 +32,10 @@ from idunno.features.machines import client as machines
 from idunno.features.machines.api import StatedNeeds
 from idunno.models import model_toml
 from idunno.models.examples import example_or_path
-from idunno.models.kinds import FoundModel, Origin, find_model, origin_of, upstream
+from idunno.models.kinds import FoundModel, Origin, origin_of, upstream
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.repositories import Choices
+from idunno.models.projects.find import find_project
 from idunno.scheduler.api.applications import (
     ModelSettings,
     StoredModel,
@@ -79,7 +80,7 @@ async def model_steps(
     if (source := source_of(entry.path)) is not None:
         choices = source.added_to(choices)
     resolved, fingerprint, is_serving = await _wanted(cluster, entry, choices, folder, stored)
-    fingerprint = fingerprint_with(fingerprint, entry.needs)
+    fingerprint = fingerprint_with(fingerprint, entry.needs, entry.access)
     alias = resolved.followed
     shown = f"{alias} ({resolved.source})" if alias else entry.path
     path = dataclasses.replace(resolved, followed=rollouts.FILE + alias, inherits_needs=False)
@@ -91,6 +92,9 @@ async def model_steps(
         keep_owner=keep_owner,
         require=entry.require,
         device=entry.device,
+        secrets=entry.secrets,
+        network=entry.network,
+        **asdict(entry.project(folder)),
         **asdict(choices),
         **_settings(entry),
     )
@@ -98,7 +102,7 @@ async def model_steps(
         await machines.check(cluster, name, entry.needs)
         return [Step(Change("add", "model", name, shown), deploy)]
     needs, history = entry.needs.before(await _needs_in_files(cluster, stored)).resolved(), stored.history
-    if needs != stored.needs:  # then the serving version is not the wanted one, whatever its files
+    if needs != stored.needs or entry.access != stored.access:  # then the files do not matter
         is_serving = False
         history = replace(history, deploys=[past for past in history.deploys if past.version != history.serving])
     if entry.canary or entry.strict or entry.path.startswith(mlflow.PREFIXES):
@@ -173,7 +177,7 @@ async def _wanted(
         else:
             path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
             resolved = Resolved(path)
-            found = await asyncio.to_thread(find_model, path, entry.api, choices)
+            found = await asyncio.to_thread(find_project, path, entry.api, choices, entry.project(folder))
         fingerprint = await asyncio.to_thread(fingerprint_of_files, found)
         return Wanted(resolved, fingerprint, await _is_version(cluster, found, stored))
 

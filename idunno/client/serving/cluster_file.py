@@ -10,6 +10,7 @@ import json
 import tomllib
 from collections.abc import Collection
 from contextlib import suppress
+from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
@@ -31,6 +32,8 @@ from idunno.features.schedules.core.cron import next_due_ms
 from idunno.features.streams.api import MAX_FAILURES, StreamSpec
 from idunno.features.streams.core.addresses import dead_letters_of
 from idunno.features.streams.core.specs import default_group, spec_of
+from idunno.models.access import Access
+from idunno.models.projects.options import ProjectOptions
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of
 
@@ -62,6 +65,25 @@ class ModelEntry(msgspec.Struct, frozen=True):
     require: list[str] | None = None
     device: str = ""
     """These two default to the model.toml. Without a path, they default to what is deployed."""
+    web: str = ""
+    route: str = ""
+    requirements: str = ""
+    relax: bool = False
+    env: dict[str, str] = {}
+    env_file: str = ""
+    secrets: list[str] = []
+    network: list[Annotated[int, msgspec.Meta(ge=1, le=65535)]] = []
+
+    def project(self, folder: Path) -> ProjectOptions:
+        """`folder`: that of the cluster file."""
+        requirements, env_file = (
+            folder / Path(name).expanduser() if name else None for name in (self.requirements, self.env_file)
+        )
+        return ProjectOptions(self.web, self.route, requirements, self.relax, self.env, env_file)
+
+    @property
+    def access(self) -> Access:
+        return Access(tuple(sorted(set(self.secrets))), tuple(sorted(set(self.network))))
 
     @property
     def needs(self) -> StatedNeeds:
@@ -71,6 +93,8 @@ class ModelEntry(msgspec.Struct, frozen=True):
         """msgspec reports a ValueError as it does a wrong type."""
         if not self.path and (self.task or self.quantize or self.options or self.canary or self.strict):
             raise ValueError("with a task, quantize, options, canary or strict, it also needs its path")
+        if not self.path and (self.access or self.project(Path()) != ProjectOptions()):
+            raise ValueError("its app, packages, variables, secrets and network belong to a version: give its path too")
         StatedNeeds.of(self.require, self.device)
         if self.rule:
             rules.parse(self.rule)

@@ -151,6 +151,13 @@ class Models(Base):
         file of the same name), or a built-in example: "example:echo", "example:iris" or
         "example:diabetes". `api` names the entry point if the model has several.
 
+        A project's folder is deployed as it is (`idunno docs web-apps`). `web` names its FastAPI or
+        Flask app as "MODULE:NAME", and `route` a POST route without side effects, which then takes
+        rows. `requirements` is the file that lists its packages; with `relax`, pins without a wheel
+        give way to the nearest releases. Its code gets the variables in `env`, which every user can
+        read, and as secrets those in `env_file` and those that `secrets` names. It may connect to
+        the TCP ports in `network`: see `idunno docs secrets-and-network`.
+
         In place of a path, give a fitted model of scikit-learn, XGBoost, LightGBM or CatBoost, and
         some rows as `example`. It serves only if the cluster answers them as the object does: the
         same labels, and numbers within 0.01 %, or a millionth of the largest output. The rows are
@@ -280,7 +287,7 @@ class Models(Base):
                     rule=rule,
                     keep_owner=keep_owner,
                     source=source,
-                    fingerprint=fingerprint_with(fingerprint, given),
+                    fingerprint=fingerprint_with(fingerprint, given, access),
                     followed=resolved.followed,
                     has_example=bool(checks),
                     must_answer=must_answer,

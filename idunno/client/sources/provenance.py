@@ -10,6 +10,7 @@ from pathlib import Path
 from blake3 import blake3
 
 from idunno.features.machines.api import StatedNeeds
+from idunno.models.access import NO_ACCESS, Access
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.repositories import Choices
@@ -41,8 +42,10 @@ def fingerprint_of_files(found: FoundModel) -> str:
     return _hash({file.name: _content_hash(file) for file in found.files})
 
 
-def fingerprint_with(fingerprint: str, given: StatedNeeds) -> str:
-    """The same model on other nodes is another deploy."""
+def fingerprint_with(fingerprint: str, given: StatedNeeds, access: Access = NO_ACCESS) -> str:
+    """The same model on other nodes, or with other secrets or ports, is another deploy."""
+    if fingerprint and access:
+        fingerprint = _hash({"model": fingerprint, "secrets": access.secrets, "ports": access.ports})
     if not fingerprint or given == StatedNeeds():
         return fingerprint
     return _hash({"model": fingerprint, "require": given.require, "device": given.device})

@@ -95,7 +95,10 @@ def _feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, B
         good = [index for index in every if index not in rows.bad] if rows.bad else every
         groups, bad = [Group(good, dict(rows.arrays), {})] if good else [], rows.bad
     elif takes_raw(signature):
-        indices, array, bad = raw_inputs.read(rows.rows if isinstance(rows, Table) else rows, signature)
+        items = rows.rows if isinstance(rows, Table) else rows
+        if signature.route and chunk.origin is not None:
+            items = raw_inputs.as_bodies(items, signature.schema)
+        indices, array, bad = raw_inputs.read(items, signature)
         groups = [Group(indices, {signature.inputs[0].name: array}, {})] if indices else []
     else:
         groups, bad = _convert(rows, signature)

@@ -6,7 +6,8 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -15,7 +16,7 @@ import numpy as np
 from idunno.inputs.common.rows import Array, Bad, EncodedImage
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.decoding import decode
-from idunno.models.signature import IMAGE, Signature
+from idunno.models.signature import IMAGE, JSON, TEXT, Column, Signature
 
 PIXELS_KEPT: Final = 32_000_000
 """Decoded pixels kept for a chunk: 128 MB. Later images stay encoded until the model is called."""
@@ -35,6 +36,26 @@ def read(rows: Iterable[object], signature: Signature) -> tuple[list[int], Array
         except RowError as error:
             bad[index] = Bad(str(error))
     return list(good), np.fromiter(good.values(), object, len(good)), bad
+
+
+def as_bodies(rows: Iterable[object], schema: Sequence[Column]) -> Iterator[object]:
+    """The rows of a table as a web app's callers would write them, by the app's schema."""
+    declared = {column.name: column for column in schema}
+    for row in rows:
+        if not isinstance(row, dict):
+            yield row
+            continue
+        body = dict(row)
+        for name in declared.keys() & row.keys():
+            cell, column = row[name], declared[name]
+            if (cell is None or cell != cell) and not column.nullable:
+                del body[name]  # so the field's default applies, or the app reports it as missing
+            elif column.type == TEXT and type(cell) is int:
+                body[name] = str(cell)
+            elif column.type == JSON and isinstance(cell, str):
+                with suppress(msgspec.DecodeError, RecursionError):  # the app rejects the text
+                    body[name] = msgspec.json.decode(cell)
+        yield body
 
 
 def _read_value(row: object) -> object:

@@ -6,7 +6,14 @@ from typing import Any, Final
 
 from idunno.models.signature import JSON, TEXT, Column
 
-TYPES: Final = {"string": TEXT, "integer": "int64", "number": "float64", "boolean": "bool"}
+TYPES: Final = {
+    "string": TEXT,
+    "integer": "int64",
+    "number": "float64",
+    "boolean": "bool",
+    "array": JSON,
+    "object": JSON,
+}
 DEPTH_MAX: Final = 16
 """References may form a cycle."""
 
@@ -32,7 +39,9 @@ def fields(document: Any, operation: Any) -> dict[str, Any]:
 
 
 def columns(schemas: dict[str, Any]) -> list[Column]:
-    return [Column(name, TYPES.get(str(one.get("type")), JSON)) for name, one in schemas.items()]
+    """The fields that have one type."""
+    typed = {name: one for name, one in schemas.items() if str(one.get("type")) in TYPES}
+    return [Column(name, TYPES[one["type"]], nullable=one["nullable"]) for name, one in typed.items()]
 
 
 def samples(schemas: dict[str, Any]) -> dict[str, Any]:
@@ -41,11 +50,12 @@ def samples(schemas: dict[str, Any]) -> dict[str, Any]:
 
 
 def _plain(document: Any, schema: Any) -> Any:
-    """The schema behind references and `Optional`."""
+    """The schema behind references and `Optional`, which becomes the key `nullable`."""
+    nullable = bool(schema.get("nullable")) or {"type": "null"} in schema.get("anyOf", ())
     for _ in range(DEPTH_MAX):
         choices = [one for one in schema.get("anyOf") or schema.get("allOf") or () if one.get("type") != "null"]
         if len(choices) == 1:
             schema = choices[0]
         elif "$ref" in schema:
             schema = document.get("components", {}).get("schemas", {}).get(schema["$ref"].rpartition("/")[2], {})
-    return schema
+    return schema | {"nullable": nullable}

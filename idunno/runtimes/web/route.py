@@ -19,6 +19,7 @@ from idunno.runtimes.web.host import Host
 ROWS_AT_ONCE: Final = 8
 """So that an app which waits for a database is kept busy, and its pool has room for requests."""
 ERROR_BYTES_MAX: Final = 600
+_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
 @dataclass(slots=True)
@@ -76,7 +77,7 @@ class Route:
         """The other rows of a batch with rejected ones. The next call asks for just these."""
 
     def __call__(self, rows: list[Any]) -> list[Any]:
-        bodies, accepted, self._accepted = list(map(msgspec.json.encode, rows)), self._accepted, []
+        bodies, accepted, self._accepted = list(map(_encode, rows)), self._accepted, []
         if bodies == [body for body, _ in accepted]:
             return [response.value() for _, response in accepted]
         responses = self._host.wait(self._post_all(bodies))

@@ -8,6 +8,7 @@ import msgspec
 
 from idunno.base.structs import AsDataclass
 from idunno.features.machines.api import ANY_NODE, Needs
+from idunno.models.access import NO_ACCESS, Access
 from idunno.scheduler.api.calls import ByModel, FileVersion, ModelInfo
 from idunno.wire.calls import Empty, Method, Role
 
@@ -210,6 +211,7 @@ class StoredModel(msgspec.Struct, frozen=True):
     history: DeployHistory = DeployHistory()  # of the whole model
     awaits_example: bool = False  # it has not passed the check on its example
     needs: Needs = ANY_NODE
+    access: Access = NO_ACCESS
 
 
 class Removal(msgspec.Struct, AsDataclass, frozen=True):

@@ -133,6 +133,7 @@ class ApplicationCalls:
             runtime=record.runtime,
             awaits_example=awaits_example(record),
             needs=record.needs,
+            access=record.access,
             history=_history(machine, serving),
             other_authors=_other_authors(machine, record, call.actor.name),
         )
