@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -56,7 +57,7 @@ class PrintMeter:
         return ""
 
 
-async def exceeded_limit(pid: int, folder: str, limits: Limits) -> str:
+async def exceeded_limit(pid: int, folder: str, limits: Limits, exempt_bytes: Callable[[], int]) -> str:
     """Monitor a process that writes in `folder`. Returns why it must end; "" if it is exiting."""
     loop = asyncio.get_running_loop()
     ticks, in_files, disk_due_s, is_stale = -1, 0, 0.0, True
@@ -75,6 +76,7 @@ async def exceeded_limit(pid: int, folder: str, limits: Limits) -> str:
                 in_files, stored, free = await asyncio.to_thread(_file_usage, pid, folder)
             except OSError as error:
                 return f"its folder cannot be measured: {error.strerror}"
+            stored -= exempt_bytes()
             quota = min(limits.disk_bytes, max(DISK_QUOTA_MIN, stored + free - DISK_RESERVE))
             if stored > quota:
                 why = "sandbox_disk in node.toml" if quota == limits.disk_bytes else "the disk is nearly full"

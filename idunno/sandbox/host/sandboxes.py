@@ -79,6 +79,8 @@ class Sandbox:
         self.given, self.own = f"{folder}/given", f"{folder}/own"  # to read, and to write
         self.kill_reason = ""
         """The limit for which the process was ended, as a sentence."""
+        self.copied_bytes = 0
+        """What the node has put into `own`. It does not count towards the disk limit."""
         self._folder, self._print_meter = folder, PrintMeter()
         pipes.on_stderr = self._on_stderr
         self._monitor = asyncio.create_task(self._enforce(limits), name="limits of a process")
@@ -116,7 +118,7 @@ class Sandbox:
 
     async def _enforce(self, limits: Limits) -> None:
         try:
-            self.kill_for(await exceeded_limit(self.transport.get_pid(), self.own, limits))
+            self.kill_for(await exceeded_limit(self.transport.get_pid(), self.own, limits, lambda: self.copied_bytes))
         except Exception:
             log.exception("limits of a process not watched")
             self.kill_for("its limits could not be watched")

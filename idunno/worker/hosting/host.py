@@ -356,6 +356,7 @@ class ModelHost:
         content = f"{of_kind.name} {digest(files)}"
         if environment:  # the wheels are installed in it already
             files = [file for file in files if not is_wheel(file.path)]
+        self._processes.choose_layout(of_kind, files)
         self._exit_stack.callback(self._files.hold(files))
         spare = self._processes.spare if self._has_spares else None
         await self._loader.register(self.key, self, Content(content, self._files.size, spare, on_gpu))

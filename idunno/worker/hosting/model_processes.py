@@ -1,22 +1,28 @@
 # The processes of one model version: starts them, loads the model, and decides on their threads.
 #
 # Rule 1: Memory and the model's state are the host's business (host.py).
+# Rule 2: Some code refuses the symbolic links of a writable folder. If release 0.4.0 could have
+#         served the version, a failed load is repeated in the read-only folder, which has none.
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from idunno.base.errors import ModelFailed
+from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.gpus.core.devices import DeviceUse, Gpu
 from idunno.ipc.control import Loaded
 from idunno.models.kinds.interface import Kind
 from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S
+from idunno.models.web import WEB
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.idle_models import PLAIN, Spare
 from idunno.worker.hosting.runner import ModelDied, Network, Runner
 from idunno.worker.hosting.warm_runners import WarmRunners
+from idunno.worker.hosting.working_folder import COPIED_BYTES_MAX
 from idunno.worker.storage.signatures import StoredSignature
 
 MEASURE_MS: Final = 1_000
@@ -40,6 +46,7 @@ class ModelProcesses:
         self._cores_used, self._cores_at_ms = 0.0, 0  # by the main process
         self._environment, self._listens = "", False
         self._network: Network | None = None
+        self._is_writable = self._may_fall_back = False
 
     def set_up(self, of_kind: Kind, environment: str, network: Network | None) -> None:
         self._environment, self._network, self._listens = environment, network, of_kind.listens
@@ -49,6 +56,13 @@ class ModelProcesses:
         if of_kind.libraries and network is None and not of_kind.listens and not on_gpu:
             threads = self._cores.threads_of_next(0.0, is_first=True)
             self.spare = Spare(of_kind.name, environment, threads) if of_kind.runs_code else PLAIN
+
+    def choose_layout(self, of_kind: Kind, files: Sequence[ModelFile]) -> None:
+        """A model without sources has no use for a writable folder, and loads faster without."""
+        has_sources = of_kind.runs_code and any(file.path.endswith(".py") for file in files)
+        self._is_writable = self._assignment.is_writable and has_sources
+        has_links = self._is_writable and sum(file.size for file in files) > COPIED_BYTES_MAX
+        self._may_fall_back = has_links and of_kind.name != WEB and not self._assignment.access
 
     def maximum(self, now_ms: int) -> int:
         """The number of processes that fill the worker's cores."""
@@ -78,7 +92,9 @@ class ModelProcesses:
         """One more process with the model. It is not added to `idle`."""
         self.count += 1
         runner: Runner | None = None
-        load_into = partial(self._load_into, folder=folder, signature=signature, is_private=is_private)
+        load_into = partial(
+            self._load_into, folder=folder, signature=signature, is_private=is_private, is_writable=self._is_writable
+        )
         try:
             runner = await self._take(gpu)
             try:
@@ -90,6 +106,16 @@ class ModelProcesses:
                 await runner.close()
                 runner = await self._take(gpu)
                 loaded = await load_into(runner, check_batching=False)
+            except ModelFailed as error:
+                if not self._may_fall_back or not runner.alive:
+                    raise
+                await runner.close()
+                runner = await self._take(gpu)
+                try:
+                    loaded = await load_into(runner, check_batching=True, is_writable=False)
+                except ModelFailed:
+                    raise error from None
+                self._is_writable = False
         except BaseException:
             self.count -= 1
             if runner is not None:
@@ -118,7 +144,14 @@ class ModelProcesses:
         return runner
 
     async def _load_into(
-        self, runner: Runner, *, folder: str, signature: Signature | None, check_batching: bool, is_private: bool
+        self,
+        runner: Runner,
+        *,
+        folder: str,
+        signature: Signature | None,
+        check_batching: bool,
+        is_private: bool,
+        is_writable: bool,
     ) -> Loaded:
         return await runner.load(
             self._assignment.model,
@@ -131,4 +164,5 @@ class ModelProcesses:
             version=self._assignment.version,
             on_exit=partial(self._on_exit, runner),
             is_private=is_private,
+            is_writable=is_writable,
         )

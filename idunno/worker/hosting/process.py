@@ -231,10 +231,12 @@ class ChildRunner:
         version: int = 0,
         on_exit: Callable[[bool], None] = lambda had_requests: None,
         is_private: bool = False,
+        is_writable: bool = False,
     ) -> Loaded:
         self._model, self._on_exit = model, on_exit
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
-        folder = await self._files.share_model(folder, runs_code=kind(runtime).runs_code) if self.alive else folder
+        if self.alive:
+            folder = await self._files.share_model(folder, runs_code=kind(runtime).runs_code, is_writable=is_writable)
         request = Load(folder, runtime, threads, signature, check_batching, self._gpu)
         loaded = await self._call(request, Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):

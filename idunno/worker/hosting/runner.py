@@ -77,11 +77,12 @@ class Runner(Protocol):
         version: int = 0,
         on_exit: Callable[[bool], None] = lambda had_requests: None,
         is_private: bool = False,
+        is_writable: bool = False,
     ) -> Loaded:
         """Load the model from the absolute `folder`. Without a signature the process derives one;
         `check_batching` adds the batch-invariance check on synthetic rows. model.toml may override
         `timeout_s`. `on_exit` is called on any exit, with whether the process had online
-        requests. `is_private`: it gets none."""
+        requests. `is_private`: it gets none. `is_writable`: it runs in a copy of the folder."""
         ...
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:

@@ -2,12 +2,11 @@
 #
 # Rule 1: files are hard links, except the external data of ONNX files for code that has the package
 #         onnx. That package refuses a file with several links.
+# Rule 2: a version that may write gets a copy of its folder besides (working_folder.py).
 from __future__ import annotations
 
 import itertools
 import os
-import re
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -16,12 +15,11 @@ from idunno.ipc.control import SOURCES_MAX
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import DISK_RESERVE
 from idunno.sandbox.host.sandboxes import Sandbox
+from idunno.worker.hosting.working_folder import external_data, make_copy
 from idunno.worker.storage.stored_files import on_disk
 
 OUTPUT: Final = "idunno-output.jsonl"
-PIECE_BYTES: Final = 1024 * 1024
-_LOCATION: Final = re.compile(rb"\n\x08location\x12([\x01-\x7f])")
-"""The key of a tensor's external data in protobuf, and the length of its value."""
+WORKING_FOLDER: Final = "idunno-model"
 
 
 class SharedFiles:
@@ -31,16 +29,28 @@ class SharedFiles:
         self.output = f"{sandbox.own}/{OUTPUT}"
         """Where the process writes the output of a task."""
         self._folders = (f"{sandbox.given}/{number}" for number in itertools.count())
-        self._path = sandbox.path
+        self._sandbox = sandbox
         self._inputs: dict[str, tuple[str, object]] = {}  # least recently used first
 
-    async def share_model(self, folder: str, *, runs_code: bool) -> str:
+    async def share_model(self, folder: str, *, runs_code: bool, is_writable: bool = False) -> str:
         """The path at which the process finds the model's folder."""
         sandbox_path = next(self._folders)
         await on_disk(lambda: folders.link(folder, sandbox_path))
-        if runs_code and await on_disk(lambda: any(os.path.isdir(f"{one}/onnx") for one in self._path)):
+        if is_writable and (working := await on_disk(lambda: self._share_copy(sandbox_path))):
+            return working
+        if runs_code and await on_disk(lambda: any(os.path.isdir(f"{one}/onnx") for one in self._sandbox.path)):
             await on_disk(lambda: copy_external_data(Path(sandbox_path)))
         return sandbox_path
+
+    def _share_copy(self, folder: str) -> str:
+        """The path of a writable copy; "" if there is no room. It is made where the process cannot
+        write, because code in its packages may be running already, and could redirect the node."""
+        staged, working = next(self._folders), f"{self._sandbox.own}/{WORKING_FOLDER}"
+        if not make_copy(Path(folder), Path(staged)):
+            return ""
+        self._sandbox.copied_bytes = folders.stored_bytes(staged)
+        os.rename(staged, working)
+        return working
 
     async def share_input(self, path: str, kept: int = SOURCES_MAX) -> str:
         """The path at which the process finds an input. It is stable while the process has it
@@ -69,20 +79,11 @@ def copy_external_data(folder: Path) -> None:
     import shutil
 
     files = {path for path in folder.rglob("*") if path.is_file()}
-    named = (path for graph in files if graph.suffix == ".onnx" for path in _external_data(graph))
+    named = (path for graph in files if graph.suffix == ".onnx" for path in external_data(graph))
     for path in files.intersection(named):
         if shutil.disk_usage(folder).free - path.stat().st_size > DISK_RESERVE:
             shutil.copy2(path, folder.with_suffix(".copy"))
             folder.with_suffix(".copy").replace(path)
-
-
-def _external_data(graph: Path) -> Iterator[Path]:
-    with open(graph, "rb") as file:
-        piece = b""
-        while more := file.read(PIECE_BYTES):
-            piece = piece[-256:] + more  # a key and its value are shorter
-            for match in _LOCATION.finditer(piece):
-                yield graph.parent / os.fsdecode(piece[match.end() : match.end() + match[1][0]])
 
 
 def _version(path: str) -> object:

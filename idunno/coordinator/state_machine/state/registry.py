@@ -252,6 +252,7 @@ class Registry:
                 needs=command.needs,
                 source=command.source,
                 is_upstream=command.runtime == UPSTREAM and machine_version >= 6,
+                is_writable=machine_version >= 8,
                 deployer="" if deployer == owner else deployer,
             ),
             name_of,

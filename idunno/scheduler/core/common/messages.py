@@ -56,6 +56,7 @@ class Assignment(msgspec.Struct, frozen=True):
     awaits_example: bool = False  # its signature may be stored only after the check on its example
     needs: Needs = ANY_NODE  # as in ModelRecord: only this opens a sandbox for a GPU
     access: Access = NO_ACCESS  # as in ModelRecord
+    is_writable: bool = False  # as in ModelRecord
 
 
 class AskFiles(msgspec.Struct, frozen=True):

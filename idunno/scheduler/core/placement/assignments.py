@@ -144,6 +144,7 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
         access=record.access,
         awaits_example=awaits_example(record),
         needs=record.needs,
+        is_writable=record.is_writable,
     )
     bare = msgspec.structs.replace(assignment, files=[])
     size, bare_size = len(msgspec.msgpack.encode(assignment)), len(msgspec.msgpack.encode(bare))

@@ -1,0 +1,66 @@
+# Makes the writable copy of a model's folder in which its code runs. These functions block on the
+# disk: call them in a thread.
+#
+# Rule 1: the copy has no hard link, or the process could change the worker's cache. Large files are
+#         symbolic links into the read-only folder.
+# Rule 2: sources are always copied, so that paths from a resolved `__file__` stay writable. So are
+#         ONNX files with their external data, for which onnx and onnxruntime refuse links.
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+from idunno.sandbox.host.limits import DISK_RESERVE
+
+COPIED_BYTES_MAX: Final = 64 * 1024**2
+"""The smallest files are copied up to this total, which adds about 50 ms to a load."""
+REQUIRED_BYTES_MAX: Final = 1024**3
+"""The most that is copied for rule 2. A model that needs more keeps its read-only folder."""
+PIECE_BYTES: Final = 1024 * 1024
+_LOCATION: Final = re.compile(rb"\n\x08location\x12([\x01-\x7f])")
+"""The key of a tensor's external data in protobuf, and the length of its value."""
+
+
+def make_copy(folder: Path, target: Path) -> bool:
+    """Returns False, and makes nothing, if the copies are too large for the limit or the disk."""
+    import shutil
+
+    sizes = {path: path.stat().st_size for path in folder.rglob("*") if path.is_file()}
+    copied = _to_copy(sizes)
+    needed = sum(sizes[path] for path in copied)
+    if needed > min(REQUIRED_BYTES_MAX, max(COPIED_BYTES_MAX, shutil.disk_usage(folder).free - DISK_RESERVE)):
+        return False
+    for path in sizes:
+        destination = target / path.relative_to(folder)
+        destination.parent.mkdir(parents=True, exist_ok=True)
+        if path in copied:
+            shutil.copyfile(path, destination)
+        else:
+            destination.symlink_to(path)
+    return True
+
+
+def _to_copy(sizes: Mapping[Path, int]) -> set[Path]:
+    copied, total = set(), 0
+    for path in sorted(sizes, key=lambda path: (sizes[path], path)):
+        total += sizes[path]
+        if total <= COPIED_BYTES_MAX or path.suffix == ".py":
+            copied.add(path)
+    graphs = {path for path in sizes if path.suffix == ".onnx"}
+    for graph in graphs if sizes.keys() - copied - graphs else ():  # else no large graph need be read
+        if data := sizes.keys() & external_data(graph):
+            copied |= {graph, *data}
+    return copied
+
+
+def external_data(graph: Path) -> Iterator[Path]:
+    """The files that an ONNX file names. The names are the user's, so they may lead anywhere."""
+    with open(graph, "rb") as file:
+        piece = b""
+        while more := file.read(PIECE_BYTES):
+            piece = piece[-256:] + more  # a key and its value are shorter
+            for match in _LOCATION.finditer(piece):
+                yield graph.parent / os.fsdecode(piece[match.end() : match.end() + match[1][0]])
