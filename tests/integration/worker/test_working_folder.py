@@ -9,6 +9,7 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.models.kinds import kind
+from idunno.models.kinds.folders import ENTRY
 from idunno.sandbox.child import confine
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.sandboxes import Sandboxes
@@ -46,6 +47,7 @@ def load(tmp_path, monkeypatch):
     (folder / "logs").mkdir(parents=True)
     for name, content in {"logs/app.log": b"old", "app.db": b"", "weights": LARGE}.items():
         (folder / name).write_bytes(content)
+    (folder / ENTRY).write_text('{"entry": "model.py", "api": ""}')
 
     async def load(code, *, is_writable=True, limits=None):
         head = "import contextlib, os, sqlite3, time\nfrom pathlib import Path\n"
