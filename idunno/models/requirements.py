@@ -24,6 +24,12 @@ OWN_PACKAGES: Final = "# idunno: a worker that has exactly these versions uses i
 PREFER: Final = "# idunno prefers: "
 """Begins a preference: a release, and after each " & " a line that it needs. It applies if the
 package is installed at all, and pip can satisfy it. To earlier releases it is a comment."""
+FIT: Final = "# idunno: fit"
+"""A line by which open versions are chosen to work with the pins and the model files."""
+RELAX: Final = "# idunno: relax"
+"""As FIT, and a pin without hashes may move too. To earlier releases both are comments."""
+NEVER: Final = "<0"
+"""In a constraint: no index may supply this package."""
 BYTES_MAX: Final = 1_000_000
 """A file with all hashes of 200 packages is a third of this size."""
 _HASH: Final = re.compile(r"\s--hash[= ]\s*(sha\d+:[0-9a-fA-F]+)")
@@ -55,6 +61,12 @@ def read_preferences(content: bytes) -> list[list[str]]:
         for number, line in enumerate(_text(content).splitlines(), 1)
         if line.startswith(PREFER)
     ]
+
+
+def read_mode(content: bytes) -> str:
+    """RELAX, FIT or "". Raises InvalidArgument."""
+    lines = _text(content).splitlines()
+    return next((mode for mode in (RELAX, FIT) if mode in lines), "")
 
 
 def with_preferences(content: bytes, preferences: Iterable[Sequence[str]]) -> bytes:

@@ -17,7 +17,14 @@ from idunno.base.text import some_of
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.requirements import name_of
-from idunno.models.requirements import CONSTRAINT, read_requirements, split_hashes, wheel_of, with_preferences
+from idunno.models.requirements import (
+    CONSTRAINT,
+    read_mode,
+    read_requirements,
+    split_hashes,
+    wheel_of,
+    with_preferences,
+)
 
 READERS: Final = "idunno.runtimes.releases"
 """The module that knows the libraries' formats. Like the kinds, it is imported by its name."""
@@ -56,17 +63,23 @@ def preferring(requirements: ModelFile, models: Mapping[str, Path]) -> ModelFile
         lines = read_requirements(content)
     except InvalidArgument:  # the worker reports it
         return requirements
+    if read_mode(content):  # an exported version, which has its preferences
+        return requirements
+    changed = with_preferences(content, preferences_for(models, lines) if lines else ())
+    return requirements if changed == content else made_file(requirements.name, changed)
+
+
+def preferences_for(models: Mapping[str, Path], lines: Sequence[str] = ()) -> list[list[str]]:
+    """The preferences for those releases of the model files that `lines` leave open."""
     # Of two releases of a library, the newer one is more likely to read both files.
-    releases = sorted(saved_releases(models) if lines else (), key=lambda one: numbers_of(one.version))
+    releases = sorted(saved_releases(models), key=lambda one: numbers_of(one.version))
     newest = {release.package: release for release in releases}
-    preferences = [
+    return [
         [build + release.specifier, *(line for line in release.beside if not _excludes(line, releases))]
         for release in sorted(newest.values(), key=lambda one: one.package != "scikit-learn")
         if _is_open(release, lines)
         for build in release.builds
     ]
-    changed = with_preferences(content, preferences)
-    return requirements if changed == content else made_file(requirements.name, changed)
 
 
 def mismatches(models: Mapping[str, Path]) -> Iterator[str]:
