@@ -9,6 +9,16 @@ NOTE_CHARACTERS_MAX: Final = 300
 """The length of a warning about how an input was read. A job stores it in the replicated log."""
 
 
+def escaped(text: str) -> str:
+    """`text` on one line, with control characters escaped."""
+    if text.isprintable():
+        return text
+    return "".join(
+        letter if letter.isprintable() or letter == "\t" else letter.encode("unicode_escape").decode()
+        for letter in text
+    )
+
+
 def one_line(text: str, *, characters_max: int = 500) -> str:
     """`text` as one printable line of bounded length, for errors that quote text from elsewhere.
 

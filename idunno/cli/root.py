@@ -22,6 +22,7 @@ from idunno.cli.commands import (
     service,
     tokens_and_users,
     top,
+    trial,
     upkeep,
 )
 from idunno.cli.common.options import Section, command
@@ -73,6 +74,7 @@ def shell(ctx: click.Context, keep_going: bool) -> None:
 for _module in (
     models,
     predictions,
+    trial,
     chat,
     jobs,
     locations,

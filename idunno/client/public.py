@@ -72,6 +72,7 @@ from idunno.features.doctor.api import Finding
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay, DriftReference
 from idunno.features.gpus.core.devices import Device, DeviceUse
 from idunno.features.locations.api import Location, LocationCheck
+from idunno.features.model_logs.api import ModelLog, ModelLogLine
 from idunno.features.owners.api import OwnerChange, Ownership
 from idunno.features.replay.api import Replay
 from idunno.features.schedules.api import ScheduleInfo
@@ -224,6 +225,8 @@ __all__ = [
     "ModelContract",
     "ModelFailed",
     "ModelInfo",
+    "ModelLog",
+    "ModelLogLine",
     "ModelRate",
     "ModelSettings",
     "ModelSignature",

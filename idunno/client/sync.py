@@ -219,6 +219,7 @@ class Cluster(_Mirror[api.Cluster]):
     promote = _waits(api.Cluster.promote)
     set_rule = _waits(api.Cluster.set_rule)
     canary = _waits(api.Cluster.canary)
+    model_logs = _waits(api.Cluster.model_logs)
     model_settings = _waits(api.Cluster.model_settings)
     configure = _waits(api.Cluster.configure)
     undeploy = _waits(api.Cluster.undeploy)

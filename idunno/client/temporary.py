@@ -10,14 +10,18 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from contextlib import ExitStack
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import DeadlineExceeded, InvalidArgument, Unavailable
+from idunno.client.connection.locate import home
 from idunno.client.sync import Cluster, connect
+from idunno.sdfs.core.environment_names import PACKAGE_CACHE
 
 NODES_MAX: Final = 16
+TRIALS_MAX: Final = 16
 START_S: Final = 120.0
 STOP_S: Final = 300.0
 """The processes end at once, but deleting installed packages may take a minute on a slow disk."""
@@ -59,14 +63,32 @@ def local_cluster(nodes: int = 1, *, timeout_s: float | None = None) -> Temporar
     """
     if type(nodes) is not int or not 1 <= nodes <= NODES_MAX:
         raise InvalidArgument(f"nodes is {nodes!r}: a temporary cluster has 1 to {NODES_MAX}")
-    if not sys.platform.startswith("linux"):
-        raise Unavailable("nodes run only on Linux: connect to a cluster there, or use idunno.load")
     with ExitStack() as cleanup:
-        leftovers = cleanup.enter_context(ExitStack())
         directory = _start(nodes, cleanup)
-        leftovers.callback(shutil.rmtree, directory, ignore_errors=True)  # if its keeper was killed
         cluster = cleanup.enter_context(connect(directory, timeout_s=timeout_s))
         return TemporaryCluster(cluster, directory, cleanup.pop_all())
+
+
+@contextmanager
+def trial_node() -> Iterator[Path]:
+    """The directory of a temporary node whose packages stay installed for the next one."""
+    with ExitStack() as cleanup:
+        cache = str(_locked_cache(cleanup))
+        # The node moves packages from its directory into the cache, so both must be on one disk.
+        yield _start(1, cleanup, {PACKAGE_CACHE: cache, "TMPDIR": cache})
+
+
+def _locked_cache(cleanup: ExitStack) -> Path:
+    """A node removes the packages that it does not know, so no two may share a cache."""
+    import fcntl
+
+    for number in range(TRIALS_MAX):
+        cache = home(os.environ).resolve() / "try" / str(number)
+        cache.mkdir(0o700, parents=True, exist_ok=True)
+        with suppress(BlockingIOError):  # it is in use
+            fcntl.flock(cleanup.enter_context((cache / "lock").open("w")), fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return cache
+    raise Unavailable(f"`idunno try` is running {TRIALS_MAX} times already: wait until one has ended")
 
 
 def _stop(keeper: subprocess.Popen[bytes]) -> None:
@@ -79,7 +101,10 @@ def _stop(keeper: subprocess.Popen[bytes]) -> None:
         ) from None
 
 
-def _start(nodes: int, cleanup: ExitStack) -> Path:
+def _start(nodes: int, cleanup: ExitStack, variables: Mapping[str, str] | None = None) -> Path:
+    if not sys.platform.startswith("linux"):
+        raise Unavailable("nodes run only on Linux: connect to a cluster there, or use idunno.load")
+    leftovers = cleanup.enter_context(ExitStack())
     with tempfile.TemporaryFile() as errors, selectors.DefaultSelector() as selector:
         keeper = subprocess.Popen(
             [sys.executable, "-m", "idunno.node.admin.temporary", str(os.getpid()), str(nodes)],
@@ -88,6 +113,7 @@ def _start(nodes: int, cleanup: ExitStack) -> Path:
             stderr=errors,
             start_new_session=True,  # interrupting a notebook's cell must not end it
             cwd="/",
+            env={**os.environ, **(variables or {})},
         )
         cleanup.callback(_stop, keeper)
         assert keeper.stdout is not None
@@ -96,7 +122,9 @@ def _start(nodes: int, cleanup: ExitStack) -> Path:
             if not selector.select(START_S):
                 raise DeadlineExceeded(f"the temporary cluster has not started within {START_S:g} s: try fewer nodes")
             if line := output.readline():
-                return Path(os.fsdecode(line.removesuffix(b"\n")))
+                directory = Path(os.fsdecode(line.removesuffix(b"\n")))
+                leftovers.callback(shutil.rmtree, directory, ignore_errors=True)  # if its keeper was killed
+                return directory
         errors.seek(0)
         why = errors.read().decode(errors="replace").strip().rpartition("\n")[2]
         raise Unavailable(f"the temporary cluster did not start: {why or 'its process was ended'}")

@@ -269,6 +269,7 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
 
     code: str
     text: str
+    recurs: str = ""  # where a load is certain to fail again: "" | here | everywhere
 
 
 Response: TypeAlias = (

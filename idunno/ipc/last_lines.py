@@ -3,10 +3,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from idunno.base.text import one_line
 
+READ_BYTES: Final = 64 * 1024
 LINES_MAX: Final = 20
 LINE_CHARS_MAX: Final = 300
 SHOWN_CHARS_MAX: Final = 600
@@ -16,19 +18,26 @@ SHOWN_CHARS_MAX: Final = 600
 class LastLines:
     def __init__(self) -> None:
         self._lines: deque[str] = deque(maxlen=LINES_MAX)
+        self.on_lines: Callable[[list[str]], None] | None = None
+        """It gets all lines, uncut."""
+        self.is_frozen = False
+        """Further lines do not replace those that are kept."""
 
     async def read(self, output: asyncio.StreamReader) -> None:
         """Read to the end. Only the last lines are kept, because a model may print without end."""
-        rest = ""
-        while piece := await output.read(64 * 1024):
-            *lines, rest = (rest + piece.decode("utf-8", "replace")).splitlines() or [""]
+        rest = b""
+        while piece := await output.read(READ_BYTES):
+            lines = (rest + piece).splitlines()
+            rest = b"" if piece.endswith((b"\n", b"\r")) or len(lines[-1]) > READ_BYTES else lines.pop()
+            self._add(lines)
+        self._add(rest.splitlines())
+
+    def _add(self, contents: list[bytes]) -> None:
+        lines = [one.decode(errors="replace") for one in contents]
+        if not self.is_frozen:
             self._lines.extend(one_line(line, characters_max=LINE_CHARS_MAX) for line in lines[-LINES_MAX:])
-            if piece.endswith(b"\n"):
-                self._lines.append(one_line(rest, characters_max=LINE_CHARS_MAX))
-                rest = ""
-            rest = rest[-LINE_CHARS_MAX:]
-        if rest:
-            self._lines.append(one_line(rest, characters_max=LINE_CHARS_MAX))
+        if lines and self.on_lines is not None:
+            self.on_lines(lines)
 
     def clear(self) -> None:
         self._lines.clear()

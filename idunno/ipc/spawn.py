@@ -14,6 +14,8 @@ from typing import Final, Protocol
 import idunno
 from idunno.ipc.last_lines import LastLines
 
+STACK_SIGNAL: Final = signal.SIGTERM
+"""It makes a model's process print the stacks of its threads, and end."""
 MODEL_NICE: Final = 5
 """The node has priority: its heartbeats and the syncs of its log must not wait for a model."""
 THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "TF_NUM_INTRAOP_THREADS")

@@ -41,6 +41,7 @@ from idunno.features.gpus.service.checks import GpuChecks
 from idunno.features.gpus.service.uses import DeviceUses
 from idunno.features.locations.service.service import LocationService
 from idunno.features.machines.api import Resources, checked_labels
+from idunno.features.model_logs.service import ModelLogService
 from idunno.features.notebook.service import ExampleService
 from idunno.features.owners.service import OwnerService
 from idunno.features.pipelines.service.stages import Directors
@@ -265,6 +266,9 @@ class Parts:
         )
         replays = ReplayService(
             self.coordinator, platform.channels, stored, self.peers, self.server, self.membership.view
+        )
+        ModelLogService(
+            self.coordinator, platform.channels, self.peers, self.server, self.membership.view, platform.now_ms
         )
         self._make_datasets(stored)
         self.agent = Agent(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import traceback
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from importlib import import_module
@@ -24,6 +23,7 @@ from idunno.runner.adapters.plugin import PluginModel
 from idunno.runner.adapters.predictor import PredictorModel
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.interface.model import Model, SelfDescribing
+from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.signatures.example import example_of, with_example
 from idunno.runner.signatures.inferred import infer_signature
 
@@ -99,5 +99,5 @@ def _running_code(folder: Path) -> Iterator[None]:
     except IdunnoError:
         raise
     except (Exception, SystemExit) as error:
-        traceback.print_exception(error)
+        print_traceback(error)
         raise ModelFailed(f"the model cannot be loaded: {reason(error, folder)}") from error

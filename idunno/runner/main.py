@@ -12,9 +12,11 @@
 #         reads the clock and the file system.
 from __future__ import annotations
 
+import faulthandler
 import gc
 import os
 import random
+import re
 import select
 import sys
 import time
@@ -61,13 +63,15 @@ from idunno.ipc.control import (
 from idunno.ipc.packets import Ended, Packets, inherited_socket
 from idunno.ipc.replay_page import ReplayPage
 from idunno.ipc.sample_page import SamplePage
-from idunno.ipc.spawn import MODEL_NICE, THREAD_VARIABLES
+from idunno.ipc.spawn import MODEL_NICE, STACK_SIGNAL, THREAD_VARIABLES
 from idunno.models import model_toml
 from idunno.models.kinds import import_object, kind
 from idunno.models.signature import Signature
 from idunno.runner.agent_pipe import AgentPipe
 from idunno.runner.batching.batched_model import BatchedModel
+from idunno.runner.batching.rejections import is_oom
 from idunno.runner.interface.model import CallContext, Observer
+from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.jobs.planning import plan_job, survey
 from idunno.runner.jobs.sources import InThread
 from idunno.runner.jobs.tasks import Tasks
@@ -163,7 +167,8 @@ class ModelRunner:
                 case Stop():
                     raise AssertionError("a stop has no response")
         except IdunnoError as error:
-            return Refused(error.code, one_line(str(error)))
+            recurs = _where_it_recurs(error) if isinstance(request, Load) else ""
+            return Refused(error.code, one_line(str(error)), recurs)
         except OSError as error:
             return Refused(
                 DiskFailed.code, one_line(f"disk error on the worker: {error.strerror or type(error).__name__}")
@@ -205,6 +210,7 @@ class ModelRunner:
             to_gpu=None if on_gpu is None else on_gpu.move,
         )
         device = None if on_gpu is None else on_gpu.verify(model, Path(request.folder))
+        model.inner.on_error = Tracebacks().show  # only now: synthetic rows are expected to fail
         self._tasks.sources.close()
         self._model, self._tasks = model, self._new_tasks()
         return Loaded(
@@ -215,6 +221,18 @@ class ModelRunner:
         """Serve all later requests and jobs with this signature, and so with its policy."""
         if signature is not None:
             self._model = BatchedModel(self.model().inner, signature)
+
+
+def _where_it_recurs(error: IdunnoError) -> str:
+    """Where a failed load would fail again. Nodes may differ in their packages and libraries."""
+    cause = error.__cause__
+    is_of_system = isinstance(cause, OSError) and not isinstance(cause, FileNotFoundError | PermissionError)
+    if is_of_system or is_oom(str(error)):
+        return ""
+    has_packages = PACKAGES in os.environ
+    is_of_code = isinstance(cause, SyntaxError | NameError | FileNotFoundError | KeyError | ArithmeticError)
+    is_of_machine = type(cause) is ImportError or re.search(r"(?i)\.so\b|java|jvm", str(error))
+    return "everywhere" if (has_packages or is_of_code) and not is_of_machine else "here"
 
 
 def _prepare(request: Prepare | Load) -> None:
@@ -331,6 +349,7 @@ def main() -> None:
     responses = os.fdopen(os.dup(1), "wb")
     os.set_inheritable(responses.fileno(), False)
     os.dup2(2, 1)
+    faulthandler.register(STACK_SIGNAL, file=2, chain=True)
     pipe = AgentPipe(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     if PACKAGES not in os.environ:

@@ -534,7 +534,9 @@ class Agent:
 
     async def _send_report(self, host: ModelHost, error: str) -> None:
         model, version = host.key
-        report = WorkerReport(self._me, model, version, error, host.displaced_ms, host.error_is_final, host.replay)
+        report = WorkerReport(
+            self._me, model, version, error, host.displaced_ms, host.error_is_final, host.replay, host.error_recurs
+        )
         try:
             async with self._reporting:
                 await self.call_with_retries(WORKER_REPORT, report)

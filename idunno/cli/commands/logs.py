@@ -5,10 +5,12 @@ import time
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from idunno.cli.common import render
-from idunno.cli.common.options import NODE, Moment, Section, Text, command, settings
-from idunno.cli.common.running import json_line, note, work
+from idunno.cli.common.options import MODEL, NODE, Moment, Section, Text, command, settings
+from idunno.cli.common.running import json_line, note, usage, work
+from idunno.features.model_logs.cli import show_model_log
 
 if TYPE_CHECKING:
     from idunno.client.api import Cluster
@@ -156,10 +158,23 @@ def _summary(response: QueryResponse) -> None:
 
 @command("logs", section=Section.TOOLS, brief="show recent log lines", example="idunno logs --level warning --since 1h")
 @click.argument("pattern", type=Text(empty=True), required=False)
+@click.option(
+    "--model", type=MODEL, metavar="NAME", help="Print what this model has printed instead (owners and admins)."
+)
+@click.option("-f", "--follow", is_flag=True, help="With --model, keep printing new lines.")
 @click.pass_context
-def logs(ctx: click.Context, /, pattern: str | None, **options: Any) -> None:
+def logs(ctx: click.Context, /, pattern: str | None, model: str | None, follow: bool, **options: Any) -> None:
     """Print the last 10 minutes of all nodes' logs, merged by time. With PATTERN, this is the same
-    as `idunno grep`."""
+    as `idunno grep`.
+
+    With --model, print that model's recent prints, warnings and tracebacks, from all workers."""
+    if model is not None:
+        if any(ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE for name in ("pattern", *options)):
+            raise usage("--model takes no pattern or filter: pipe its output into grep")
+        work(lambda cluster: show_model_log(cluster, model, follow=follow))
+        return
+    if follow:
+        raise usage("--follow needs --model NAME")
     if pattern is None:
         pattern, options["by_time"] = "^", True
         if options["since"] is None and options["files"] is None:
@@ -168,6 +183,6 @@ def logs(ctx: click.Context, /, pattern: str | None, **options: Any) -> None:
     ctx.invoke(grep, pattern=pattern, **options)
 
 
-logs.params[1:] = grep.params[1:]
+logs.params[3:] = grep.params[1:]
 
 COMMANDS = [logs, grep]

@@ -56,7 +56,7 @@ def predict(
 
     If the model streams and there is one input, its chunks are printed as they arrive.
     """
-    given, chunks = _given(data), ChunkPrinter()
+    given, chunks = given_input(data), ChunkPrinter()
     if scheme_of(output):
         raise usage("predict writes only local files: use `idunno infer` to write to a URL")
     target = chosen_output(output, format, no_escape_formulas, [one for one in data if os.path.exists(one)])
@@ -84,11 +84,15 @@ def predict(
     }
     document |= {"variants": found.variants} if found.variants else {}
     document |= {"default": True, "why": found.default} if found.default else {}
-    lines = "".join(json.dumps(output, ensure_ascii=False) + "\n" for output in found.outputs)
+    lines = output_lines(found.outputs)
     if target is not None:
         _write(found, lines, target)
         lines = "" if target.name == STREAM else f"{render.counted(len(found.outputs), 'output')} in {target.name}\n"
     result(document, lambda: click.echo(lines, nl=False))
+
+
+def output_lines(outputs: list[Any]) -> str:
+    return "".join(json.dumps(output, ensure_ascii=False) + "\n" for output in outputs)
 
 
 def _write(found: Prediction, lines: str, output: Output) -> None:
@@ -102,7 +106,7 @@ def _write(found: Prediction, lines: str, output: Output) -> None:
         note(text)
 
 
-def _given(data: tuple[str, ...]) -> Any:
+def given_input(data: tuple[str, ...]) -> Any:
     """What the client gets: a file, a list of files, or a value."""
     from idunno.formats.detection import kind_of_name
 

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 import click
 
+from idunno.base.text import escaped
+
 if TYPE_CHECKING:
     from idunno.client.serving.signatures import ModelSignature
     from idunno.features.streams.api import StreamInfo
@@ -156,14 +158,7 @@ def cell(value: Any) -> str:
     return printable(str(value))
 
 
-def printable(text: str) -> str:
-    """`text` on one line, with control characters escaped."""
-    if text.isprintable():
-        return text
-    return "".join(
-        letter if letter.isprintable() or letter == "\t" else letter.encode("unicode_escape").decode()
-        for letter in text
-    )
+printable = escaped
 
 
 def model_state(model: ModelInfo | ModelSignature) -> str:

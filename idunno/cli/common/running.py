@@ -57,17 +57,17 @@ async def connect(where: str | None, timeout_s: float | None) -> Cluster:
     return await connect_async(where, timeout_s=timeout_s)
 
 
-def work(body: Callable[[Cluster], Awaitable[T]]) -> T:
-    """Run a command's body on a connection to the cluster that its options name."""
+def work(body: Callable[[Cluster], Awaitable[T]], where: str | None = None) -> T:
+    """Run a command's body on a connection to `where`, or the cluster that its options name."""
     import asyncio
 
     try:
-        return asyncio.run(_work(body))
+        return asyncio.run(_work(body, where))
     except asyncio.CancelledError:  # SIGTERM cancelled it
         raise KeyboardInterrupt from None
 
 
-async def _work(body: Callable[[Cluster], Awaitable[T]]) -> T:
+async def _work(body: Callable[[Cluster], Awaitable[T]], where: str | None) -> T:
     import asyncio
 
     chosen = settings()
@@ -76,7 +76,7 @@ async def _work(body: Callable[[Cluster], Awaitable[T]]) -> T:
         assert task is not None
         # SIGTERM ends like Ctrl-C, so that temporary files go away.
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    async with await connect(chosen.cluster, chosen.timeout_s) as cluster:
+    async with await connect(where or chosen.cluster, chosen.timeout_s) as cluster:
         try:
             return await body(cluster)
         except IdunnoError as error:
@@ -121,6 +121,8 @@ def _failed(error: Exception, arguments: list[str], where: str) -> int:
     elif isinstance(error, click.ClickException):
         report(error.format_message(), where)
     elif isinstance(error, IdunnoError):
+        for printed in getattr(error, "__notes__", ()):  # the traceback of a model
+            note(printed)
         text = str(error) or type(error).__name__
         report(f"{text}; {CHECK_FIRST}" if code == UNKNOWN and "see `" not in text else text, where)
     elif isinstance(error, OSError):

@@ -47,6 +47,7 @@ from idunno.features.canary.core import rules
 from idunno.features.expect.client import read_expectation
 from idunno.features.machines import client as needs
 from idunno.features.machines.api import StatedNeeds
+from idunno.features.model_logs.client import last_output
 from idunno.features.notebook.client import save_object
 from idunno.features.notebook.client.gate import Check, Gate
 from idunno.features.replay.core import fails_all, in_words
@@ -417,7 +418,10 @@ class Models(Base):
                 return info
             if info.state == "failed":
                 why = shortened(_why(info), FAILURE_CHARS)
-                raise ModelFailed(f"{info.model} version {version} failed: {why}; correct that and deploy it again")
+                error = ModelFailed(f"{info.model} version {version} failed: {why}; correct that and deploy it again")
+                if printed := await last_output(self, info.model, version):
+                    error.add_note(printed)
+                raise error
             new = await self._poll(GET_MODEL, _changed_since(info), deadline)
             if new is None:
                 raise DeadlineExceeded(

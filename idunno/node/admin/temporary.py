@@ -30,6 +30,7 @@ from idunno.node.directory.config import NodeConfig
 from idunno.node.run import run_async
 from idunno.node.system.cores import usable_cores
 from idunno.sandbox.host import folders
+from idunno.sdfs.core.environment_names import PACKAGE_CACHE
 
 POLL_S: Final = 0.1
 STARTS_MAX: Final = 3
@@ -74,9 +75,14 @@ def _configs(count: int) -> list[NodeConfig]:
             return f"{HOST}:{held.enter_context(socket.create_server((HOST, 0))).getsockname()[1]}"
 
         cores, is_warm = max(1, usable_cores() // count), count <= WARM_NODES_MAX
+        is_trial = PACKAGE_CACHE in os.environ  # its model may have secrets, and is for nobody else
         return [
             NodeConfig(
-                name=f"n{at + 1}", listen=free_address(), http=f"{free_address()}+", cores=cores, warm_runner=is_warm
+                name=f"n{at + 1}",
+                listen=free_address(),
+                http="off" if is_trial else f"{free_address()}+",
+                cores=cores,
+                warm_runner=is_warm,
             )
             for at in range(count)
         ]

@@ -227,6 +227,7 @@ class PredictorModel(Model):
                 for chunk in chunks:
                     yield msgspec.Raw(chunk_json(chunk))
         except (Exception, SystemExit) as error:
+            self.on_error(error)
             raise ModelFailed(f"the stream failed: {reason(error, self._folder)}") from error
         return Reply()
 
@@ -249,8 +250,10 @@ class PredictorModel(Model):
         try:
             found = self.predictor.invoke(call.file, call.body["content_type"], _keywords(context))
         except (Exception, SystemExit) as error:
+            self.on_error(error)
             raise ModelFailed(encode_error(500, "INTERNAL_ERROR", reason(error, self._folder))) from error
         if found.cause is not None:
+            self.on_error(found.cause)
             raise ModelFailed(encode_error(found.status, found.error_code, reason(found.cause, self._folder)))
         if found.status != 200:
             raise InvalidArgument(encode_error(found.status, found.error_code, found.text))

@@ -47,6 +47,7 @@ def call_raw(model: Model, rows: Group, context: CallContext) -> Columns:
     except (BatchRejected, Expired):
         raise
     except (Exception, SystemExit) as error:
+        model.on_error(error)
         raise BatchRejected(rows.count, model.explain(error, given, context)) from error
 
 

@@ -95,6 +95,8 @@ class Model(ABC):
     """Internal."""
     slots: Callable[[], SlotReport] | None = None
     """Internal."""
+    on_error: Callable[[BaseException], None] = staticmethod(lambda error: None)
+    """Internal."""
     web: WebApp | None = None
     """Internal."""
     inputs: Sequence[TensorSpec] = ()

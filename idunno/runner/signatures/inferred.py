@@ -30,6 +30,7 @@ from idunno.runner.batching.one_call import call_raw
 from idunno.runner.interface.model import BatchRejected, CallContext
 from idunno.runner.interface.outputs import Columns, as_one, spec_of
 from idunno.runner.interface.signature import metadata_files, validate_labels
+from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.signatures.endpoints import with_endpoints
 from idunno.runner.signatures.example import example_of
 
@@ -126,6 +127,7 @@ class _Trial:
         if not causes or example_of(folder) is not None:
             return
         if stopped := next(filter(code_errors.is_sandbox_refusal, causes), None):
+            print_traceback(stopped)
             raise ModelFailed(
                 f"the sandbox stops it: {code_errors.reason(stopped, folder)} (if real rows avoid that, name a file of "
                 "them as `example` in model.toml)"
@@ -135,6 +137,7 @@ class _Trial:
             if bug is None and code_errors.ignores_input(causes[0], self.model.predictor.predict):
                 bug = causes[0]
         if bug is not None:
+            print_traceback(bug)
             raise ModelFailed(f"its code has a bug: {code_errors.reason(bug, folder)}") from bug
 
 

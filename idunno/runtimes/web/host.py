@@ -16,6 +16,7 @@ from urllib.parse import unquote
 
 from idunno.base.errors import ModelFailed
 from idunno.models.web import WebRequest
+from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
 
 T = TypeVar("T")
@@ -38,6 +39,7 @@ class Host:
 
             self._asgi = WsgiAdapter(self.app)
         self._path_has_root = self._asgi is not self.app or _strips_root_path(self.app)
+        self._tracebacks = Tracebacks()
         self._lifespan = Lifespan(self._asgi)
         self.wait(self._lifespan.start())
 
@@ -73,7 +75,7 @@ class Host:
         try:
             await self._asgi(self._scope(request), receive, watched)
         except (Exception, SystemExit) as error:
-            traceback.print_exception(error)
+            self._tracebacks.show(error)
             if last is not None and (last["type"] == "http.response.start" or last.get("more_body")):
                 raise ModelFailed(f"the app raised {type(error).__name__} in the middle of its response") from error
         if last is None:

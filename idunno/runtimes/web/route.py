@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import quote
@@ -11,6 +13,7 @@ from urllib.parse import quote
 import msgspec
 
 from idunno.base.errors import ModelFailed
+from idunno.base.text import one_line
 from idunno.models.kinds.interface import RowsRejected
 from idunno.models.web import BODY_BYTES_MAX, WebRequest
 from idunno.runner.interface.web import Message
@@ -18,7 +21,7 @@ from idunno.runtimes.web.host import Host
 
 ROWS_AT_ONCE: Final = 8
 """So that an app which waits for a database is kept busy, and its pool has room for requests."""
-ERROR_BYTES_MAX: Final = 600
+REUSE_S: Final = 1.0
 _encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
@@ -29,13 +32,14 @@ class Response:
     body: bytearray = field(default_factory=bytearray)
 
     def value(self) -> Any:
-        """The body as JSON, whatever its content type; else as text; else as bytes."""
+        """The body as JSON, text or bytes. Flask calls the result of `json.dumps` HTML."""
+        if b"json" in self.headers.get(b"content-type", b"") or self.body.startswith((b"{", b"[")):
+            with suppress(ValueError):
+                return json.loads(self.body)
         try:
-            return json.loads(self.body)
+            return self.body.decode()
         except UnicodeDecodeError:
             return self.body
-        except ValueError:
-            return self.body.decode(errors="replace")
 
 
 async def fetch(host: Host, method: str, target: str, body: bytes = b"") -> Response:
@@ -75,14 +79,16 @@ class Route:
         self._host, self._target = host, target
         self._accepted: list[tuple[bytes, Response]] = []
         """The other rows of a batch with rejected ones. The next call asks for just these."""
+        self._accepted_s = 0.0
 
     def __call__(self, rows: list[Any]) -> list[Any]:
         bodies, accepted, self._accepted = list(map(_encode, rows)), self._accepted, []
-        if bodies == [body for body, _ in accepted]:
+        if bodies == [body for body, _ in accepted] and time.monotonic() < self._accepted_s + REUSE_S:
             return [response.value() for _, response in accepted]
         responses = self._host.wait(self._post_all(bodies))
         if rejected := {at: self._error(one) for at, one in enumerate(responses) if one.status >= 300}:
             self._accepted = [(bodies[at], one) for at, one in enumerate(responses) if at not in rejected]
+            self._accepted_s = time.monotonic()
             raise RowsRejected(rejected)
         return [one.value() for one in responses]
 
@@ -101,4 +107,4 @@ class Route:
         return [responses[at] for at in range(len(bodies))]
 
     def _error(self, response: Response) -> str:
-        return f"{self._target} responds {response.status}: {response.body[:ERROR_BYTES_MAX].decode(errors='replace')}"
+        return f"{self._target} responds {response.status}: {one_line(response.body.decode(errors='replace'))}"

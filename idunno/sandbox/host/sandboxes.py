@@ -36,6 +36,7 @@ FOLDER: Final = "sandboxes"
 PRINT_PAUSE_S: Final = 0.003
 """The pause after each read of a process's stderr, so that it cannot keep the node's loop busy.
 Its pipe holds some 250 lines meanwhile."""
+EXCESS_PAUSE_S: Final = 0.05
 _THIS_RUN: Final = os.urandom(4).hex()
 _NUMBERS: Final = itertools.count(1)
 
@@ -81,6 +82,8 @@ class Sandbox:
         """The limit for which the process was ended, as a sentence."""
         self.copied_bytes = 0
         """What the node has put into `own`. It does not count towards the disk limit."""
+        self.slows_prints = False
+        """Above the print limit, it waits instead of ending: callers can make an app print."""
         self._folder, self._print_meter = folder, PrintMeter()
         pipes.on_stderr = self._on_stderr
         self._monitor = asyncio.create_task(self._enforce(limits), name="limits of a process")
@@ -130,11 +133,12 @@ class Sandbox:
 
     def _on_stderr(self, data: bytes) -> None:
         loop, pipe = asyncio.get_running_loop(), self.transport.get_pipe_transport(2)
-        if kill_reason := self._print_meter.add(data, loop.time()):
-            self.kill_for(kill_reason)
+        if (excess := self._print_meter.add(data, loop.time())) and not self.slows_prints:
+            self.kill_for(excess)
         if pipe is not None and not pipe.is_closing():
             pipe.pause_reading()  # type: ignore[attr-defined]
-            loop.call_later(PRINT_PAUSE_S, lambda: pipe.is_closing() or pipe.resume_reading())  # type: ignore[attr-defined]
+            pause_s = EXCESS_PAUSE_S if excess else PRINT_PAUSE_S
+            loop.call_later(pause_s, lambda: pipe.is_closing() or pipe.resume_reading())  # type: ignore[attr-defined]
 
 
 class Sandboxes:

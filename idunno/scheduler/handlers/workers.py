@@ -197,7 +197,10 @@ class WorkerCalls:
         self._leader_for(call, request.node)
         if self._is_recorded(request):
             return Empty()
-        is_final = request.is_final and self._cluster.machine.roster.machine_version >= 5
+        is_alone = len(self._cluster.machine.roster.nodes()) == 1
+        is_final = (
+            request.is_final or (request.recurs and is_alone)
+        ) and self._cluster.machine.roster.machine_version >= 5
         outage_ms = self._outage_ms(request)
         command = ReportWorker(request.model, request.version, request.node, request.error, outage_ms, is_final)
         if self._cluster.machine.roster.machine_version >= 6:

@@ -29,8 +29,15 @@ from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.scheduler.state.unconfined import is_trusted, refusal
 from idunno.sdfs.client.file_client import appending_to
-from idunno.sdfs.core.environment_names import ENVIRONMENTS, environment_folder, is_wheel, requirements_file
+from idunno.sdfs.core.environment_names import (
+    ENVIRONMENTS,
+    PACKAGE_CACHE,
+    environment_folder,
+    is_wheel,
+    requirements_file,
+)
 from idunno.worker.environments.installed import Installed
+from idunno.worker.environments.lasting_lists import LastingLists
 from idunno.worker.environments.preferences import Wanted
 from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.upstream_access import network_for, settings_file
@@ -81,7 +88,9 @@ class Environments(ModelCode):
         self._sandboxes, self._files, self._machine, self._variables = sandboxes, files, machine, variables
         self._limits = sandboxes.limits._replace(disk_bytes=bytes_max)
         self._resolver = Resolver(sandboxes, self._limits, variables)
-        self._installed = Installed(Path(sandboxes.directory, FOLDER), bytes_max)
+        cache = variables.get(PACKAGE_CACHE)
+        self._installed = Installed(Path(cache or sandboxes.directory, FOLDER), bytes_max)
+        self._lasting = LastingLists(Path(cache), self._installed) if cache else None
         self._is_tidy = False
         self._resolvers, self._unpackers = asyncio.Semaphore(INSTALLERS_MAX), asyncio.Semaphore(INSTALLERS_MAX)
         self._locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
@@ -91,7 +100,7 @@ class Environments(ModelCode):
         return str(self._progress.get((model, version), ""))
 
     async def sweep_for_ever(self) -> None:
-        while True:
+        while self._lasting is None:
             await asyncio.sleep(SWEEP_S)
             hashes, after, more = set[str](), "", True
             while more:
@@ -138,6 +147,8 @@ class Environments(ModelCode):
         async with AsyncExitStack() as stack:
             try:
                 wheels = await self._await_wheel_list(stored, is_first)
+                if wheels is None and self._lasting is not None:
+                    wheels = await self._lasting.restore(stored)
                 if wheels is not None:
                     await stack.enter_async_context(self._installed.held(wheels))
                 if wheels is None or not await self._installed.has(wheels):
@@ -146,6 +157,8 @@ class Environments(ModelCode):
                             wheels = await self._resolve(stored, wanted, files, folder, progress)
                             await stack.enter_async_context(self._installed.held(wheels))
                         await self._install(stored, wheels, folder, progress)
+                    if self._lasting is not None:
+                        await self._lasting.keep(stored, wheels)
             except IdunnoError:
                 await stack.aclose()
                 await self._installed.tidy()

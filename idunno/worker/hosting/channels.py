@@ -95,6 +95,8 @@ class ProcessChannels:
         """Each is called when a process has ended, before its channel is closed."""
         self.has_room: list[Callable[[ProcessChannel], bool]] = []
         """Each says whether its part of the node could now keep what the process holds."""
+        self.log_of: Callable[[str, int, int], Callable[[list[str]], None]] = lambda *_: lambda lines: None
+        """Takes a model, its version and a process id, and returns where its lines go."""
         self._open: dict[int, ProcessChannel] = {}
 
     def __iter__(self) -> Iterator[ProcessChannel]:

@@ -38,7 +38,7 @@ from idunno.worker.hosting.model_processes import MEASURE_MS, ModelProcesses
 from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.query_cost import QueryCost
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
-from idunno.worker.hosting.runner import Runner
+from idunno.worker.hosting.runner import CodeFailed, Runner
 from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS
 from idunno.worker.hosting.warm_runners import WarmRunners
 from idunno.worker.storage.cache import Cache
@@ -79,6 +79,7 @@ class ModelHost:
         self.cost = QueryCost()
         self.displaced_ms = 0  # how long the set-up left no memory for another version of the model
         self.error_is_final = False  # the set-up would fail on every other worker too
+        self.error_recurs = False  # it would fail again on this one
         self.replay = b""  # the result of its replay, if this worker ran it
         self._prepare_replay, self._is_replaying = prepare_replay, False
         self.example = ExampleCheck()
@@ -334,6 +335,9 @@ class ModelHost:
                     await self._restart()
         except IdunnoError as error:
             self.error, self.error_is_final = str(error), isinstance(error, Unresolvable | VersionRefused)
+            is_closed = not (self.assignment.access.ports or self.assignment.is_upstream or self.assignment.needs.gpu)
+            if isinstance(error, CodeFailed) and is_closed:
+                self.error_recurs, self.error_is_final = True, error.recurs == "everywhere"
             log.warning("model not set up", extra={"model": model, "error": self.error})
             self._step("failed")
             await self._release_all()

@@ -14,8 +14,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import re
 import signal
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
 
@@ -60,16 +62,17 @@ from idunno.ipc.control import (
     Surveyed,
 )
 from idunno.ipc.last_lines import LastLines
-from idunno.ipc.spawn import ending
+from idunno.ipc.spawn import STACK_SIGNAL, ending
 from idunno.models import model_toml
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature, call_timeout_s
 from idunno.models.timeouts import CALL_S, LOAD_S, TIMED_OUT, how_to_raise
+from idunno.models.web import WEB
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
 from idunno.worker.hosting.cpu_use import CpuUse
-from idunno.worker.hosting.runner import ModelDied, Network, Runner
+from idunno.worker.hosting.runner import CodeFailed, ModelDied, Network, Runner
 from idunno.worker.hosting.shared_files import SharedFiles
 
 log = logging.getLogger("idunno.worker")
@@ -80,6 +83,8 @@ EXIT_S: Final = 2.0
 """An idle child ends within milliseconds after its stdin is closed. A slower one is killed."""
 LAST_LINES_S: Final = 0.1
 """Timeout for reading the last output of a process that has exited."""
+STACK_S: Final = 0.5
+"""Timeout for printing the stack of a process that hangs."""
 STOP_S: Final = 5.0
 """Timeout for stopping a cancelled task. A chunk takes 0.25 s; only a much slower one gets the
 process killed, which costs seconds without responses."""
@@ -237,12 +242,15 @@ class ChildRunner:
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
         if self.alive:
             folder = await self._files.share_model(folder, runs_code=kind(runtime).runs_code, is_writable=is_writable)
+        self._begin_log(version, folder)
+        self._sandbox.slows_prints = runtime == WEB
         request = Load(folder, runtime, threads, signature, check_batching, self._gpu)
         loaded = await self._call(request, Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._fail_protocol("it reported another device than it was given")
         self._cpu_use, self._call_s = CpuUse(self.pid), call_timeout_s(loaded.signature)
         if is_private:
+            self._lines.on_lines = None  # the rows of a replay or an example reach no log
             return loaded
         if self._channel is not None:
             self._channel.model, self._channel.version = model, version
@@ -360,6 +368,22 @@ class ChildRunner:
 
     # -- inside ------------------------------------------------------------------------------------
 
+    def _begin_log(self, version: int, folder: str) -> None:
+        """Paths are shortened to those that the model's owner knows."""
+        write = self._channels.log_of(self._model, version, self.pid)
+        prefixes = re.compile("|".join(f'(?<=File "){re.escape(one)}/' for one in (folder, *self._sandbox.path[-1:])))
+        self._lines.on_lines = lambda lines: write([prefixes.sub("", one) if '"' in one else one for one in lines])
+
+    def _kill_with_stack(self) -> None:
+        """Let the process print where it hangs, for its log. The signal then ends it."""
+        self._lines.is_frozen = True
+        if self._lines.on_lines is not None:
+            self._lines.on_lines(["idunno ends this process at its timeout. It was here:"])
+        if not self._exited.is_set():
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, STACK_SIGNAL)
+        asyncio.get_running_loop().call_later(STACK_S, self._sandbox.kill)
+
     def _step(self, event: str) -> None:
         new = TRANSITIONS[self._state].get(event)
         if new is None:
@@ -387,6 +411,8 @@ class ChildRunner:
         self._step("responded")
         if isinstance(response, Refused):
             code = response.code if response.code in ALLOWED_ERRORS else ModelFailed.code
+            if response.recurs and code == ModelFailed.code:
+                raise CodeFailed(one_line(response.text, characters_max=1000), response.recurs)
             raise from_code(code, one_line(response.text, characters_max=1000))
         if not isinstance(response, kind):
             await self._fail_protocol(f"it sent {type(response).__name__} in response to {type(request).__name__}")
@@ -401,6 +427,8 @@ class ChildRunner:
             slow = f"model {self._name} did not {what} within {timeout_s:g} s and was "
             if stoppable and await self._try_stop():
                 raise ModelFailed(f"{slow}stopped") from None
+            self._kill_with_stack()
+            await self._exited.wait()
             await self._reap()
             hint = f"; {how_to_raise('load_timeout')}" if what == LOAD else ""
             raise ModelFailed(f"{slow}killed{hint}{self._last_output()}") from None
@@ -506,7 +534,7 @@ class ChildRunner:
         if left_s <= 0:
             log.warning("request hangs: model killed", extra={"model": self._model, "seconds": self._call_s})
             self._sandbox.kill_reason = f"{TIMED_OUT} {self._call_s:g} s; {how_to_raise('timeout')}"
-            self._kill()
+            self._kill_with_stack()
         else:
             self._hang_timer = loop.call_later(min(until_beat_s(CHECK_S), left_s), self._check_hung)
 

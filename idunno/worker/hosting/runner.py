@@ -37,6 +37,14 @@ class ModelDied(ModelFailed):
         self.exit_reason, self.killed = exit_reason, killed
 
 
+class CodeFailed(ModelFailed):
+    """A load has failed, and would again. `recurs`: where, as in ipc.control.Refused."""
+
+    def __init__(self, text: str, recurs: str) -> None:
+        super().__init__(text)
+        self.recurs = recurs
+
+
 class Runner(Protocol):
     """A process that holds at most one model. Every method but `close` raises ModelDied if the
     process died, ModelFailed if it timed out and was killed, and any error that the child returned:

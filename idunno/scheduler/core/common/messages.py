@@ -177,6 +177,7 @@ class WorkerReport(msgspec.Struct, frozen=True):
     displaced_ms: int = 0  # for how long its set-up left no room for another version of the model
     is_final: bool = False  # the error would occur on every other worker too
     replay: bytes = b""  # as in ModelRecord
+    recurs: bool = False  # the error would occur again on this worker
 
 
 class Demand(msgspec.Struct, frozen=True):

@@ -1,0 +1,91 @@
+"""`idunno try`: a deploy and a request on a temporary node."""
+
+from __future__ import annotations
+
+import os
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from idunno.base.errors import IdunnoError, NotFound
+from idunno.cli.commands.predictions import given_input, output_lines
+from idunno.cli.common.options import LOCAL, Section, command
+from idunno.cli.common.project_options import project_options
+from idunno.cli.common.running import note, result, seconds_since, usage, work
+from idunno.cli.common.table_options import param_option
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from idunno.client.api import Cluster
+
+NAME: Final = "trial"
+POLL_S: Final = 0.05
+
+
+@command(
+    "try",
+    section=Section.MODELS,
+    brief="run a project once, here",
+    example="""idunno try . '{"tenure": 5}' --route /predict""",
+)
+@click.argument("path", type=LOCAL)
+@click.argument("data", nargs=-1, metavar="[VALUE|FILE]...")
+@click.option("--api", default="", metavar="NAME", help="The entry point, if the model has several.")
+@project_options
+@param_option
+def try_(path: str, data: tuple[str, ...], params: dict[str, Any], **options: Any) -> None:
+    """Load the project or model in PATH on a temporary node, in the real sandbox, and send it one
+    request, as `idunno predict` does. Its prints and tracebacks go to standard error.
+
+    It needs no cluster, and keeps its packages for the next time. The value of each --secret comes
+    from the environment variable of its name.
+    """
+    from idunno.client.temporary import trial_node
+
+    began, given = time.monotonic(), given_input(data) if data else None
+    if unset := [name for name in options["secrets"] if name not in os.environ]:
+        raise usage(f"a temporary node has no secrets: set the environment variable {unset[0]}")
+
+    async def answer(cluster: Cluster) -> list[Any]:
+        await cluster.deploy(NAME, path, told=lambda text: note(_as_try(text)), **options)
+        if not data:
+            return []
+        found = await cluster.predict(NAME, given, params=params)
+        if found.note:
+            note(found.note)
+        return found.outputs
+
+    with trial_node() as directory:
+        try:
+            outputs = work(lambda cluster: _with_log(cluster, answer(cluster)), str(directory))
+        except IdunnoError as error:
+            raise click.ClickException(_as_try(str(error))) from error
+    text = output_lines(outputs) if data else "it loads: give an input to call it\n"
+    result({"outputs": outputs, "seconds": seconds_since(began)}, lambda: click.echo(text, nl=False))
+
+
+def _as_try(advice: str) -> str:
+    return advice.replace(f"idunno deploy {NAME} ", "idunno try ")
+
+
+async def _with_log(cluster: Cluster, work: Coroutine[None, None, list[Any]]) -> list[Any]:
+    """Print the model's log while `work` runs, and once more for lines that were on their way."""
+    import asyncio
+
+    task, cursor = asyncio.create_task(work), dict[str, int]()
+    while True:
+        is_last = task.done()
+        await asyncio.sleep(POLL_S)
+        with suppress(NotFound):  # its files are still being sent
+            log = await cluster.model_logs(NAME, after=cursor)
+            cursor = log.cursor
+            for text in ["(some lines are left out)"] * log.truncated + [line.text for line in log.lines]:
+                note(text)
+        if is_last:
+            return task.result()
+
+
+COMMANDS = [try_]

@@ -1,0 +1,1 @@
+"""What a model prints, for its owner."""

@@ -1,0 +1,37 @@
+"""The RPC for what a model has printed. Fields may be added, but not removed or changed."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from idunno.base.structs import AsDataclass
+from idunno.wire.calls import Method, Role
+
+
+class ModelLogLine(msgspec.Struct, AsDataclass, frozen=True):
+    """A line that a model's process has printed."""
+
+    time: str  # by its node's clock
+    node: str
+    version: int
+    process: int
+    text: str  # with control characters escaped
+
+
+class ModelLog(msgspec.Struct, AsDataclass, frozen=True):
+    """The recent output of a model's processes, the oldest line first."""
+
+    lines: list[ModelLogLine]
+    cursor: dict[str, int]  # pass it as `after`, to get only later lines
+    truncated: bool = False  # some earlier lines are no longer kept
+    unreachable: dict[str, str] = {}  # by node: why its lines are missing
+
+
+class ModelLogQuery(msgspec.Struct, frozen=True):
+    model: str
+    after: dict[str, int] = {}
+
+
+MODEL_LOGS: Final = Method("model.logs", ModelLogQuery, ModelLog, Role.READER)

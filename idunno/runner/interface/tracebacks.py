@@ -1,0 +1,40 @@
+"""Prints the exceptions of a model's code, for its log."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+import traceback
+from typing import Final
+
+import idunno
+
+BURST: Final = 10
+WINDOW_S: Final = 10.0
+_OWN_FRAMES: Final = (os.path.dirname(idunno.__file__) + os.sep, "<frozen importlib")
+
+
+def print_traceback(error: BaseException) -> None:
+    """From the last of idunno's frames on, unless idunno has raised the error itself."""
+    shown = traceback.TracebackException.from_exception(error)
+    last = max((at for at, frame in enumerate(shown.stack) if frame.filename.startswith(_OWN_FRAMES[0])), default=-1)
+    shown.stack[:] = [one for one in shown.stack[last + 1 :] if not one.filename.startswith(_OWN_FRAMES)] or shown.stack
+    sys.stderr.write("".join(shown.format()))
+
+
+class Tracebacks:
+    """A printer of at most BURST tracebacks in WINDOW_S: one takes milliseconds, and a job may
+    have a million bad rows."""
+
+    def __init__(self) -> None:
+        self._ends_s, self._count = 0.0, 0
+
+    def show(self, error: BaseException) -> None:
+        if (now_s := time.monotonic()) > self._ends_s:
+            self._ends_s, self._count = now_s + WINDOW_S, 0
+        self._count += 1
+        if self._count <= BURST:
+            print_traceback(error)
+        elif self._count == BURST + 1:
+            sys.stderr.write(f"idunno leaves out further tracebacks for {self._ends_s - now_s:.0f} s\n")
