@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import codecs
 import re
+import sys
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -88,13 +89,25 @@ def split_hashes(line: str) -> tuple[str, list[str]]:
     return _HASH.sub("", line), _HASH.findall(line)
 
 
-def applies(line: str) -> bool:
+def applying(lines: Sequence[str], mode: str = "") -> list[str]:
+    """The lines that apply here. An exported lock file may exclude this Python on every line: with
+    RELAX, those of the nearest Python apply then."""
+    marked = [line for line in lines if re.search(r"python_(full_)?version", line)]
+    if mode == RELAX and len(marked) > len(lines) / 2 and not any(map(applies, marked)):
+        for minor in sorted(range(6, 20), key=lambda one: abs(one - sys.version_info.minor)):
+            python = {"python_version": f"3.{minor}", "python_full_version": f"3.{minor}.99"}
+            if any(applies(line, **python) for line in marked):
+                return [line for line in lines if applies(line, **python)]
+    return list(filter(applies, lines))
+
+
+def applies(line: str, **variables: str) -> bool:
     """Whether the marker of a line from `read_requirements`, if it has one, holds here."""
     from packaging.markers import Marker
 
     marker = split_hashes(line)[0].partition(";")[2]
     try:
-        return not marker or Marker(marker).evaluate({"extra": ""})
+        return not marker or Marker(marker).evaluate({"extra": "", **variables})
     except (ValueError, KeyError):  # pip reports a marker that cannot be evaluated
         return True
 

@@ -174,9 +174,12 @@ class Environments(ModelCode):
         content = await self._content(file)
         wanted = await on_disk(lambda: requirements.read_requirements(content))
         may_use_own = content.startswith(requirements.OWN_PACKAGES.encode())
-        if may_use_own and await on_disk(lambda: requirements.are_installed(wanted)):
+        preferences = await on_disk(lambda: requirements.read_preferences(content))
+        mode = requirements.read_mode(content)
+        preferred = [release for release, *_ in preferences if mode]
+        if may_use_own and await on_disk(lambda: requirements.are_installed([*wanted, *preferred])):
             return Wanted()
-        return Wanted(wanted, await on_disk(lambda: requirements.read_preferences(content)))
+        return Wanted(wanted, preferences, mode)
 
     async def _content(self, file: ModelFile) -> bytes:
         content = bytearray()

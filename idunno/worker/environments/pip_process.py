@@ -1,11 +1,12 @@
 # The sandboxed process in which pip resolves requirements and downloads their wheels. Its arguments
-# are those of pip, followed by the folder of the model's own wheels.
+# are those of pip, followed by the folder of the model's own wheels and a file with a Wanted.
 #
 # Rule 1: an index page that fails ends the process. pip would skip the page, and take the package
 #         from another index or go back to an older release, and that choice would be stored.
 from __future__ import annotations
 
 import importlib
+import json
 import logging
 import os
 import re
@@ -13,8 +14,12 @@ import runpy
 import sys
 import zipfile
 from functools import partialmethod
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
+
+from idunno.worker.environments import pip_hooks
+from idunno.worker.environments.preferences import Wanted
 
 NICE: Final = 10
 ONLY_WHEELS: Final = (
@@ -34,7 +39,7 @@ SKIPPED: Final = re.compile(
 def main() -> None:
     os.nice(NICE)
     os.dup2(2, 1)
-    brought = sys.argv.pop()
+    wanted, brought = Wanted(**json.loads(Path(sys.argv.pop()).read_bytes())), sys.argv.pop()
     for name in sorted(os.listdir(brought)) if brought else ():
         _check(os.path.join(brought, name))
     lacks_wheel: list[bool] = []
@@ -50,6 +55,7 @@ def main() -> None:
     for name in ("index.collector", "resolution.resolvelib.factory"):
         logging.getLogger(f"pip._internal.{name}").addFilter(listen)
     _refuse_truncated_responses()
+    pip_hooks.install(wanted)
     try:
         runpy.run_module("pip", run_name="__main__", alter_sys=True)
     except SystemExit as end:

@@ -12,6 +12,8 @@ from idunno.models.requirements import CONSTRAINT, applies
 
 PREFERENCES_MAX: Final = 4
 """scikit-learn and three boosters. Each doubles the number of attempts in the worst case."""
+REFUSAL: Final = "refusal.txt"
+"""In this file, pip's process says why what is wanted cannot be had."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +22,8 @@ class Wanted:
 
     lines: Sequence[str] = ()
     preferences: Sequence[Sequence[str]] = ()
+    mode: str = ""
+    """FIT, RELAX or "". With a mode, fitting.py applies the preferences."""
 
     def attempts(self, packages: Iterable[str]) -> Iterator[list[str]]:
         """Lines to add for the preferences about `packages`: those of all, then of fewer."""

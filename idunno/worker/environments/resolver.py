@@ -19,17 +19,30 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from idunno.base.errors import ModelFailed
+from idunno.base.text import some_of
 from idunno.ipc.last_lines import LastLines
 from idunno.models.kinds.requirements import name_of
-from idunno.models.requirements import CONSTRAINT, NO_DEPS, WHEELS, applies, split_hashes, wheel_of
+from idunno.models.requirements import (
+    CONSTRAINT,
+    FIT,
+    NO_DEPS,
+    RELAX,
+    WHEELS,
+    applies,
+    applying,
+    split_hashes,
+    wheel_of,
+)
 from idunno.sandbox.host.limits import Limits
 from idunno.sandbox.host.one_shot import finished
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.worker.environments.keyring import with_passwords
 from idunno.worker.environments.pip_settings import PipSettings, pip_settings
-from idunno.worker.environments.preferences import Wanted
-from idunno.worker.environments.wheel_lists import Wheel
+from idunno.worker.environments.preferences import REFUSAL, Wanted
+from idunno.worker.environments.wheel_lists import PLATFORM, Wheel
 from idunno.worker.hosting.model_code import Unresolvable
 from idunno.worker.storage.stored_files import on_disk
 
@@ -52,8 +65,14 @@ class Resolver:
         """Leave the wheels in the folder, each under its hash. `pins`: versions that were chosen
         for another platform. Raises ModelFailed with pip's last lines."""
         unchecked = await on_disk(lambda: _write_lists(wanted.lines, pins, folder))
+        if wanted.mode == FIT and not unchecked:  # pip checks the hashes, and nothing is left to choose
+            wanted = Wanted(wanted.lines)
+        elif wanted.mode:
+            unchecked = [line.removeprefix(CONSTRAINT) for line in wanted.lines]
         wheels = await self._find(wanted, pins, folder, lines)
-        await on_disk(lambda: _check_hashes(unchecked, wheels, folder))
+        await on_disk(lambda: _check_hashes(applying(unchecked, wanted.mode), wheels, folder))
+        if wanted.mode == RELAX and (lost := _unsupplied(wanted, pins, wheels)):
+            raise ModelFailed(f"other workers have {some_of(lost)}, but there is no wheel for {PLATFORM}")
         return wheels
 
     async def _find(self, wanted: Wanted, pins: Sequence[str], folder: Path, lines: LastLines) -> list[Wheel]:
@@ -61,15 +80,19 @@ class Resolver:
         download, alone = partial(self._download, pins, folder, brought), ""
         if brought:
             try:
-                return await _preferring(wanted, partial(download, None), LastLines())
+                return await _preferring(wanted, partial(download, None, Wanted()), LastLines())
             except ModelFailed as error:
                 alone = str(error).partition(": ")[2]
         settings = await with_passwords(await on_disk(lambda: pip_settings(self._variables)), self._variables)
         try:
-            return await _preferring(wanted, partial(download, settings), lines)
+            if wanted.mode:  # pip_hooks.py gives pip the other lines
+                own = [line for line in wanted.lines if line.startswith((WHEELS, NO_DEPS))]
+                return await download(settings, wanted, own, lines)
+            return await _preferring(wanted, partial(download, settings, Wanted(wanted.lines)), lines)
         except ModelFailed as error:
             more = f"; with wheels/ alone: {alone}" if alone.partition(" | ")[0] not in str(error) else ""
-            is_final = not pins and lines.newest().startswith(NOTHING_FITS)
+            is_final = not pins and (isinstance(error, Unresolvable) or _nothing_fits(lines))
+            more += "; --relax may find releases that fit" * (is_final and not isinstance(error, Unresolvable))
             raise (Unresolvable if is_final else ModelFailed)(f"{error}{more}") from error
 
     async def _download(
@@ -78,10 +101,12 @@ class Resolver:
         folder: Path,
         brought: str,
         index: PipSettings | None,
+        hooked: Wanted,
         wanted: Sequence[str],
         lines: LastLines,
     ) -> list[Wheel]:
         await on_disk(lambda: _write_lists(wanted, pins, folder))
+        await on_disk(lambda: (folder / "wanted.json").write_bytes(msgspec.json.encode(hooked)))
         flags = [NO_DEPS] if NO_DEPS in wanted else []
         arguments = ["download", *OPTIONS, *flags, "--dest=wheels", f"-r{folder}/wanted.txt", f"-c{folder}/pins.txt"]
         arguments += [f"--find-links={brought}"] if brought else []
@@ -90,7 +115,7 @@ class Resolver:
         async with finished(
             self._sandboxes,
             "idunno.worker.environments.pip_process",
-            [*arguments, brought],
+            [*arguments, brought, f"{folder}/wanted.json"],
             failure="pip cannot resolve requirements.txt",
             read=[str(folder), *read],
             limits=self._limits,
@@ -98,6 +123,8 @@ class Resolver:
             variables={**variables, "PIP_CONFIG_FILE": os.devnull, "PIP_NO_INPUT": "1"},
             lines=lines,
         ) as own:
+            if await on_disk(Path(own, REFUSAL).exists):
+                raise Unresolvable(await on_disk(lambda: Path(own, REFUSAL).read_text(encoding="utf-8")))
             return await on_disk(lambda: [_moved(path, folder) for path in sorted(Path(own, "wheels").glob("*.whl"))])
 
 
@@ -111,7 +138,7 @@ async def _preferring(
             try:
                 return await download([*added, *wanted.lines], lines)
             except ModelFailed:
-                if not lines.newest().startswith(NOTHING_FITS) and not _NO_SOLUTION.search(lines.last()):
+                if not _nothing_fits(lines):
                     raise
                 lines.clear()
         return []
@@ -119,6 +146,16 @@ async def _preferring(
     wheels = await preferred(wanted.lines) or await download(wanted.lines, lines)
     chosen = [wheel.pin for wheel in wheels]
     return (await preferred(chosen) or wheels) if wanted.misses_indirect(chosen) else wheels
+
+
+def _nothing_fits(lines: LastLines) -> bool:
+    return lines.newest().startswith(NOTHING_FITS) or bool(_NO_SOLUTION.search(lines.last()))
+
+
+def _unsupplied(wanted: Wanted, pins: Sequence[str], wheels: Sequence[Wheel]) -> list[str]:
+    """The pins of another platform that were left out here."""
+    absent = set(map(name_of, applying(wanted.lines, wanted.mode))) - {name_of(wheel.pin) for wheel in wheels}
+    return [pin for pin in pins if name_of(pin) in absent]
 
 
 def _write_lists(wanted: Sequence[str], pins: Sequence[str], folder: Path) -> list[str]:
@@ -149,7 +186,7 @@ def _check_hashes(lines: Sequence[str], wheels: Sequence[Wheel], folder: Path) -
     by_name = {name_of(wheel.pin): wheel for wheel in wheels}
     for line in lines:
         hashes, wheel = {one.lower() for one in split_hashes(line)[1]}, by_name.get(name_of(line))
-        if hashes and wheel is not None and applies(line):
+        if hashes and wheel is not None:
             algorithms = {one.partition(":")[0] for one in hashes} & hashlib.algorithms_guaranteed
             if hashes.isdisjoint(_digest(folder / wheel.sha256, name) for name in algorithms):
                 raise ModelFailed(

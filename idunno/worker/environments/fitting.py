@@ -1,0 +1,189 @@
+# Chooses the releases of a project's packages, in turns with pip (decision 77).
+#
+# Rule 1: pip gets exact pins, so it finds a conflict at once. With ranges, it would download
+#         release after release, and end at the newest that fits, not at the nearest.
+# Rule 2: a version that the owner wrote moves only with RELAX, and never if it has hashes.
+# Rule 3: in a conflict, the dependency moves. If none of its releases fits, a package that needs
+#         it moves, and last one that has saved a model file.
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import cache
+from typing import Final, NamedTuple
+
+from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
+from packaging.version import Version
+
+from idunno.models.kinds.releases import numbers_of
+from idunno.models.kinds.requirements import name_of
+from idunno.models.requirements import CONSTRAINT, NEVER, NO_DEPS, RELAX, WHEELS, applying, split_hashes
+from idunno.worker.environments import undeclared
+from idunno.worker.environments.preferences import Wanted
+
+SINGLE_STEPS: Final = 4
+"""After these, a package moves by minor releases: boto3 has hundreds of patches in each."""
+_BROKEN: Final = applying(undeclared.BROKEN.split())
+_parsed: Final = cache(Requirement)
+
+
+class Demand(NamedTuple):
+    """What one package asks of another, in a conflict."""
+
+    parent: str
+    specifiers: Sequence[SpecifierSet]
+    """One for each release of the parent that pip has tried."""
+
+    def admits(self, version: Version) -> bool:
+        return any(_within(one, [version]) for one in self.specifiers)
+
+
+class Fitting:
+    """The state of the search. `wheels`: the releases of a package that have a wheel here,
+    each with whether it is yanked."""
+
+    def __init__(self, wanted: Wanted, wheels: Callable[[str], Mapping[Version, bool]]) -> None:
+        self._mode, self._wheels = wanted.mode, cache(wheels)
+        self.releases = cache(self._releases)
+        self._written = defaultdict[str, SpecifierSet](SpecifierSet)
+        self._required: dict[str, set[str]] = {}  # with their extras
+        lines = applying(wanted.lines, wanted.mode)
+        self._brought = {name_of(line) for line in lines if line.startswith(WHEELS)}
+        self._hashed = {name_of(line.removeprefix(CONSTRAINT)) for line in lines if split_hashes(line)[1]}
+        for line in (line for line in lines if not line.startswith((WHEELS, NO_DEPS))):
+            one = _parsed(split_hashes(line.removeprefix(CONSTRAINT))[0])
+            self._written[name_of(one.name)] &= one.specifier
+            if not line.startswith(CONSTRAINT):
+                self._required.setdefault(name_of(one.name), set()).update(one.extras)
+        self._left_out = {name for name, specifier in self._written.items() if NEVER in map(str, specifier)}
+        self._preferred = {name_of(one[0]): one for one in wanted.preferences}
+        if wanted.mode and NO_DEPS not in lines and self.releases("setuptools"):
+            self._preferred["setuptools"] = [undeclared.SETUPTOOLS]
+            self._required.setdefault("setuptools", set())
+        self._demands = defaultdict[str, list[Demand]](list)
+        self._rejected = defaultdict[str, set[Version]](set)
+        self._parents = defaultdict[str, set[str]](set)
+        self._waived = set[str]()
+
+    def _releases(self, name: str) -> list[Version]:
+        """Those that can work here, the newest first."""
+        found = sorted(self._wheels(name), reverse=True)
+        if not self._mode or name in self._hashed:
+            return found
+        broken = [_specifier(line) for line in _BROKEN if name_of(line) == name]
+        for line in (line for line in undeclared.NEEDS if name_of(line) == name and _within(_specifier(line), found)):
+            needs = [(_specifier(one), self._wheels(name_of(one))) for one in undeclared.NEEDS[line].split()]
+            broken += [_specifier(line) for wanted, there in needs if there and not _within(wanted, there)]
+        return [version for version in found if not any(_within(one, [version]) for one in broken)]
+
+    def lacking(self) -> dict[str, str]:
+        """The requirements that cannot be had, by name."""
+        names = (name for name in self._required if not self.is_left_out(name) and name not in self._brought)
+        return {name: f"{name}{self._written[name]}" for name in names if not self._options(name)}
+
+    def is_left_out(self, name: str) -> bool:
+        return name in self._left_out or (self._may_move(name) and not self._wheels(name))
+
+    def lines(self) -> list[str]:
+        """The requirements and constraints for pip's next turn."""
+        lines = []
+        for name in dict.fromkeys([*self._preferred, *self._written, *self._required]):
+            if name not in self._brought and not self.is_left_out(name):
+                versions = f"=={held}" if (held := self._held(name)) else str(self._written[name])
+                extras = ",".join(sorted(self._required.get(name, ())))
+                lines.append(CONSTRAINT * (name not in self._required) + name + (extras and f"[{extras}]") + versions)
+        return lines
+
+    def undeclared_by(self, name: str, version: Version, declared: Collection[str]) -> list[str]:
+        """More requirements of a release, for packages that are installed anyway."""
+        for other in declared:
+            self._parents[other].add(name)
+        needs, found = _rows(undeclared.NEEDS, name, version), []
+        beside = [line.removeprefix(CONSTRAINT) for line in applying(self._preferred.get(name, ())[1:])]
+        for line in (*needs, *_rows(undeclared.CONTEMPORARIES, name, version), *beside):
+            if (other := name_of(line)) in {*declared, *self._required} - self._waived - self._brought:
+                options, held = self._options(other), self._held(other)
+                if line not in needs or other in self._preferred:
+                    options = [held] if held else _within(self._written[other], options)
+                found += [line] if _within(_specifier(line), options) and not self.is_left_out(other) else []
+        return found
+
+    def settle(self, conflicts: Mapping[str, Sequence[Demand]]) -> bool:
+        """Change something for the next turn (rule 3). False if nothing is left to try."""
+        for name, demands in conflicts.items():
+            before = self._held(name)
+            self._demands[name] += demands
+            if self._fitting(name) and self._held(name) != before:
+                return True
+        causes = [name for name, demands in conflicts.items() if not demands]
+        for name in conflicts:  # first those that need an old release
+            newest = self.releases(name)[:1]
+            causes += [one.parent for one in sorted(self._demands[name], key=lambda one: any(map(one.admits, newest)))]
+        for name in causes:  # grows during the loop
+            causes += [] if self._written[name] else sorted(self._parents[name] - set(causes))
+        held = {name: self._held(name) for name in causes}
+        self._demands.clear()  # they may be those of a release that goes now
+        movable = [name for name in causes if self._may_move(name) and (self._written[name] or name in self._required)]
+        movable = [name for name in movable if name not in self._preferred and name not in self._left_out]
+        if not movable and not self._waived.issuperset(conflicts):
+            self._waived.update(conflicts)
+            return True
+        movable += [name for name in causes if name in self._preferred and self._options(name)[1:]]
+        if movable:
+            self._reject(movable[0], held[movable[0]])
+        return bool(movable)
+
+    def _reject(self, name: str, held: Version | None) -> None:
+        options, rejected = self._options(name), self._rejected[name]
+        if held is None:  # pip has tried them all
+            rejected.update(_within(self._written[name], options))
+        elif len(rejected) < SINGLE_STEPS:
+            rejected.add(held)
+        else:
+            rejected.update(one for one in options if one.release[:2] == held.release[:2])
+        if not self._options(name) and self._may_move(name):
+            self._left_out.add(name)
+
+    def _may_move(self, name: str) -> bool:
+        return self._mode == RELAX and name not in self._hashed | self._brought
+
+    def _options(self, name: str) -> list[Version]:
+        """The releases that a package may have, the best first."""
+        written = self._written[name]
+        aim = _specifier(self._preferred[name][0]) if name in self._preferred else written
+        ordered = _nearest(aim, set(self.releases(name)) - self._rejected[name])
+        ordered.sort(key=lambda one: self._wheels(name)[one] and str(aim) != f"=={one}")
+        return list(dict.fromkeys(_within(written, ordered) + ordered * self._may_move(name)))
+
+    def _fitting(self, name: str) -> list[Version]:
+        return [version for version in self._options(name) if all(one.admits(version) for one in self._demands[name])]
+
+    def _held(self, name: str) -> Version | None:
+        """The release that pip must take; None: any within the owner's range."""
+        best, written = (self._fitting(name) or self._options(name))[:1], self._written[name]
+        is_open = name not in self._preferred and _within(written, best) and not re.fullmatch("==[^*]*", str(written))
+        return None if is_open or not best else best[0]
+
+
+def _nearest(aim: SpecifierSet, versions: Collection[Version]) -> list[Version]:
+    """Those within `aim`, then those of its minor release, then later ones, then earlier ones."""
+    point = tuple(max((numbers_of(one.version) for one in aim), default=[]))
+    later = sorted(one for one in versions if one.release >= point)
+    others = [*later, *sorted(set(versions) - set(later), reverse=True)]
+    others.sort(key=lambda one: (one.is_prerelease, one.release[:2] != point[:2]))
+    return list(dict.fromkeys([*aim.filter(sorted(versions, reverse=True)), *others]))
+
+
+def _within(specifier: SpecifierSet, versions: Iterable[Version]) -> list[Version]:
+    return [one for one in versions if specifier.contains(one, prereleases=True)]
+
+
+def _specifier(line: str) -> SpecifierSet:
+    return _parsed(line).specifier
+
+
+def _rows(table: Mapping[str, str], name: str, version: Version) -> list[str]:
+    keys = (key for key in table if name_of(key) == name and _within(_specifier(key), [version]))
+    return [line for key in keys for line in table[key].split()]

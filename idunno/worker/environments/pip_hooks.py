@@ -1,0 +1,135 @@
+# Joins fitting.py to pip's resolver, inside pip's process.
+#
+# Why: pip's command line names one failure at a time, and each run would download everything again.
+#      The names that are used here are the same from pip 23 to 26.
+from __future__ import annotations
+
+import os
+import sys
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Final
+
+from packaging.specifiers import InvalidSpecifier, SpecifierSet
+from packaging.version import InvalidVersion, Version
+
+from idunno.base.text import some_of
+from idunno.models.kinds.requirements import name_of
+from idunno.models.requirements import CONSTRAINT, RELAX
+from idunno.worker.environments.fitting import Demand, Fitting
+from idunno.worker.environments.preferences import REFUSAL, Wanted
+
+TURNS_MAX: Final = 200
+"""A freeze of Anaconda, with 250 packages, takes about 30."""
+LISTED_CHARACTERS_MAX: Final = 700
+"""An error in the log has at most 1,000."""
+PYTHON: Final = f"Python {sys.version_info.major}.{sys.version_info.minor}"
+
+
+def install(wanted: Wanted) -> None:
+    """Make pip look up all requirements first, and with a mode take turns with a Fitting."""
+    resolver = _pip("resolution.resolvelib.resolver").Resolver
+    original = resolver.resolve
+
+    def resolve(self: Any, roots: list[Any], check_supported_wheels: bool) -> Any:
+        finder = self.factory._finder
+        candidates = finder.find_all_candidates
+        fixed = [one for one in roots if one.constraint or one.link] if wanted.mode else []
+        fitting = Fitting(wanted, lambda name: _releases(name, candidates(name), fixed))
+        if lacking := fitting.lacking():
+            _refuse(_no_wheel(lacking, fitting), wanted)
+        if not wanted.mode:
+            return original(self, roots, check_supported_wheels)
+        finder.find_all_candidates = lambda name: _among(candidates(name), set(fitting.releases(name_of(name))))
+        _amend_dependencies(fitting)
+        for _ in range(TURNS_MAX):
+            try:
+                return original(self, [*fixed, *map(_requirement, fitting.lines())], check_supported_wheels)
+            except _pip("exceptions").InstallationError as error:
+                if not (causes := getattr(error.__cause__, "causes", None)):
+                    raise
+            if not fitting.settle(_conflicts(causes)):
+                break
+        needs = {f"{parent or 'the list'} needs {str(one).partition(';')[0]}": 0 for one, parent in causes}
+        _refuse(f"no wheels for {PYTHON} work together: {some_of(list(needs))[:LISTED_CHARACTERS_MAX]}", wanted)
+
+    resolver.resolve = resolve
+
+
+def _amend_dependencies(fitting: Fitting) -> None:
+    provider = _pip("resolution.resolvelib.provider").PipProvider
+    original, wrap = provider.get_dependencies, _pip("resolution.resolvelib.requirements").SpecifierRequirement
+
+    def get_dependencies(self: Any, candidate: Any) -> list[Any]:
+        own = [one for one in original(self, candidate) if not _name(one) or not fitting.is_left_out(_name(one))]
+        version = _version(str(candidate.version))
+        more = fitting.undeclared_by(_name(candidate), version, list(map(_name, own))) if version else []
+        return [*(wrap(_requirement(line)) for line in more), *own]
+
+    provider.get_dependencies = get_dependencies
+
+
+def _releases(name: str, candidates: Iterable[Any], fixed: Sequence[Any]) -> dict[Version, bool]:
+    """`fixed`: the constraints of the worker's operator, and the releases of another platform."""
+    limits = [one.specifier for one in fixed if name_of(one.name) == name and one.match_markers()]
+    return {
+        version: bool(one.link.is_yanked)
+        for one in candidates
+        if (version := _version(str(one.version))) and all(limit.contains(one.version, True) for limit in limits)
+    }
+
+
+def _among(candidates: Iterable[Any], versions: set[Version]) -> list[Any]:
+    return [one for one in candidates if _version(str(one.version)) in versions]
+
+
+def _conflicts(causes: Iterable[Any]) -> dict[str, list[Demand]]:
+    """From the pairs of a requirement and the release that has it, which pip reports."""
+    found: dict[str, dict[str, dict[object, SpecifierSet]]] = {}
+    for needed, parent in causes:
+        by_parent = found.setdefault(_name(needed) or _name(parent), {})
+        if parent is not None and (line := needed.get_candidate_lookup()[1]) is not None:
+            by_release = by_parent.setdefault(_name(parent), defaultdict(SpecifierSet))
+            with suppress(InvalidSpecifier):  # such as >=1.*, which old pips accept: then the parent moves
+                by_release[parent.version] &= str(line.specifier)
+    return {name: [Demand(parent, list(its.values())) for parent, its in found[name].items()] for name in found}
+
+
+def _no_wheel(lacking: dict[str, str], fitting: Fitting) -> str:
+    pins = [pin + " (in any release)" * (not fitting.releases(name)) for name, pin in lacking.items()]
+    texts = (", ".join(pins), *(some_of(list(lacking), most) for most in range(len(pins), -1, -1)))
+    listed = next(text for text in texts if len(text) <= LISTED_CHARACTERS_MAX)
+    return f"the workers' index has no wheel that works on {PYTHON} for {listed}"
+
+
+def _refuse(why: str, wanted: Wanted) -> None:
+    first = "change the list" if wanted.mode == RELAX else "deploy with --relax for the nearest releases that work"
+    advice = f"{first}, or build wheels in the project's folder with `pip wheel -w wheels NAME==VERSION`"
+    Path(REFUSAL).write_text(f"{why}: {advice}", encoding="utf-8")
+    os._exit(0)  # pip would catch an exception, and print its traceback
+
+
+def _requirement(line: str) -> Any:
+    make = _pip("req.constructors").install_req_from_line
+    return make(line.removeprefix(CONSTRAINT), constraint=line.startswith(CONSTRAINT), user_supplied=True)
+
+
+def _name(subject: Any) -> str:
+    """Of a requirement or a candidate; "" for Python itself."""
+    return name_of(subject.project_name)
+
+
+@cache
+def _version(text: str) -> Version | None:
+    try:
+        return Version(text)
+    except InvalidVersion:
+        return None
+
+
+def _pip(module: str) -> Any:
+    return import_module(f"pip._internal.{module}")
