@@ -18,6 +18,7 @@ from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.models.kinds.releases import mismatches
 from idunno.models.kinds.usage import files_below
 from idunno.models.signature import Signature
+from idunno.runner import relaxed
 from idunno.runner.adapters.code_errors import reason
 from idunno.runner.adapters.plugin import PluginModel
 from idunno.runner.adapters.predictor import PredictorModel
@@ -54,10 +55,12 @@ def load_model(
     try:
         model, signature = _load(model_kind, setup)
     except ModelFailed as error:  # a file of another release fails in any way, with errors that do not say so
-        if not different or " saved with " in str(error):
+        causes = [*(() if " saved with " in str(error) else different), *relaxed.hints(path, str(error))]
+        if not causes:
             raise
-        raise ModelFailed("; ".join([str(error), *different])) from error.__cause__
-    return BatchedModel(model, replace(signature, mismatches=different))
+        raise ModelFailed("; ".join([str(error), *causes])) from error.__cause__
+    warnings = (*signature.warnings, *relaxed.changes(path))
+    return BatchedModel(model, replace(signature, mismatches=different, warnings=warnings))
 
 
 def _load(model_kind: Kind, setup: Setup) -> tuple[PredictorModel | SelfDescribing, Signature]:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from packaging.specifiers import InvalidSpecifier, SpecifierSet
 from packaging.version import InvalidVersion, Version
@@ -106,7 +106,7 @@ def _no_wheel(lacking: dict[str, str], fitting: Fitting) -> str:
     return f"the workers' index has no wheel that works on {PYTHON} for {listed}"
 
 
-def _refuse(why: str, wanted: Wanted) -> None:
+def _refuse(why: str, wanted: Wanted) -> NoReturn:
     first = "change the list" if wanted.mode == RELAX else "deploy with --relax for the nearest releases that work"
     advice = f"{first}, or build wheels in the project's folder with `pip wheel -w wheels NAME==VERSION`"
     Path(REFUSAL).write_text(f"{why}: {advice}", encoding="utf-8")

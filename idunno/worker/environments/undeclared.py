@@ -50,7 +50,7 @@ CONTEMPORARIES: Final = {
     "xgboost<2.1": "numpy<2",
     "xgboost<2.1.4": "scikit-learn<1.6",
 }
-"""Without these, parts of a release fail, or code and pickles of its time. No pin moves for them."""
+"""Without these, parts of a release fail, or code of its time. No pin moves for them."""
 
 SETUPTOOLS: Final = "setuptools<82"
 """Many packages import pkg_resources, which every environment had until Python 3.12."""

@@ -121,9 +121,7 @@ async def test_the_node_asks_the_keyring_for_the_configured_indexes_only_if_told
 @pytest.mark.slow
 async def test_a_failure_has_pips_last_lines_and_is_not_stored(tmp_path, index):
     store = Store()
-    with pytest.raises(
-        Unresolvable, match=r"^pip cannot resolve requirements.txt: Could not find .* low==9 .*2.0, 3.0"
-    ):
+    with pytest.raises(Unresolvable, match=r"no wheel .* low==9: .*--relax"):
         await installed(worker(tmp_path, store, PIP_INDEX_URL=index), [store.file("requirements.txt", b"low==9")])
     assert not store.named
 

@@ -1,0 +1,57 @@
+"""Tells a deployer what `--relax` has changed. Only the model's process sees what is installed."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+
+from idunno.base.text import some_of
+from idunno.models import requirements
+from idunno.models.requirements import CONSTRAINT, FIT, NEVER, NO_DEPS, RELAX, WHEELS
+
+
+def changes(folder: Path) -> Iterator[str]:
+    """Warnings that name each requirement that is not installed as it is written."""
+    unmet = _unmet(_content(folder))
+    if moved := [f"{wanted} to {installed}" for wanted, installed in unmet.items() if installed]:
+        yield f"--relax has changed {', '.join(moved)}"
+    if absent := [wanted for wanted, installed in unmet.items() if not installed]:
+        yield f"--relax has left out {', '.join(absent)}: no release has a wheel that fits"
+    if unmet:
+        example = shlex.quote([*absent, *unmet][0])
+        yield f"to keep a pin, build it in the project's folder with the workers' Python: `pip wheel -w wheels {example}`"
+
+
+def hints(folder: Path, error: str) -> Iterator[str]:
+    """What the choice of packages may have to do with a failed load."""
+    content = _content(folder)
+    is_clash = "ImportError" in error or "binary incompatibility" in error
+    if is_clash and requirements.read_mode(content) == FIT:
+        yield "if its pins do not work together, deploy it with --relax"
+    is_missing = "ModuleNotFoundError" in error
+    if unmet := [wanted for wanted, installed in _unmet(content).items() if is_missing != bool(installed)]:
+        how = "left out" if is_missing else "changed"
+        yield f"--relax has {how} {some_of(unmet)}, which `pip wheel -w wheels NAME==VERSION` may build"
+
+
+def _content(folder: Path) -> bytes:
+    return file.read_bytes() if (file := folder / requirements.NAME).is_file() else b""
+
+
+def _unmet(content: bytes) -> dict[str, str]:
+    """The relaxed requirements, each with the installed release, or ""."""
+    if requirements.read_mode(content) != RELAX:
+        return {}
+    from importlib.metadata import distributions
+
+    from packaging.requirements import Requirement
+
+    found = {}
+    for line in requirements.applying(requirements.read_requirements(content), RELAX):
+        if not line.startswith((WHEELS, NO_DEPS)) and not line.endswith(NEVER):
+            wanted = Requirement(requirements.split_hashes(line.removeprefix(CONSTRAINT))[0])
+            installed = next((one.version for one in distributions(name=wanted.name)), "")
+            if not (wanted.specifier.contains(installed, True) if installed else line.startswith(CONSTRAINT)):
+                found[f"{wanted.name}{wanted.specifier}"] = installed
+    return found
