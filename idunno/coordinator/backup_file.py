@@ -32,6 +32,7 @@ from idunno.base.ids import BlockId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.records import SMALL_BYTES_MAX, TokenRecord, UserRecord, reserved_user
 from idunno.coordinator.state_machine.state.roster import Roster, RosterState
+from idunno.coordinator.state_machine.state.secrets import SecretTable
 
 MAGIC: Final = b"idunno-backup\n"
 FORMAT: Final = 1
@@ -103,10 +104,12 @@ def _name_only(user: UserRecord) -> UserRecord:
 
 def for_a_report(machine: ClusterStateMachine) -> ClusterStateMachine:
     """The same machine without usable secrets: zeros replace the cluster's key and the hashes of
-    the tokens."""
+    the tokens, and the secrets of users have only their names."""
     state = machine.roster.state()
     tokens = tuple(replace(token, secret_hash=bytes(32)) for token in state.tokens)
-    return _with_roster(machine, replace(state, cluster_key=bytes(32), tokens=tokens))
+    other = _with_roster(machine, replace(state, cluster_key=bytes(32), tokens=tokens))
+    other.secrets = SecretTable(replace(secret, sealed=b"") for secret in machine.secrets.records())
+    return other
 
 
 def _with_roster(machine: ClusterStateMachine, state: RosterState) -> ClusterStateMachine:

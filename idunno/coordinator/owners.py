@@ -102,6 +102,7 @@ def _owners(machine: ClusterStateMachine) -> Iterator[str]:
     yield from (entry.owner for entry in machine.namespace.trash.entries.values())
     yield from (rule.owner for rule in machine.namespace.retention.rules())
     yield from (record.owner for record in machine.registry.all_versions())
+    yield from (secret.owner for secret in machine.secrets.records())
     yield from (job.client for job in machine.ledger.jobs())
     yield from (record.deployer for record in machine.registry.all_versions())
     yield from (user for share in machine.shares.records() for user in (*share.users, *share.owners))

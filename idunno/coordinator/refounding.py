@@ -15,9 +15,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from idunno.base.ids import Index
+from idunno.coordinator.state_machine import trust
 from idunno.coordinator.state_machine.job_retention import drop_input
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord
+from idunno.coordinator.state_machine.schema.records import NodeRecord, TokenRecord, UserRecord, deployer_of
 from idunno.coordinator.state_machine.state.ledger import FINISHED
 from idunno.coordinator.state_machine.state.roster import Roster, RosterState
 
@@ -48,6 +49,9 @@ def refound(machine: ClusterStateMachine, founding: Founding, at_ms: int, *, job
     workers = {worker.node for model in machine.registry.all_versions() for worker in model.workers}
     for gone in sorted(workers - staying):
         machine.registry.remove_node(gone, old.name)
+    deployers = {deployer_of(model) for model in machine.registry.all_versions() if model.access}
+    for user in sorted(deployers | {secret.owner for secret in machine.secrets.records()}):
+        trust.enforce(machine, user)
     for put in machine.namespace.open_puts():
         machine.namespace.abort(put.put)
     machine.namespace.trash.keep_from(now_ms)
@@ -70,6 +74,7 @@ def what_is_there(machine: ClusterStateMachine) -> str:
         (machine.namespace.trash.versions, "versions in the trash"),
         (len(machine.registry.models()), "models"),
         (len(machine.applications.each()), "applications"),
+        (len(machine.secrets.records()), "secrets"),
         (sum(1 for _ in machine.ledger.jobs()), "jobs"),
     ]
     return ", ".join(f"{count} {what}" for count, what in found if count)

@@ -21,6 +21,7 @@ from idunno.coordinator.state_machine.schema.names import SYSTEM, description_na
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult, PutDone
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
+from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
 from idunno.coordinator.state_machine.state.audit_log import AUTOMATIC
 from idunno.wire.calls import Actor, Role
@@ -116,7 +117,7 @@ def _deploy(command: c.Deploy, machine: MachineState) -> Iterator[RecordChange]:
         machine,
         "model.deploy",
         command.model,
-        _listed(command.runtime, rollout, command.source and f"from {command.source}", needs),
+        _listed(command.runtime, rollout, command.source and f"from {command.source}", needs, str(command.access)),
     )
 
 
@@ -233,6 +234,8 @@ RULES: Final[dict[type[Any], Rule]] = {
     RetainJob: _retain_jobs,
     Transfer: _transfer,
     Share: _share,
+    SetSecret: _plain("secret.set", "{c.name}"),
+    RemoveSecret: _plain("secret.remove", "{c.name}"),
     RecordChange: lambda command, machine: [command],
 }
 """Every command that a user may give is here or in NOT_CHANGES."""

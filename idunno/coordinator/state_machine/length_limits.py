@@ -16,7 +16,9 @@ from idunno.base.ids import check_file_name
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, team_commands
 from idunno.coordinator.state_machine.schema.names import check_request
+from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.features.machines.api import StatedNeeds, checked_labels
+from idunno.features.secrets.core import variables
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
 DEVICES_BYTES_MAX: Final = 64 * 1024
@@ -28,6 +30,7 @@ SOURCE_BYTES_MAX: Final = 2 * 1024
 RULE_BYTES_MAX: Final = 1024
 EVIDENCE_BYTES_MAX: Final = 32 * 1024
 REFERENCE_BYTES_MAX: Final = 256 * 1024
+SEALED_BYTES_MAX: Final = variables.BYTES_MAX + 2 * 1024
 KEY_BYTES_MAX: Final = 64  # a SHA-256 has 32 bytes
 
 
@@ -48,6 +51,17 @@ def _deploy(command: c.Deploy) -> None:
     StatedNeeds.of(command.needs.labels, command.needs.device)
     _check_size("the source of a model", len(command.source), SOURCE_BYTES_MAX)
     _check_size("the alias of a model", len(command.fingerprint + command.followed), SOURCE_BYTES_MAX)
+    _check_size("an encrypted .env file", len(command.sealed_env), SEALED_BYTES_MAX)
+    if len(variables.checked_variables(dict.fromkeys(names := command.access.secret_names, ""))) < len(names):
+        raise InvalidArgument("a version names a secret twice: give each name once")
+    if bool(command.sealed_env) != bool(command.access.env_file):
+        raise InvalidArgument("an .env file needs both its names and its encrypted values")
+
+
+def _secret(command: SetSecret | RemoveSecret) -> None:
+    variables.check_name(command.name)
+    if isinstance(command, SetSecret):
+        _check_size("an encrypted secret", len(command.sealed), SEALED_BYTES_MAX)
 
 
 def _check_size(what: str, size: int, most: int) -> None:
@@ -148,4 +162,6 @@ _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     team_commands.Transfer: _ownership,
     team_commands.Share: _ownership,
     team_commands.RecordChange: _change,
+    SetSecret: _secret,
+    RemoveSecret: _secret,
 }

@@ -32,6 +32,7 @@ from idunno.coordinator.state_machine import (
     ownership,
     permissions,
     roster_changes,
+    trust,
 )
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.length_limits import check_lengths
@@ -47,6 +48,7 @@ from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.recent_requests import RecentRequests
 from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.roster import Roster
+from idunno.coordinator.state_machine.state.secrets import SecretTable
 from idunno.coordinator.state_machine.state.shares import Shares
 from idunno.wire.calls import Actor, Role
 
@@ -157,7 +159,7 @@ class ClusterStateMachine(MachineState):
             snapshots.FORMAT, self.roster.machine_version, self.index, self.now_ms, self.leaps, self.void_from_ms
         )
         parts = (self.roster, self.namespace, self.registry, self.applications, self.ledger, self.recent)
-        rows = [part.capture() for part in (*parts, self.shares, self.audit)]
+        rows = [part.capture() for part in (*parts, self.shares, self.audit, self.secrets)]
         return snapshots.encode(head, chain.from_iterable(rows), seen)
 
     @classmethod
@@ -181,6 +183,7 @@ class ClusterStateMachine(MachineState):
         machine.recent = RecentRequests(reader.recent())
         machine.shares = Shares(reader.rows["share"])
         machine.audit = AuditLog(reader.rows["audit"])
+        machine.secrets = SecretTable(reader.rows["secret"])
         machine.references = machine.recount()
         return machine
 
@@ -228,5 +231,6 @@ _APPLY: Final[Handlers] = {
     **job_retention.HANDLERS,
     **dataset_changes.HANDLERS,
     **ownership.HANDLERS,
+    **trust.HANDLERS,
     **audit_rules.HANDLERS,
 }

@@ -20,6 +20,7 @@ from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.recent_requests import RecentRequests
 from idunno.coordinator.state_machine.state.registry import Registry
 from idunno.coordinator.state_machine.state.roster import Roster
+from idunno.coordinator.state_machine.state.secrets import SecretTable
 from idunno.coordinator.state_machine.state.shares import Shares
 from idunno.wire.calls import Actor
 
@@ -53,6 +54,7 @@ class MachineState:
         self.registry = Registry(applications=self.applications)
         self.ledger = Ledger()
         self.shares = Shares()
+        self.secrets = SecretTable()
         self.audit = AuditLog()
         self.references = References()
         self.recent = RecentRequests()

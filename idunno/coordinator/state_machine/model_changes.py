@@ -9,17 +9,18 @@ import msgspec
 from idunno.base.errors import Conflict, NotFound
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.base.latency import check_timing
-from idunno.coordinator.state_machine import fitting
+from idunno.coordinator.state_machine import fitting, trust
 from idunno.coordinator.state_machine.machine_state import Caller, Handlers, MachineState
 from idunno.coordinator.state_machine.ownership import first_owners
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord, check_application, variants
 from idunno.coordinator.state_machine.schema.names import model_directory, tracking_name
-from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, versions_of
+from idunno.coordinator.state_machine.schema.records import NEVER_SERVED, ModelRecord, deployer_of, versions_of
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.team_commands import APPLICATION, MODEL
 from idunno.coordinator.state_machine.state.block_references import model_blocks
+from idunno.coordinator.state_machine.state.secrets import SecretRecord, env_file_name
 
 
 def _needs(machine: MachineState, model: str, version: int) -> bool:
@@ -29,6 +30,8 @@ def _needs(machine: MachineState, model: str, version: int) -> bool:
 def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec.Struct:
     for node in command.assign:
         machine.roster.node(node)
+    if command.access and not machine.registry.earlier_result(command.model, caller.request):
+        trust.check_deploy(machine, command, caller.actor.name)
     old = machine.registry.versions(command.model)
     if old and machine.shares.co_owners(MODEL, command.model, old[0].owner):
         command = msgspec.structs.replace(command, keep_owner=True)
@@ -46,6 +49,10 @@ def _deploy(machine: MachineState, command: c.Deploy, caller: Caller) -> msgspec
     if done.changed:
         machine.emit(e.ModelChanged(command.model))
         _update_references(machine, command.model, old)
+        if command.sealed_env:
+            file_name = env_file_name(command.model, done.version)
+            machine.secrets.put(SecretRecord(caller.actor.name, file_name, command.sealed_env, machine.now_ms))
+            machine.emit(e.SecretSet())
         if not old and machine.roster.machine_version >= 7:
             machine.registry.set_owner(machine.registry.get(command.model), owner)
             for user in co_owners:
@@ -119,6 +126,7 @@ def _update_references(machine: MachineState, model: str, old: list[ModelRecord]
     gone = [record for record in old if all(one.version != record.version for one in now)]
     for record in gone:
         machine.references.remove(model_blocks(record))
+        machine.secrets.remove(deployer_of(record), env_file_name(model, record.version))
     kept = {file.name for record in now for file in record.files}
     for file in (file for record in gone for file in record.files):
         if file.name.startswith(model_directory(model)) and file.name not in kept:

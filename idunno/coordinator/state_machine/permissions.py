@@ -27,6 +27,7 @@ from idunno.coordinator.state_machine.schema.names import (
     model_of,
 )
 from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile
+from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.schema.team_commands import (
     APPLICATION,
     FILE,
@@ -386,6 +387,8 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     Transfer: (Role.USER, _check_giver),
     Share: (Role.USER, _check_giver),
     RecordChange: (Role.USER, None),
+    SetSecret: (Role.USER, None),
+    RemoveSecret: (Role.USER, None),
     key_commands.NoteKeyUse: (Role.NODE, None),
 }
 """The minimum role for each command, and its additional check."""

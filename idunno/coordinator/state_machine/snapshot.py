@@ -47,6 +47,7 @@ from idunno.coordinator.state_machine.state.namespace_state import FileState, Na
 from idunno.coordinator.state_machine.state.recent_requests import RecentState
 from idunno.coordinator.state_machine.state.registry_state import ModelState, RegistryState
 from idunno.coordinator.state_machine.state.roster import RosterState
+from idunno.coordinator.state_machine.state.secrets import SecretRecord
 from idunno.coordinator.state_machine.state.shares import ShareRecord
 from idunno.coordinator.state_machine.state.trash import RetentionRule, TrashEntry
 from idunno.coordinator.tables.in_slices import free
@@ -102,6 +103,7 @@ KINDS: Final[dict[str, type[Any]]] = {
     "answered": str,
     "share": ShareRecord,
     "audit": AuditRecord,
+    "secret": SecretRecord,
     "end": End,
 }
 _DECODERS: Final = {kind: msgspec.msgpack.Decoder(list[row]) for kind, row in KINDS.items()}  # type: ignore[valid-type]

@@ -51,6 +51,7 @@ class DeployModel(msgspec.Struct, frozen=True):
     is_unattended: bool = False  # the files are from a watched folder, to which not only admins may write
     must_answer: bool = False  # as in ModelRecord; below state machine version 8 it is not recorded
     access: Access = NO_ACCESS  # needs state machine version 8
+    sealed_env: bytes = b""  # the values of `access.env_file`, from `secret.seal`
 
     @property
     def is_guarded(self) -> bool:

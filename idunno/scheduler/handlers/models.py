@@ -155,6 +155,10 @@ class ModelCalls:
         files = tuple(_file(machine, f.path, f.name, f.version) for f in request.files)
         _check_limits(machine, request.model, files)
         needs = self._granted_needs(request.model, request.needs, actor)
+        if request.access and request.is_unattended:
+            raise PermissionDenied(
+                f"a watched folder cannot give {request.model} secrets or ports: run `idunno deploy`"
+            )
         if needs.gpu and request.is_unattended:
             raise PermissionDenied(
                 f"a watched folder cannot give {request.model} a GPU: let an admin run `idunno deploy`, "
@@ -181,6 +185,7 @@ class ModelCalls:
             needs=needs,
             must_answer=request.must_answer and machine.roster.machine_version >= 8,
             access=request.access,
+            sealed_env=request.sealed_env,
             assign=(),
         )
         command = msgspec.structs.replace(command, assign=self._first_workers(command, actor.name))

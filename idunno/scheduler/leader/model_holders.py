@@ -134,6 +134,8 @@ class ModelHolders:
         self, record: ModelRecord, present: set[NodeId], load: Mapping[NodeId, int]
     ) -> list[Assign | Unassign]:
         """What to change now about the workers that hold this version."""
+        if record.denied:
+            return []
         if record.needs and (unfit := holders.drop_unfit(record, self._fit(record))):
             return unfit
         model, version = record.model, record.version

@@ -16,7 +16,13 @@ import msgspec
 from idunno.base.errors import DecodeError
 from idunno.base.ids import BlockId, NodeId
 from idunno.base.latency import Timing
-from idunno.coordinator.state_machine.schema import dataset_commands, key_commands, retention_commands, team_commands
+from idunno.coordinator.state_machine.schema import (
+    dataset_commands,
+    key_commands,
+    retention_commands,
+    secret_commands,
+    team_commands,
+)
 from idunno.coordinator.state_machine.schema.applications import ApplicationRecord
 from idunno.coordinator.state_machine.schema.records import (
     Block,
@@ -145,6 +151,7 @@ class Deploy(Record, frozen=True, tag="deploy"):
     needs: Needs = ANY_NODE
     must_answer: bool = False  # as in ModelRecord; only from state machine version 8 on
     access: Access = NO_ACCESS  # as in ModelRecord
+    sealed_env: bytes = b""  # the values of `access.env_file`, as in SecretRecord
 
 
 class Promote(Record, frozen=True, tag="promote"):
@@ -426,6 +433,8 @@ Command: TypeAlias = (
     | team_commands.Share
     | team_commands.RecordChange
     | key_commands.NoteKeyUse
+    | secret_commands.SetSecret
+    | secret_commands.RemoveSecret
 )
 
 
@@ -456,6 +465,8 @@ SINCE: Final[dict[type[Any], int]] = {
     team_commands.Share: 7,
     team_commands.RecordChange: 7,
     key_commands.NoteKeyUse: 7,
+    secret_commands.SetSecret: 8,
+    secret_commands.RemoveSecret: 8,
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
 A machine that knows only older versions stops at such a command. Until the cluster's version is
@@ -486,6 +497,8 @@ REPEATED_AS: Final[dict[type[Any], str]] = {
     ForgetJob: "ForgetJob",
     retention_commands.RetainJobs: "RetainJobs",
     retention_commands.RetainJob: "RetainJob",
+    secret_commands.SetSecret: "SetSecret",
+    secret_commands.RemoveSecret: "RemoveSecret",
 }
 """The prefix of the key by which the state machine finds a repeated request (recent_requests.py).
 Keys are part of the replicated state: a class may be renamed, but its text here must never

@@ -64,6 +64,10 @@ class ModelChanged(_Effect, frozen=True):
     model: str
 
 
+class SecretSet(_Effect, frozen=True):
+    """A secret or an .env file was stored, perhaps under a key that this node lacks."""
+
+
 class ApplicationChanged(_Effect, frozen=True):
     """An application was made, changed or removed."""
 
@@ -115,6 +119,7 @@ Effect: TypeAlias = (
     | BlocksFreed
     | RetentionChanged
     | ModelChanged
+    | SecretSet
     | ApplicationChanged
     | JobChanged
     | JobsReplaced

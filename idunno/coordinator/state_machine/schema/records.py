@@ -245,6 +245,7 @@ class ModelRecord(Record, frozen=True):
     needs: Needs = ANY_NODE  # a GPU only if an admin has deployed it; written from state machine version 7 on
     must_answer: bool = False  # it is refused if it fails all replayed rows; from state machine version 8 on
     access: Access = NO_ACCESS  # from state machine version 8 on
+    denied: str = ""  # why it may not have its `access` now (trust.py)
     is_writable: bool = False  # its code runs in a writable folder, as all do from state machine version 8 on
 
 

@@ -290,6 +290,8 @@ class Registry:
             if to > 0:
                 what = f"{command.model} cannot go back to version {to}"
             raise NotFound(f"{what}: the versions that can serve are {kept or 'none'}")
+        if target.denied and target is not record:
+            raise Conflict(f"{command.model} cannot go back to version {to}, because {target.denied}")
         entry = self._models[command.model]
         _remember_request(entry, request, to)
         for left in (record, self._loading(command.model), entry.rollout):
@@ -393,6 +395,8 @@ class Registry:
         if command.loaded:
             if not record.unloaded_by and record.state != "failed":
                 return Done(changed=False)
+            if record.denied:
+                raise Conflict(f"{command.model} is not loaded, because {record.denied}")
             if awaits_example(record):
                 raise Conflict(f"{command.model} has not passed the check on its example: deploy the object again")
             left = tuple(worker for worker in record.workers if worker.state != "failed")
@@ -429,6 +433,18 @@ class Registry:
     def set_owner(self, record: ModelRecord, owner: str) -> None:
         deployer = "" if deployer_of(record) == owner else deployer_of(record)
         self._models[record.model].put(msgspec.structs.replace(record, owner=owner, deployer=deployer))
+
+    def start_over(self, record: ModelRecord, name_of: NameOf, *, denied: str = "") -> None:
+        """Forget the version's workers and failures, so that it is set up again unless `denied`."""
+        entry = self._models[record.model]
+        is_first = record is entry.record and record.before == NEVER_SERVED
+        # A deploy or rollback that has reported failure must not take effect later.
+        is_final = is_first or record.version == entry.pending
+        failures = (record.failures or (record.reason,)) if is_final else ()
+        record = msgspec.structs.replace(
+            record, denied=denied, workers=(), reason="", failures=failures, failure_is_final=is_final
+        )
+        self._put(record, name_of)
 
     def _kept(self, model: str, version: int) -> ModelRecord:
         """Raises NotFound."""

@@ -138,10 +138,12 @@ def with_derived_state(record: ModelRecord, name_of: NameOf, lost: str = "") -> 
 
     deployed: a worker is ready, and either none is still loading or the model was already deployed.
     failed: no worker is ready, and FAILURES_ALLOWED setups have failed since the model last served,
-    or one has failed in a way that other workers would repeat.
+    or one has failed in a way that other workers would repeat, or it is denied.
     undeployed: the model is loading, has no worker, or was unloaded by a user. A failed worker is
     not waited for; the scheduler replaces it.
     """
+    if record.denied:
+        return msgspec.structs.replace(record, state="failed", reason=record.denied, workers=(), failures=())
     ready = any(w.state == "ready" for w in record.workers)
     pending = [name_of(w.node) for w in record.workers if w.state == "assigned"]
     if ready and record.unloaded_by:

@@ -111,6 +111,8 @@ def test_keys_of_repeated_requests_never_change_whatever_commands_are_called() -
         "forget-job": "ForgetJob",
         "retain-job": "RetainJob",
         "retain-jobs": "RetainJobs",
+        "set-secret": "SetSecret",
+        "remove-secret": "RemoveSecret",
     }
 
 
