@@ -22,7 +22,6 @@ from idunno.cli.commands import (
     service,
     tokens_and_users,
     top,
-    trial,
     upkeep,
 )
 from idunno.cli.common.options import Section, command
@@ -40,6 +39,7 @@ from idunno.features.schedules import cli as schedules
 from idunno.features.streams import cli as streams
 from idunno.features.tracing import cli as trace
 from idunno.features.training import cli as trainings
+from idunno.features.trial import cli as trial
 
 
 @click.group("idunno", cls=Root, example="idunno up", invoke_without_command=True)

@@ -148,6 +148,8 @@ EMPTY = [
     fails("batch-size echo 8", "echo"),
     fails("app set chain echo", "echo"),
     fails("predict echo hello", "echo"),
+    fails("logs --model echo", "echo"),
+    Step("try example:echo hello", "hello"),
     fails("drift echo", "echo"),
     fails("track echo regression", "echo"),
     fails("feedback echo labels.csv", "echo"),

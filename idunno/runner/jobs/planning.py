@@ -21,6 +21,7 @@ from idunno.models.kinds.interface import Truncation
 from idunno.models.openai import GENERATING
 from idunno.models.plans import Plan
 from idunno.models.signature import rules_of, takes_files, takes_frame
+from idunno.models.web import NO_ROUTE, WEB
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.interface import stepwise
 from idunno.runner.interface.model import CallContext, handler_of
@@ -72,6 +73,8 @@ def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: I
 def plan_source(model: BatchedModel, request: Count, source: Reader, in_thread: InThread) -> Counted:
     """`request` has the complete rules."""
     signature, stored = model.signature, model.policy
+    if signature.kind == WEB and not signature.route:
+        raise InvalidArgument(NO_ROUTE)
     rules, chosen = request.rules, options.decode(request.options)
     context = model.context(params=parameters.for_model(signature, chosen.params)[0])
     count: int = in_thread(source.count)

@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import re
 import signal
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -371,8 +370,8 @@ class ChildRunner:
     def _begin_log(self, version: int, folder: str) -> None:
         """Paths are shortened to those that the model's owner knows."""
         write = self._channels.log_of(self._model, version, self.pid)
-        prefixes = re.compile("|".join(f'(?<=File "){re.escape(one)}/' for one in (folder, *self._sandbox.path[-1:])))
-        self._lines.on_lines = lambda lines: write([prefixes.sub("", one) if '"' in one else one for one in lines])
+        own, packages = f"{folder}/", f"{self._sandbox.path[-1]}/"
+        self._lines.on_lines = lambda lines: write([one.replace(own, "").replace(packages, "") for one in lines])
 
     def _kill_with_stack(self) -> None:
         """Let the process print where it hangs, for its log. The signal then ends it."""

@@ -1,0 +1,91 @@
+"""A model's log, and `idunno try`."""
+
+import pytest
+
+import idunno
+from tests.cluster.harness import Cluster, CommandFailed, until
+from tests.cluster.users import log_in
+
+pytestmark = pytest.mark.cluster
+TALKER = """
+import time
+print("loaded")
+def inner(row): return time.sleep(row["seconds"])
+def outer(row): return inner(row)
+def predict(batch: list[dict]):
+    print("\\x1b]0;title\\x07", batch)
+    return [outer(row) or 1 for row in batch]
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster(3) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def ana(cluster):
+    with log_in(cluster, "ana") as client:
+        yield client
+
+
+@pytest.fixture
+def talker(tmp_path):
+    (tmp_path / "model.py").write_text(TALKER)
+    return tmp_path
+
+
+def log_with(client, model, text):
+    def look():
+        log = "\n".join(line.text for line in client.model_logs(model).lines)
+        return log if text in log else None
+
+    return until(look, f"{text} in the log")
+
+
+def test_only_the_owner_reads_prints_and_whole_tracebacks(cluster, ana, talker):
+    workers = {worker.node for worker in ana.deploy("talker", talker).workers}
+    until(lambda: {line.node for line in ana.model_logs("talker").lines} == workers, "a line of each worker")
+    with pytest.raises(idunno.IdunnoError):
+        ana.predict("talker", {"name": "confidential"})
+    log = log_with(ana, "talker", "KeyError")
+    assert all(word in log for word in ("confidential", "in outer", "in inner"))
+    assert log.replace("\n", "").isprintable()
+    assert not ana.model_logs("talker", after=ana.model_logs("talker").cursor).lines
+    assert not cluster.json("grep", "confidential")["matches"]
+    with log_in(cluster, "ben") as ben:
+        with pytest.raises(idunno.PermissionDenied):
+            ben.model_logs("talker")
+        ana.undeploy("talker")
+        ben.deploy("talker", talker)
+        assert "confidential" not in log_with(ben, "talker", "loaded")
+
+
+def test_replayed_rows_are_not_logged(ana, talker):
+    ana.deploy("replayed", talker)
+    ana.predict("replayed", {"seconds": 0})
+    info = ana.deploy("replayed", talker)
+    assert info.replay.rows
+    assert {line.version for line in ana.model_logs("replayed").lines if "seconds" in line.text} == {info.version - 1}
+
+
+def test_a_timeout_leaves_the_stack(ana, talker):
+    (talker / "model.toml").write_text("timeout = 1")
+    ana.deploy("sleeper", talker, workers=1)
+    with pytest.raises(idunno.IdunnoError):
+        ana.predict("sleeper", {"seconds": 60})
+    assert "line 4 in inner" in log_with(ana, "sleeper", "in outer")
+
+
+def test_a_certain_failure_is_tried_once_and_shows_its_traceback(cluster, talker):
+    (talker / "model.py").write_text(TALKER + "outer({})")
+    with pytest.raises(CommandFailed, match=r"(?s)in outer.*in inner.*error: "):
+        cluster.command("deploy", "broken", str(talker))
+    assert [line["text"] for line in cluster.json("logs", "--model", "broken")["lines"]].count("loaded") == 1
+
+
+def test_try_shows_prints_and_the_traceback_and_leaves_no_node(cluster, talker):
+    with pytest.raises(CommandFailed, match=r"(?s)loaded.*in outer.*in inner.*error: "):
+        cluster.command("try", str(talker), '{"minutes": 1}')
+    assert not list(cluster.home.glob("try/*/idunno-cluster-*"))
