@@ -99,6 +99,7 @@ nav:
       - Migrate:
           - guides/migrate/mlflow.md
           - guides/migrate/other-servers.md
+          - guides/migrate/scripts.md
           - guides/migrate/clipper.md
           - guides/migrate/hydro-serving.md
           - guides/migrate/mlbuffet.md

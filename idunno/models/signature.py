@@ -186,6 +186,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     offset: str = ""  # the column that is added to a booster's raw score, from model.toml
     warnings: tuple[str, ...] = ()  # for its deployer: why its outputs may not be those of its training
     mismatches: tuple[str, ...] | None = None  # of saved and installed releases, in words; None: not compared
+    validated: tuple[str, ...] = ()  # those of "predict" and "stream" that get instances of a pydantic class
     route: str = ""  # of a web app: the POST route that takes rows, and is declared free of effects
 
     @property

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 import click
 
-from idunno.base.errors import IdunnoError, Unavailable
+from idunno.base.errors import IdunnoError, InvalidArgument, Unavailable
 from idunno.base.garbage import lasting
 from idunno.base.os_errors import reason
 from idunno.cli.common import render
@@ -123,8 +123,12 @@ def _failed(error: Exception, arguments: list[str], where: str) -> int:
     elif isinstance(error, IdunnoError):
         for printed in getattr(error, "__notes__", ()):  # the traceback of a model
             note(printed)
-        text = str(error) or type(error).__name__
+        text, block = str(error) or type(error).__name__, ""
+        if isinstance(error, InvalidArgument):  # after an empty line, it may have something to paste
+            text, _, block = text.partition("\n\n")
         report(f"{text}; {CHECK_FIRST}" if code == UNKNOWN and "see `" not in text else text, where)
+        if block:
+            note(f"\n{block}")
     elif isinstance(error, OSError):
         about = f"{error.filename}: " if error.filename is not None else ""
         step = NEXT_STEPS.get(error.errno or 0, "")

@@ -22,7 +22,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from idunno.base.errors import DeadlineExceeded, IdunnoError
+from idunno.base.errors import DeadlineExceeded, IdunnoError, InvalidArgument
 from idunno.base.ids import check_label
 from idunno.base.os_errors import reason
 from idunno.base.tasks import Tasks
@@ -30,6 +30,7 @@ from idunno.client.api import connect_async
 from idunno.client.sources.provenance import Resolved
 from idunno.connectors.folder.api import RECORD_FILE, SKIPPED, Entry, read_record
 from idunno.models.kinds import find_model
+from idunno.models.kinds.contents import is_misnamed, true_suffix
 from idunno.models.kinds.files import FILES_MAX, walk
 from idunno.runtimes.mlserver.find import stated_name
 
@@ -167,6 +168,8 @@ def _model_of(path: Path) -> str:
 
 def _files_of(path: Path) -> list[Path]:
     """The files that make up the model. Raises InvalidArgument, OSError."""
+    if is_misnamed(path):  # such as iris.bak beside iris.pkl
+        raise InvalidArgument(f"{path} may be a backup: to serve it, give it the suffix {true_suffix(path)}")
     found = find_model(path)
     check_label("model", _model_of(path))
     files = [file.path for file in found.files if file.path is not None]

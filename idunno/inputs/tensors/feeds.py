@@ -96,7 +96,7 @@ def _feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, B
         groups, bad = [Group(good, dict(rows.arrays), {})] if good else [], rows.bad
     elif takes_raw(signature):
         items = rows.rows if isinstance(rows, Table) else rows
-        if signature.route and chunk.origin is not None:
+        if (signature.route or signature.validated) and chunk.origin is not None:
             items = raw_inputs.as_bodies(items, signature.schema)
         indices, array, bad = raw_inputs.read(items, signature)
         groups = [Group(indices, {signature.inputs[0].name: array}, {})] if indices else []

@@ -14,6 +14,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.models import model_toml
 from idunno.models.columns import listed
+from idunno.models.kinds.contents import true_suffix
 from idunno.models.kinds.interface import Found, ModelFile
 
 REQUIREMENTS: Final = "requirements.txt"
@@ -98,6 +99,12 @@ def only_file(path: Path, fits: Callable[[Path], bool]) -> Path | None:
             f"{path} has {len(found)} models, {listed([one.name for one in found])}: deploy one of these files"
         )
     return found[0] if found else None
+
+
+def only_of_format(path: Path, *suffixes: str) -> Path | None:
+    """As `only_file`. A single file counts by its content. In a folder only names count, since any
+    cache or backup there may be a pickle."""
+    return only_file(path, lambda one: (true_suffix(one) if one == path else one.suffix.lower()) in suffixes)
 
 
 def found_file(path: Path, model: Path, requirements: Iterable[str] = (), api: str = "") -> Found:

@@ -4,6 +4,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
+from idunno.models.kinds.contents import is_misnamed, true_suffix
 from idunno.models.kinds.repositories import CONFIG, Choices, Repository
 
 BY_CODE: Final = "put a model.py with load(folder) and predict(batch) beside it, and deploy the folder"
@@ -32,6 +33,8 @@ WORKAROUNDS: Final = {
 
 def refusal(path: Path) -> str:
     if not path.is_dir():
+        if is_misnamed(path):
+            return f"{path} is served only under its format's suffix: rename it to {path.stem}{true_suffix(path)}"
         how = WORKAROUNDS.get(path.suffix.lower(), f"use a format that `idunno docs models` lists, or {BY_CODE}")
         return f"{path} is not a model of a known kind: {how}"
     if path.name.startswith("models--") and (path / "snapshots").is_dir():

@@ -206,6 +206,8 @@ def _json_value(value: Any) -> Any:
         return base64.b64encode(value).decode()
     if hasattr(value, "model_dump"):  # pydantic
         return _json_value(value.model_dump())
+    if hasattr(value, "__fields_set__"):  # pydantic 1
+        return _json_value((fields := value.dict()).get("__root__", fields))
     if dataclasses.is_dataclass(value):
         return {field.name: _json_value(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if type(value).__name__ in ("NAType", "NaTType"):  # pandas' missing values

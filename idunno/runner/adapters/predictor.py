@@ -67,6 +67,13 @@ class WebPredictor(ExplainingPredictor):
     route: str
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ValidatingPredictor(ExplainingPredictor):
+    """Code whose rows may be instances of a pydantic class."""
+
+    validated: list[str]  # as in Signature
+
+
 class PredictorModel(Model):
     def __init__(self, predictor: Predictor, folder: Path) -> None:
         self.predictor, self._folder = predictor, folder

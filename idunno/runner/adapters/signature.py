@@ -64,8 +64,6 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
     whole = specs[0].type in (JSON, BYTES)
     if whole and settings.image:
         raise InvalidArgument(f"{model_toml.NAME}: [image] prepares arrays, and this model takes {predictor.form}")
-    if any(part.batch_axis is not None and str(part.batch_axis) != "0" for part in settings.outputs):
-        raise InvalidArgument(f"{model_toml.NAME}: an output's batch axis is always the first: omit batch_axis")
     parts = _parts(specs, settings) if not whole else ()
     labels = settings.labels or (() if settings.labels_file else tuple(predictor.labels))
     merged = replace(settings, inputs=parts, outputs=(), labels=labels)
@@ -74,6 +72,11 @@ def signature_for(kind: str, predictor: Predictor, files: Mapping[str, bytes]) -
         merged = replace(merged, offset="") if predictor.applies_offset else merged
     made, _ = signature_of(list(map(_argument, specs)), [_argument(ANY_OUTPUT)], files, kind=kind, settings=merged)
     inputs = [_merge_specs(spec, settled) for spec, settled in zip(specs, made.inputs, strict=True)]
+    is_single = all(spec.batch_axis is None for spec in inputs)
+    if any(part.batch_axis or (part.batch_axis is False and not is_single) for part in settings.outputs):
+        raise InvalidArgument(
+            f"{model_toml.NAME}: an output's batch axis is the first, or false if no input has one: omit batch_axis"
+        )
     sources = made.sources | {"inputs": model_toml.NAME if settings.inputs else MODEL if predictor.inputs else DEFAULT}
     if labels and not settings.labels:
         sources["labels"] = MODEL

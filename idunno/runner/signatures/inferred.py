@@ -20,9 +20,9 @@ from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import Reason
 from idunno.models.kinds.interface import Setup
-from idunno.models.signature import IMAGE, JSON, Signature, takes_frame, takes_raw
+from idunno.models.signature import IMAGE, JSON, Signature, TensorSpec, takes_frame, takes_raw
 from idunno.runner.adapters import code_errors
-from idunno.runner.adapters.predictor import PredictorModel, WebPredictor
+from idunno.runner.adapters.predictor import PredictorModel, ValidatingPredictor, WebPredictor
 from idunno.runner.adapters.signature import ANY_OUTPUT, signature_for
 from idunno.runner.batching import synthetic
 from idunno.runner.batching.invariance import Check
@@ -45,6 +45,7 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
         stepwise=predictor.stepwise,
         concurrency=predictor.concurrency,
         source=predictor.source or setup.source,
+        validated=tuple(predictor.validated) if isinstance(predictor, ValidatingPredictor) else (),
         route=predictor.route if isinstance(predictor, WebPredictor) else "",
     )
     signature = with_endpoints(signature, predictor.handlers, setup.watchdog)
@@ -68,6 +69,8 @@ class _Trial:
 
     def check(self, declared: Signature) -> Signature:
         """With the verdict on synthetic rows, and the outputs that they have produced."""
+        if all(spec.batch_axis is None for spec in declared.inputs):
+            declared = self._with_named_arrays(declared)
         seen: Columns = {}
         failures: list[BatchRejected] = []
 
@@ -92,6 +95,19 @@ class _Trial:
         specs = tuple(spec_of(name or declared.outputs[0].name, column, fixed=fixed) for name, column in seen.items())
         found = replace(declared, outputs=specs or declared.outputs)
         return synthetic.with_verdict(found, replace(policy, axes=found.batching.axes))
+
+    def _with_named_arrays(self, declared: Signature) -> Signature:
+        """For inputs without a batch axis: with an output for each array of a returned dict."""
+        for rows in synthetic.sample_rows(declared):
+            try:
+                arrays = {name: column[0] for name, column in self._call(rows, declared).items()}
+            except BatchRejected:  # it may take another form
+                continue
+            if "" in arrays or not all(isinstance(one, np.ndarray | np.generic) for one in arrays.values()):
+                break
+            specs = (TensorSpec(name, one.dtype.name, (None,) * one.ndim) for name, one in arrays.items())
+            return replace(declared, outputs=tuple(specs))
+        return declared
 
     def try_empty_row(self, signature: Signature) -> None:
         """Look for bugs by passing an empty object, an empty file or a grey image."""

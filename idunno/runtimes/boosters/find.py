@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 from typing import Final
 
-from idunno.models.kinds.contents import head, tail
+from idunno.models.kinds.contents import begins_as_pickle, head, tail
 from idunno.models.kinds.files import found_file, only_file
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.requirements import pinned, without_gpu
@@ -28,6 +28,8 @@ def find_xgboost(path: Path, api: str) -> Found | None:
 
 def _is_old(model: Path) -> bool:
     """Whether the file has the binary format that XGBoost wrote until 2.0."""
+    if begins_as_pickle(model):  # that of a Booster has the same bytes near its start
+        return False
     return re.search(rb"\x06\0{7}gbtree|\x08\0{7}gblinear|\x04\0{7}dart", head(model, 512)) is not None
 
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import configs, model_toml
+from idunno.models.kinds.contents import true_suffix
 from idunno.models.kinds.files import model_file, toml_files
 from idunno.models.kinds.interface import Found, Kind, ModelFile
 from idunno.runtimes.export import image_plans
@@ -21,7 +22,7 @@ from idunno.runtimes.onnx.files import data_files, map_file
 def find(path: Path, api: str) -> Found | None:
     if path.is_dir():
         return _in_folder(path)
-    if path.suffix.lower() != ".onnx":
+    if true_suffix(path) != ".onnx":
         return None
     notes = []
     if (path.parent / configs.PREPROCESSOR).is_file():

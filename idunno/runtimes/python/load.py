@@ -24,6 +24,7 @@ from idunno.models.kinds.interface import Form, Predictor, Setup
 from idunno.models.signature import TensorSpec
 from idunno.runtimes.python.asynchronous import iterated, waited
 from idunno.runtimes.python.keywords import annotation_of, input_arguments, parameters_of
+from idunno.runtimes.python.row_classes import with_row_classes
 
 _ARRAY: Final = r"(?:ndarray|ndarray\[.*\]|array|arraylike)"
 FORMS: Final[dict[str, Form]] = {
@@ -53,17 +54,21 @@ def _find_predictor(setup: Setup, listed: Sequence[str]) -> Predictor:
     model = None if loader is None else waited(loader)(*[setup.folder][: len(inspect.signature(loader).parameters)])
     stream = _stream_of(module, model, listed)
     if stream is None:
-        return _predictor_of(module, model, setup, listed)
+        predict = _predict_of(module, model, setup, listed)
+        return with_row_classes(predictor(*predict, listed), setup, {"predict": predict[1:]})
     call, function, parameter = stream
     is_function = callable(model) and len(input_arguments(function, listed)) == 1  # `load` returned `predict`
     if setup.api or hasattr(module, "predict") or hasattr(model, "predict") or is_function:
-        found = _predictor_of(module, model, setup, listed)
+        predict = _predict_of(module, model, setup, listed)
+        found = predictor(*predict, listed)
         names = [one.name for one in found.parameters]
         more = [one for one in parameters_of(function, listed) if one.name not in names]
         optional = [msgspec.structs.replace(one, required=False) for one in more]  # `predict` runs without them
-        return replace(found, stream=call, parameters=[*found.parameters, *optional])
+        found = replace(found, stream=call, parameters=[*found.parameters, *optional])
+        return with_row_classes(found, setup, {"stream": stream[1:], "predict": predict[1:]})
     found = predictor(call, function, parameter, listed, of_one=True)
-    return replace(found, stream=call, stream_only=True, one_at_a_time="it has only a stream generator")
+    found = replace(found, stream=call, stream_only=True, one_at_a_time="it has only a stream generator")
+    return with_row_classes(found, setup, {"stream": stream[1:]})
 
 
 def _stream_of(
@@ -86,7 +91,10 @@ def _stream_of(
     return call, function, name
 
 
-def _predictor_of(module: ModuleType, model: Any, setup: Setup, listed: Sequence[str]) -> Predictor:
+def _predict_of(
+    module: ModuleType, model: Any, setup: Setup, listed: Sequence[str]
+) -> tuple[Callable[..., Any], Callable[..., Any], str]:
+    """The call for a batch, the user's function, and its parameter for the batch."""
     predict = getattr(module, setup.api or "predict", None)
     if predict is None:
         predict = getattr(model, setup.api or "predict", model)
@@ -94,7 +102,7 @@ def _predictor_of(module: ModuleType, model: Any, setup: Setup, listed: Sequence
         first, second = input_arguments(predict, listed)
         name = first.name if second.name == "model" else second.name
         others = {first.name: model, second.name: model}
-        return predictor(lambda batch, /, **params: predict(**others | {name: batch}, **params), predict, name, listed)
+        return (lambda batch, /, **params: predict(**others | {name: batch}, **params)), predict, name
     if not callable(predict) and hasattr(module, "stream"):
         raise ModelFailed(f"stream of {setup.entry.name} must take (query) or (model, query), and use `yield`")
     if not callable(predict):
@@ -105,7 +113,7 @@ def _predictor_of(module: ModuleType, model: Any, setup: Setup, listed: Sequence
         raise ModelFailed(
             f"predict of {setup.entry.name} must take (batch), or (model, batch); put `*` before any parameters"
         )
-    return predictor(predict, predict, input_arguments(predict, listed)[0].name, listed)
+    return predict, predict, input_arguments(predict, listed)[0].name
 
 
 def predictor(

@@ -8,7 +8,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.contents import first, head, members
-from idunno.models.kinds.files import REQUIREMENTS, found_file, only_file
+from idunno.models.kinds.files import REQUIREMENTS, found_file, only_of_format
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.requirements import pinned
 from idunno.models.kinds.unknown import BY_CODE
@@ -26,7 +26,7 @@ LARGE: Final = (
 
 
 def find(path: Path, api: str) -> Found | None:
-    model = only_file(path, lambda one: one.suffix.lower() in SUFFIXES)
+    model = only_of_format(path, *SUFFIXES)
     if model is None:
         return None
     parts = members(model, f"{PROGRAM}|{SCRIPT}") if head(model, 2) == b"PK" else {}

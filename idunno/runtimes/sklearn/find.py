@@ -13,7 +13,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.models.columns import listed
 from idunno.models.kinds.contents import PICKLES, first, head, members, pieces
-from idunno.models.kinds.files import REQUIREMENTS, found_file, only_file
+from idunno.models.kinds.files import REQUIREMENTS, found_file, only_of_format
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.requirements import pinned
 from idunno.runtimes.boosters.find import OLD_SCIKIT_LEARN, pickle_requirements, release, xgboost_version
@@ -46,7 +46,7 @@ _STABLE: Final = ("catboost", "cloudpickle")
 
 
 def find(path: Path, api: str) -> Found | None:
-    model = only_file(path, lambda one: one.suffix.lower() in SUFFIXES)
+    model = only_of_format(path, *SUFFIXES)
     if model is None:
         return None
     saved = saved_versions(model)

@@ -21,7 +21,7 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.interface import Predictor, Setup
 from idunno.models.kinds.releases import mismatches
 from idunno.runtimes.boosters import load as boosters
-from idunno.runtimes.common.tables import library_of, predict_of
+from idunno.runtimes.common.tables import library_of, methods_of, predict_of
 from idunno.runtimes.compiled.accelerate import accelerate
 from idunno.runtimes.python.load import enter
 from idunno.runtimes.tabular.formulas import of_formula
@@ -54,10 +54,41 @@ def is_alone(folder: Path) -> bool:
 
 
 def _predictor(model: Any, setup: Setup) -> Predictor:
+    if isinstance(model, tuple | list | dict) and not hasattr(model, methods_of(model, setup.api).get("", "predict")):
+        model = _pipeline_of(model)
     if type(model).__name__ == "Booster":
         return accelerate(boosters.of_booster(model, setup), model, {"": "predict"}, setup)
     formula = of_formula(model, predict_of(model, setup.api)) if library_of(model) == "statsmodels" else None
     return boosters.of_estimator(model, setup) if formula is None else formula
+
+
+def _pipeline_of(parts: Any) -> Any:
+    """The pipeline of a (transformer, model) pair. In any other order, or among more parts, a
+    transformer may be that of the target. Raises ModelFailed."""
+    if isinstance(parts, dict):
+        shown = [f"{key!r:.40}: {type(part).__name__}" for key, part in parts.items()]
+    elif len(parts) == 2 and _feeds(*parts):
+        from sklearn.pipeline import Pipeline
+
+        return Pipeline([("transformer", parts[0]), ("model", parts[1])])
+    else:
+        shown = [type(part).__name__ for part in parts]
+    raise ModelFailed(
+        f"the file holds a {type(parts).__name__} ({some_of(shown)}), which is neither a model nor a pair of a "
+        "transformer and the estimator that takes its output: save one Pipeline, or load the file in a model.py; see "
+        "`idunno docs scripts`"
+    )
+
+
+def _feeds(step: Any, model: Any) -> bool:
+    """Whether the step is a transformer of features, and its output fits the model."""
+    is_step = hasattr(step, "transform") and not hasattr(step, "predict") and not hasattr(step, "classes_")
+    if not (is_step and hasattr(model, "fit") and hasattr(model, "predict")):
+        return False
+    try:
+        return model.n_features_in_ in (0, len(step.get_feature_names_out()))  # CatBoost forgets it in a pickle
+    except (AttributeError, TypeError, ValueError):  # one of them does not know its width
+        return True
 
 
 def deserialize(path: Path) -> Any:

@@ -3,13 +3,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
-from idunno.models.kinds.contents import first, members, pieces
-from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_file, toml_files
+from idunno.models.kinds.contents import first, is_misnamed, members, pieces, true_suffix
+from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, model_file, only_of_format, toml_files
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.repositories import CONFIG
 from idunno.models.kinds.requirements import pinned, without_gpu
@@ -35,24 +36,32 @@ def find_saved_model(path: Path, api: str) -> Found | None:
 
 
 def find_keras(path: Path, api: str) -> Found | None:
-    model = only_file(path, lambda one: one.suffix.lower() in (".keras", ".h5", ".hdf5"))
+    model = only_of_format(path, ".keras", ".h5", ".hdf5")
     if model is None or (model.name == "tf_model.h5" and (path / CONFIG).is_file()):  # weights of transformers
         return None
     if model.name.endswith(".weights.h5"):
         raise InvalidArgument(f"{model} holds weights without their model: use model.save('model.keras'), or {BY_CODE}")
-    version, is_hdf5 = keras_version(model), model.suffix.lower() != ".keras"
+    found = found_file(path, model, _keras_requirements(model))
+    if model != path or not is_misnamed(model):
+        return found
+    name = model.stem + true_suffix(model)  # Keras chooses its reader by the name
+    return replace(found, files=[model_file(model, name), *found.files[1:]], entry=name)
+
+
+def _keras_requirements(model: Path) -> list[str]:
+    version, is_hdf5 = keras_version(model), true_suffix(model) != ".keras"
     if not version.startswith("2."):
-        return found_file(path, model, [pinned("keras", "" if is_hdf5 else version), *without_gpu("tensorflow")])
+        return [pinned("keras", "" if is_hdf5 else version), *without_gpu("tensorflow")]
     if not is_hdf5 and re.match(r"2\.1[0-5]\.", version):  # then it had the version of TensorFlow
-        return found_file(path, model, without_gpu(f"tensorflow=={version.rpartition('.')[0]}.*"))
+        return without_gpu(f"tensorflow=={version.rpartition('.')[0]}.*")
     # Keras 2 lives on as tf-keras. The TensorFlow that wrote an .h5 file seldom has a wheel for
     # today's Python.
-    return found_file(path, model, ["tf-keras"])
+    return ["tf-keras"]
 
 
 def keras_version(model: Path) -> str:
     """The release that saved the file; "" if it is unknown."""
-    if model.suffix.lower() == ".keras":
+    if true_suffix(model) == ".keras":
         return first(rb'"keras_version": *"(.*?)"', b"".join(members(model, "metadata.json").values()))
     return next(filter(None, (first(_HDF5_VERSION, piece) for piece in pieces(model))), "")
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.kinds.contents import members
-from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, only_file
+from idunno.models.kinds.files import REQUIREMENTS, files_in, found_file, only_of_format
 from idunno.models.kinds.interface import Found, Kind
 from idunno.models.kinds.requirements import lines_of, merged, with_packages
 from idunno.runtimes.pytorch.find import LARGE
@@ -27,7 +27,7 @@ def find(path: Path, api: str) -> Found | None:
     if (path / MANIFEST).is_file():
         found = Found(files_in(path))
         texts = {file.name: file.path.read_bytes() for file in found.files if file.path and _is_text(file.name)}
-    elif (archive := only_file(path, lambda one: one.suffix.lower() == ".mar")) is not None:
+    elif (archive := only_of_format(path, ".mar")) is not None:
         found, texts = found_file(path, archive), members(archive, _TEXTS)
     else:
         return None

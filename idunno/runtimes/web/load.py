@@ -12,7 +12,7 @@ from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
 from idunno.models.kinds.launch import launch_of
 from idunno.models.web import NO_ROUTE
 from idunno.runner.adapters.predictor import WebPredictor
-from idunno.runtimes.web import openapi
+from idunno.runtimes.common import openapi
 from idunno.runtimes.web.host import Host
 from idunno.runtimes.web.importing import import_app
 from idunno.runtimes.web.route import Route, fetch

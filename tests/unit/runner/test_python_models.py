@@ -13,7 +13,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.kinds import find_model
 from idunno.runner.batching import synthetic
-from tests.support.python_models import serve, write  # noqa: F401
+from tests.support.python_models import Process, serve, write  # noqa: F401
 from tests.support.worker import npy, png, zipped
 
 
@@ -240,3 +240,16 @@ def test_half_a_character_costs_only_its_own_row(serve):
     found = serve("def predict(batch: list[str]): return [text.replace('x', '\\ud800') for text in batch]")(["ä", "x"])
     assert found[0] == "ä"
     assert "surrogate" in found[1]
+
+
+@pytest.mark.parametrize("names", [(), ("twice", "sum")])
+def test_without_a_batch_axis_each_returned_array_is_a_tensor(serve, names):
+    code = "def predict(x): return {'twice': x * 2, 'sum': x.sum(keepdims=True)}"
+    outputs = "".join(f"[[outputs]]\nname = '{name}'\nbatch_axis = false\n" for name in names)
+    model = serve(code, f"type = 'float32'\nshape = [2]\nbatch_axis = false\n{outputs}")
+    assert model([[1, 2]]) == [{"twice": [2, 4], "sum": [3]}]
+    (found,) = Process(model.child.model()).outputs([[1, 2]], tensors=True)
+    assert [(one.name, one.type) for one in found.tensors] == [("twice", "float32"), ("sum", "float32")]
+    if names:
+        with pytest.raises(ValueError, match="omit batch_axis"):
+            serve(code, outputs)

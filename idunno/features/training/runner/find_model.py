@@ -14,6 +14,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.models.columns import listed
 from idunno.models.kinds import FoundModel, find_model, kind
+from idunno.models.kinds.contents import is_misnamed
 from idunno.models.kinds.files import model_file
 from idunno.models.kinds.interface import ModelFile
 
@@ -55,8 +56,8 @@ def written_model(model: str, work: Path, given: Path) -> FoundModel:
         except InvalidArgument as error:
             refusals.append(str(error))
 
-    def rank(path: Path) -> tuple[int, bool]:
-        return len(path.parts), path.name != model
+    def rank(path: Path) -> tuple[bool, int, bool]:
+        return is_misnamed(path), len(path.parts), path.name != model
 
     best = [path for path in found if rank(path) == min(map(rank, found))]
     if len(best) == 1:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import reduce
 from typing import Any, Final
 
 from idunno.models.signature import JSON, TEXT, Column
@@ -35,7 +36,12 @@ def why_no_rows(operation: Any) -> str:
 def fields(document: Any, operation: Any) -> dict[str, Any]:
     """The schema of each field of the operation's body."""
     body = operation.get("requestBody", {}).get("content", {}).get("application/json", {}).get("schema", {})
-    return {name: _plain(document, one) for name, one in _plain(document, body).get("properties", {}).items()}
+    return properties(document, body)
+
+
+def properties(document: Any, schema: Any) -> dict[str, Any]:
+    """The schema of each field of an object. `document` may also be a pydantic class's schema."""
+    return {name: _plain(document, one) for name, one in _plain(document, schema).get("properties", {}).items()}
 
 
 def columns(schemas: dict[str, Any]) -> list[Column]:
@@ -57,5 +63,5 @@ def _plain(document: Any, schema: Any) -> Any:
         if len(choices) == 1:
             schema = choices[0]
         elif "$ref" in schema:
-            schema = document.get("components", {}).get("schemas", {}).get(schema["$ref"].rpartition("/")[2], {})
+            schema = reduce(lambda part, key: part.get(key, {}), schema["$ref"].split("/")[1:], document)
     return schema | {"nullable": nullable}
