@@ -130,7 +130,7 @@ def open_by_content(path: str, kind: str, signature: Signature, want: ColumnSpec
         source = _Input(path, file, kind, signature, want, plan)
         reader = _open_reader(source)
         converted = _for_model(reader, source)
-        has_use = signature.nulls or signature.training is not None or signature.route
+        has_use = signature.nulls or signature.training is not None or signature.route or signature.validated
         origin = (Origin(types=types) if types else _origin_of(reader)) if has_use else None
         return Opened(
             converted if origin is None else WithOrigin(converted, origin),

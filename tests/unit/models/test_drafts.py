@@ -1,5 +1,6 @@
 """A printed model.py serves its project when it is pasted, and is the recipe of the guide."""
 
+# ruff: noqa: F811
 import base64
 import pickle
 import re
@@ -11,7 +12,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.cli.common.running import _failed
 from idunno.models.kinds.usage import files_below
 from idunno.models.projects.drafts import draft_advice
-from tests.support.python_models import write
+from tests.support.python_models import serve, write  # noqa: F401
 
 GUIDE = Path(__file__).parents[3] / "docs/guides/migrate/scripts.md"
 FACTOR = pickle.dumps({"factor": 3})

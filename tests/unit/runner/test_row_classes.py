@@ -1,10 +1,11 @@
 """Rows that are annotated with a pydantic class."""
 
+# ruff: noqa: F811
 import pytest
 from msgspec.structs import replace
 
 from idunno.runner.load import load_model
-from tests.support.python_models import Process, write
+from tests.support.python_models import Process, serve, write  # noqa: F401
 
 CLASSES = """
 from typing import List, Sequence

@@ -1,5 +1,6 @@
 """A single file is recognised by its content, and a pickled pair is a pipeline."""
 
+# ruff: noqa: F811
 import gzip
 import pickle
 import zipfile
@@ -13,7 +14,7 @@ from idunno.connectors.folder.main import _files_of
 from idunno.features.training.runner.find_model import written_model
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import find_model
-from tests.support.python_models import write
+from tests.support.python_models import serve, write  # noqa: F401
 
 ROWS, TARGET = [[1, 10], [2, 30], [4, 20]], [1, 2, 3]
 SCALER = StandardScaler().fit(ROWS)
