@@ -20,7 +20,7 @@ from idunno.models.signature import Signature
 
 def for_any_release(request: StreamRequest, data: bytes) -> StreamRequest:
     """A poll also says outside its data which chunk it wants, or that it closes the stream."""
-    if request.step != "next":
+    if request.step != "next" or type(request) is not StreamRequest:
         return request
     wanted = decode_poll(data).wanted
     return msgspec.structs.replace(request, step="next" if wanted else "close", sequence=wanted.get(request.stream, 0))

@@ -13,6 +13,10 @@ _FIELDS: Final = struct.Struct("<ddd")
 """When the current request began (0: there is none), the total time of requests, and when the last
 one arrived (0: never)."""
 _MISMATCH_AT: Final = _FIELDS.size
+_WEB_AT: Final = 32
+"""The same fields for a web app's loop, which has its own thread. The first is when it last ran."""
+_BEGUN: Final = slice(56, 64)
+_TIME: Final = struct.Struct("<d")
 SIZE: Final = mmap.PAGESIZE
 
 
@@ -24,29 +28,44 @@ class Activity:
 
     def begin(self, now_s: float) -> None:
         """A request starts, or its next call of the model does."""
-        _FIELDS.pack_into(self._page, 0, now_s, self.requests_s, now_s)
+        _FIELDS.pack_into(self._page, 0, now_s, _FIELDS.unpack_from(self._page)[1], now_s)
 
     def end(self, took_s: float) -> None:
         """The request is over."""
         _, before_s, last_s = _FIELDS.unpack_from(self._page)
         _FIELDS.pack_into(self._page, 0, 0.0, before_s + took_s, last_s)
 
+    def on_web_request(self, step: int, now_s: float) -> None:
+        """The app is about to get the request that this step opens."""
+        # One store: `pack_into` zeroes first, and a kill then would have requests repeated.
+        self._page[_BEGUN] = step.to_bytes(8)
+        _TIME.pack_into(self._page, _WEB_AT, now_s)
+
+    def on_web_tick(self, alive_s: float, took_s: float, now_s: float) -> None:
+        """`alive_s`: 0 if the app has no request."""
+        _FIELDS.pack_into(self._page, _WEB_AT, alive_s, self._both(1)[1] + took_s, now_s)
+
+    @property
+    def last_begun(self) -> int:
+        """The id of the last step that a web app was given."""
+        return int.from_bytes(self._page[_BEGUN])
+
+    def _both(self, field: int) -> list[float]:
+        return [_FIELDS.unpack_from(self._page, at)[field] for at in (0, _WEB_AT)]
+
     @property
     def requests_s(self) -> float:
         """The total time spent on requests."""
-        taken: float = _FIELDS.unpack_from(self._page)[1]
-        return taken
+        return sum(self._both(1))
 
     def request_since(self) -> float | None:
         """When the current request or its current call began; None if there is none."""
-        since_s: float = _FIELDS.unpack_from(self._page)[0]
-        return since_s or None
+        return min(filter(None, self._both(0)), default=None)
 
     @property
     def last_s(self) -> float:
         """When the last request came; 0: none did."""
-        last: float = _FIELDS.unpack_from(self._page)[2]
-        return last
+        return max(self._both(2))
 
     def report_mismatch(self) -> None:
         """The model's compiled form has differed from its library, and is turned off."""

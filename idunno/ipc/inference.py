@@ -5,6 +5,7 @@
 #         response with another id was meant for a gateway that has ended, and is ignored.
 # Rule 2: a batch holds the requests of several clients. Each can be refused on its own.
 # Rule 3: neither side trusts the other: what comes is decoded by its type, and lengths are checked.
+# Rule 4: steps of web requests overlap. While it has any, a process also sends reports with id 0.
 from __future__ import annotations
 
 from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
@@ -13,6 +14,7 @@ import msgspec
 
 from idunno.base.structs import message_decoder
 from idunno.models.openai import SlotReport
+from idunno.models.web import Headers, WebRequest
 
 ROWS_MAX: Final = 4_096
 """The limit on rows per request."""
@@ -98,9 +100,23 @@ class StreamRequest(BodyRequest, frozen=True, gc=False, kw_only=True, tag="strea
     process: int = 0
     """The number of the channel whose process has the calls. 0: the first step, for any."""
     offer: Offer | None = None
-    # Only the `compat` modules of the gateway and the runner use these.
     sequence: int = 0
-    reads_progress: bool = False
+    """How many events have arrived. Only for web requests and the `compat` modules."""
+    reads_progress: bool = False  # only for those modules
+
+
+class WebStep(StreamRequest, frozen=True, gc=False, kw_only=True, tag="web"):
+    """One step of one request to a web app. An opening has `request`, and the body as its data."""
+
+    request: WebRequest | None = None
+
+
+class WebEvent(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The response to a WebStep. Its data is the next part of the body."""
+
+    status: Annotated[int, msgspec.Meta(ge=0, le=599)] = 0  # 0: there is no event yet
+    headers: Headers = []  # in the first event
+    is_last: bool = False
 
 
 class Refusal(msgspec.Struct, frozen=True, gc=False):
@@ -155,9 +171,12 @@ class BatchResponse(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """The number of calls open in the process after this response."""
     calls: CallLoad | None = None
     slots: SlotReport | None = None
+    web: WebEvent | None = None
+    last_begun: int | None = None
+    """With `died`: the id of the last WebStep that the app was given."""
 
 
-BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | RowsWithOptions | BodiesWithOptions
+BatchRequest: TypeAlias = RowsRequest | BodyRequest | StreamRequest | WebStep | RowsWithOptions | BodiesWithOptions
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _REQUESTS: Final[msgspec.msgpack.Decoder[BatchRequest]] = msgspec.msgpack.Decoder(BatchRequest)

@@ -109,6 +109,13 @@ class Packets:
                 self._close_file()
         return is_sent
 
+    def try_send(self, head: bytes, data: Sequence[Bytes]) -> bool:
+        """For an Outbox. No memory is the same as no room, and `receive` reports an end."""
+        try:
+            return self.send(head, data)
+        except (Ended, OSError):
+            return False
+
     def _close_file(self) -> None:
         file, self._reused_file = self._reused_file, None
         if file is not None:

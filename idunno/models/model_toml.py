@@ -71,6 +71,7 @@ EXPECTED: Final = {
     ),
     "timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long one call may take (default {CALL_S:g})",
     "load_timeout": f"a number of seconds up to {TIMEOUT_MAX_S:g}: how long loading may take (default {LOAD_S:g})",
+    "processes": "an integer from 0: the most processes on a worker; 0 allows as many as fill its cores",
     "require": 'a list of strings: the labels that its nodes must have, as in require = ["ssd", "rack=a"]',
     "device": "what it runs on; a GPU is experimental, and only for admins",
     "labels": 'a list of strings, or the name of a text file in the model\'s folder, such as "labels.txt"',
@@ -157,6 +158,7 @@ _TOP_KEYS: Final = (
     "offset",
     "timeout",
     "load_timeout",
+    "processes",
     "require",
     "device",
     "labels",
@@ -219,6 +221,7 @@ def read(content: bytes) -> Parts:
         offset=offset,
         timeout_s=_read_value(table, "timeout", _Seconds, ""),
         load_timeout_s=_read_value(table, "load_timeout", _Seconds, ""),
+        processes=_read_value(table, "processes", _Natural, "") or 0,
         parameters=_read_value(table, "parameters", tuple[str, ...], "") or (),
         dates=_read_dates(table),
         integers=_read_value(table, "integers", tuple[str, ...], "") or (),
@@ -257,6 +260,8 @@ def write(signature: Signature) -> str:
         lines.append('batch = "request"  # each request or job is one call' if policy.whole else together)
     else:
         lines.append("# batch = true  # true: requests may share a call; false: one row a call")
+    if signature.processes:
+        lines.append(f"processes = {signature.processes}  # the most on a worker")
     if not signature.accelerate:
         lines.append("accelerate = false  # the model's own library runs every call")
     if signature.sources.get("parameters") == NAME:

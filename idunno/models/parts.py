@@ -38,6 +38,7 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     offset: str = ""  # the column that is added to a booster's raw score
     timeout_s: float | None = None  # for one call
     load_timeout_s: float | None = None
+    processes: int = 0  # the most on a worker; 0: as many as fill its cores
     parameters: tuple[str, ...] = ()  # the names of arguments that callers may pass
     dates: dict[str, str] = {}  # each date column's format; "": it is inferred
     integers: tuple[str, ...] = ()  # the inputs of a Spark ML pipeline that were integer columns

@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+import zlib
+from functools import lru_cache
+from typing import Any, Final, TypeAlias
+from urllib.parse import quote
 
 import msgspec
 
 WEB: Final = "web"
 """The kind of a version that is an ASGI or WSGI app."""
 BODY_BYTES_MAX: Final = 64 * 1024 * 1024
+REQUESTS_MAX: Final = 1_024
+"""The limit on open requests in a process, with those whose background tasks still run."""
+ROW_BYTES_MAX: Final = 1024 * 1024
+"""Larger bodies are not sampled or compared: all other requests wait while they are parsed."""
+SHUTDOWN_S: Final = 5.0
+"""The time for an app's shutdown handlers."""
 NO_ROUTE: Final = "this web app takes no rows: call it below /web/, or deploy it with `--route PATH`"
 
 Headers: TypeAlias = list[tuple[bytes, bytes]]
@@ -26,3 +35,32 @@ class WebRequest(msgspec.Struct, frozen=True, array_like=True, gc=False):
     client: tuple[str, int] | None = None
     server: tuple[str, int] | None = None
     http_version: str = "1.1"
+
+
+@lru_cache(maxsize=1_024)
+def path_and_query(route: str) -> tuple[bytes, bytes]:
+    path, _, query = quote(route, safe="/?&=%+,:").encode().partition(b"?")
+    return path, query
+
+
+def is_declared(request: WebRequest, route: str) -> bool:
+    """Whether the request is for `route`, which is free of effects. "": the app has none."""
+    path, query = path_and_query(route)
+    return bool(route) and request.method == "POST" and request.path == path and query in (b"", request.query)
+
+
+def is_row(request: WebRequest, body: bytes, route: str) -> bool:
+    """Whether a row would make the same request, if `body` is JSON."""
+    return is_declared(request, route) and request.query == path_and_query(route)[1] and len(body) <= ROW_BYTES_MAX
+
+
+def output_of(headers: Headers, body: bytes) -> list[Any]:
+    """A response as a row's output: JSON, or else text. Empty if it is neither, or too large."""
+    encoding = next((value for name, value in headers if name.lower() == b"content-encoding"), b"")
+    try:
+        text = (zlib.decompressobj(wbits=47).decompress(body, ROW_BYTES_MAX + 1) if encoding else body).decode()
+        return [msgspec.json.decode(text)] if len(text.encode()) <= ROW_BYTES_MAX else []
+    except (zlib.error, UnicodeDecodeError, RecursionError):
+        return []
+    except msgspec.MsgspecError:
+        return [text]

@@ -19,6 +19,7 @@ import random
 import re
 import select
 import sys
+import threading
 import time
 import warnings
 from collections.abc import Callable, Generator, Iterator
@@ -72,6 +73,7 @@ from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.batching.rejections import is_oom
 from idunno.runner.interface.model import CallContext, Observer
 from idunno.runner.interface.tracebacks import Tracebacks
+from idunno.runner.interface.web import WebApp
 from idunno.runner.jobs.planning import plan_job, survey
 from idunno.runner.jobs.sources import InThread
 from idunno.runner.jobs.tasks import Tasks
@@ -91,6 +93,9 @@ FREE_S: Final = 10.0
 """How long a process without work keeps the memory of its last calls for reuse."""
 GIL_SWITCH_S: Final = 0.001
 """How long a request may wait for a thread that reads an input (ServeLoop.in_thread)."""
+WEB_GIL_SWITCH_S: Final = 0.005
+WEB_GC_THRESHOLDS: Final = 2_000, 10, 10
+"""Python's defaults: an app has many threads, and its cycles may hold large bodies."""
 LINGER_S: Final = 0.001
 """After a response, wait this long for the next request before resuming a task. Otherwise each
 request of a single client would wait for a chunk of the task."""
@@ -111,6 +116,8 @@ class ModelRunner:
         self._model: BatchedModel | None = None
         self._directing: Generator[Directed, str, None]  # the last task of an application
         self.observer: Observer | None = None
+        self.web: WebApp | None = None
+        self.on_web_app: Callable[[WebApp], None] = lambda app: None
         self.on_mismatch: Callable[[], None] = lambda: None
 
     def handle(self, request: Request) -> Response:
@@ -213,6 +220,9 @@ class ModelRunner:
         model.inner.on_error = Tracebacks().show  # only now: synthetic rows are expected to fail
         self._tasks.sources.close()
         self._model, self._tasks = model, self._new_tasks()
+        if model.inner.web is not None:
+            self.web = model.inner.web
+            self.on_web_app(self.web)
         return Loaded(
             summary(model.signature), model.signature, max(1, round(1000 * (_unhindered_s() - began_s))), device
         )
@@ -259,6 +269,8 @@ class ServeLoop:
         self._poll.register(pipe, select.POLLIN)
 
     def open(self, channel: RequestHandler) -> None:
+        if self._channel is not None:
+            self._poll.unregister(self._channel)
         self._channel = channel
         self._poll.register(channel, select.POLLIN)
 
@@ -335,12 +347,24 @@ def _unhindered_s() -> float:
 def _observer(page: int) -> Observer:
     sample = Sampler(SamplePage(page), time.time, random.Random()).saw
     record = Recorder(ReplayPage(page), time.monotonic).saw
+    lock = threading.Lock()  # a web app's loop has its own thread
 
     def saw(context: CallContext, group: Group, outputs: Outputs) -> None:
-        sample(context, group, outputs)
-        record(context, group, outputs)
+        with lock:
+            sample(context, group, outputs)
+            record(context, group, outputs)
 
     return saw
+
+
+def _serve_web(work: ServeLoop, runner: ModelRunner, packets: Packets, activity: Activity, app: WebApp) -> None:
+    """Hand the channel over to the app's loop."""
+    from idunno.runner.web.server import WebServer  # with asyncio, which other models never need
+
+    sys.setswitchinterval(WEB_GIL_SWITCH_S)
+    gc.set_threshold(*WEB_GC_THRESHOLDS)
+    server = WebServer(app, packets, activity, runner.model().context(observer=runner.observer))
+    work.open(RequestHandler(server, runner.model, activity, runner.observer))
 
 
 def main() -> None:
@@ -371,11 +395,15 @@ def main() -> None:
         channel, page = map(int, sys.argv[1:])
         sys.setswitchinterval(GIL_SWITCH_S)
         runner.observer = _observer(page)
-        work.open(RequestHandler(Packets(inherited_socket(channel)), runner.model, Activity(page), runner.observer))
-        runner.on_mismatch = Activity(page).report_mismatch
+        packets, activity = Packets(inherited_socket(channel)), Activity(page)
+        work.open(RequestHandler(packets, runner.model, activity, runner.observer))
+        runner.on_mismatch = activity.report_mismatch
+        runner.on_web_app = partial(_serve_web, work, runner, packets, activity)
         os.close(page)
     responses.write(control.encode(Ready()))
     responses.flush()
     for request in work.requests():
         responses.write(control.encode(runner.handle(request)))
         responses.flush()
+    if runner.web is not None:
+        runner.web.close()

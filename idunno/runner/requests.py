@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -25,8 +25,11 @@ from idunno.ipc.inference import (
     BatchResponse,
     BodyRequest,
     Output,
+    Refusal,
     RowsRequest,
     StreamRequest,
+    WebEvent,
+    WebStep,
     decode_request,
     encode,
 )
@@ -46,6 +49,9 @@ from idunno.runner.interface.model import CallContext, Expired, Observer, Resize
 from idunno.runner.jobs.time_slicer import CHUNK_S
 from idunno.runner.packed_rows import PackedRowReader
 
+if TYPE_CHECKING:
+    from idunno.runner.web.server import WebServer
+
 PASSES_NEEDED: Final = 8
 """After this many requests pass the batch-invariance check, later requests skip it. A slow request
 counts once for each second."""
@@ -57,7 +63,11 @@ class RequestHandler:
     """The model process's end of the channel that carries the gateway's batches."""
 
     def __init__(
-        self, packets: Packets, model: Callable[[], BatchedModel], activity: Activity, observer: Observer | None = None
+        self,
+        packets: Packets | WebServer,
+        model: Callable[[], BatchedModel],
+        activity: Activity,
+        observer: Observer | None = None,
     ) -> None:
         self._packets, self._activity = packets, activity
         self._run_batch = BatchRunner(model, activity.begin, observer).run
@@ -79,6 +89,9 @@ class RequestHandler:
         self._activity.begin(began_s)
         if type(message) is StreamRequest:
             response, data = self._calls.serve(message, packet.data)
+        elif type(message) is WebStep:
+            refusal = Refusal(0, InvalidArgument.code, "this version of the model is not a web app")
+            response, data = BatchResponse(message.id, [], 0.0, [refusal], web=WebEvent()), ()
         else:
             response, data = self._run_batch(message, packet.data, began_s)
         if self._calls:

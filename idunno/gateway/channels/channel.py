@@ -2,7 +2,7 @@
 # and delivers each request's part of the response.
 #
 # Rule 1: a channel has at most one batch in flight. The next one is sent before the outputs of the
-#         last are delivered.
+#         last are delivered. Steps of web requests pass beside it (web_steps.py).
 # Rule 2: a process is not trusted: a response that does not match its batch fails the requests, not
 #         the gateway.
 # Rule 3: the requests of a stuck batch are retried elsewhere. The first response counts, and the
@@ -34,6 +34,7 @@ from idunno.base.errors import (
 from idunno.base.safe_logs import kind_of
 from idunno.gateway import compat
 from idunno.gateway.channels.links import DATA_BYTES_MAX, HEAD_BYTES_MAX
+from idunno.gateway.channels.web_steps import WebSteps
 from idunno.gateway.control.messages import Predict, Predicted
 from idunno.gateway.inference.core.affinity import ProcessSlots
 from idunno.gateway.inference.core.packing import ITEM_BYTES
@@ -50,6 +51,7 @@ from idunno.gateway.inference.core.request import (
     Tensor,
 )
 from idunno.gateway.inference.core.routing import LatencyTracker, PeakLatency
+from idunno.gateway.inference.core.web_calls import WebResponse
 from idunno.ipc.inference import (
     BatchRequest,
     BatchResponse,
@@ -59,6 +61,7 @@ from idunno.ipc.inference import (
     Output,
     RowsRequest,
     StreamRequest,
+    WebStep,
     decode_response,
     encode,
     with_options,
@@ -83,7 +86,7 @@ Reply: TypeAlias = Callable[[Predicted, Sequence[Bytes]], None]
 class RelayedRequest(InferenceRequest):
     """A batch from another node. Its response is returned unchanged."""
 
-    __slots__ = ("_number", "_reply", "pin")
+    __slots__ = ("_number", "_reply", "pin", "web_step")
 
     def __init__(self, predict: Predict, content: Relayed, client: Hashable, deadline: float, reply: Reply) -> None:
         super().__init__(predict.model, content, client=client, deadline=deadline, version=predict.version)
@@ -91,12 +94,13 @@ class RelayedRequest(InferenceRequest):
         self._number, self._reply = predict.id, reply
         process = content.batch.process if isinstance(content.batch, StreamRequest) else 0
         self.pin = Pin(None, process) if process else None
+        self.web_step = content.batch if type(content.batch) is WebStep else None
 
     def forward(self, response: bytes, data: bytes) -> None:
         self._reply(Predicted(self._number, response, process=self.trip.process if self.trip else 0), [data])
 
     def failed(self, error: IdunnoError) -> None:
-        self._reply(Predicted(self._number, code=error.code, text=str(error)), ())
+        self._reply(Predicted(self._number, code=error.code, text=str(error), is_unsent=self.trip is None), ())
 
     def decline(self, cost: Cost) -> None:
         self.finished = True
@@ -123,8 +127,10 @@ class ChannelOwner(Protocol):
         """Records how long the model can take."""
         ...
 
-    def on_death(self, channel: Channel, requests: list[InferenceRequest]) -> None:
-        """A process died with these requests in flight."""
+    def on_death(
+        self, channel: Channel, requests: list[InferenceRequest], unread: Sequence[InferenceRequest] = ()
+    ) -> None:
+        """A process died with these requests in flight. It had not begun the `unread` ones."""
         ...
 
     def on_retry(self, channel: Channel, requests: list[InferenceRequest]) -> None:
@@ -209,7 +215,7 @@ class Channel:
         self._trip.returned, self._trip.compute_s = self._owner.clock(), max(response.took_s, 0.0)
         self.latency.on_return(self._trip, self.rows if self._is_timed else 0)
         self.latency.min_s = self.latency.row_s * self.rows / max(self.rows, sum(response.rows))
-        if not (self._is_retried and self._is_overtaken(requests)):
+        if response.web is None and not (self._is_retried and self._is_overtaken(requests)):
             self._owner.on_round_trip(self, self._trip)
         if self._subqueue is not None:  # it counts a file as one row, however many it has
             self._subqueue.sizer.took(max(1, min(self.rows, sum(response.rows))), max(response.took_s, 0.0))
@@ -229,6 +235,9 @@ class Channel:
             if not first.finished:
                 first.finished = True
                 first.forward(head, content)
+            return
+        if first.web_step is not None:
+            finish(first, _web_outcome(response, content, self.key[1]))
             return
         if response.streamed and response.calls is None:
             response, content = compat.as_progress(first, response, content)
@@ -256,11 +265,13 @@ class LocalChannel(Channel):
         self._keep_s = 0.0  # the longest that the process keeps a stream without a poll
         self._streams_until = -math.inf
         self.slots = ProcessSlots()
+        self.web = WebSteps(packets, self._batch_id)
+        self._last_begun: int | None = None
 
     @property
     def has_streams(self) -> bool:
         """A process closes the streams of a lost gateway by itself, and does not report that."""
-        return self._owner.clock() < self._streams_until
+        return self._owner.clock() < self._streams_until or bool(self.web.open or self.web.in_flight)
 
     def pending_offers(self) -> list[Offer]:
         return [offer for step in (*self.in_flight, *self.steps) if (offer := step.offer) is not None]
@@ -269,6 +280,7 @@ class LocalChannel(Channel):
         return self._packets.fileno()
 
     def close(self) -> None:
+        self.web.outbox.clear()
         self._packets.close()
 
     def on_readable(self) -> None:
@@ -278,8 +290,10 @@ class LocalChannel(Channel):
                 if packet.descriptors:
                     close_all(packet.descriptors)
                 response = decode_response(packet.head)
-                self.crash_reason = response.died[:1000]
-                if response.id == self._batch_id and self.in_flight:  # else it is for a gateway that has ended
+                self.crash_reason, self._last_begun = response.died[:1000], response.last_begun
+                if response.web is not None:
+                    self._on_web_response(response, packet.head, bytes(packet.data))
+                elif response.id == self._batch_id and self.in_flight:  # else it is for a gateway that has ended
                     self._has_responded = True
                     self._streams_until = self._owner.clock() + self._keep_s if response.open_streams else -math.inf
                     if response.slots is not None:
@@ -288,7 +302,10 @@ class LocalChannel(Channel):
                     self._on_response(response, packet.head, packet.data)
         except Ended:
             requests = self._clear_batch()
-            if self._packets.has_unread and all(request.pin is None for request in requests):
+            if self.web.is_used:
+                begun, unread = self.web.clear(self._last_begun)
+                self._owner.on_death(self, requests + begun, unread)
+            elif self._packets.has_unread and all(request.pin is None for request in requests):
                 self._owner.on_retry(self, requests)  # it was sent to a process that had died already
             else:
                 self._owner.on_death(self, requests)
@@ -299,6 +316,21 @@ class LocalChannel(Channel):
             log.error("model response cannot be read", extra={"model": self.key[0], "error": kind_of(error)})
             if self.in_flight:
                 self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
+
+    def send_web(self, step: InferenceRequest) -> None:
+        try:
+            self.web.send(step, RoundTrip(self._owner.clock(), process=self.number))
+        except Exhausted as error:
+            finish(step, error)
+
+    def _on_web_response(self, response: BatchResponse, head: bytes, data: bytes) -> None:
+        now, self.web.open = self._owner.clock(), response.open_streams
+        if response.calls is not None:
+            self._owner.on_computed(self, msgspec.structs.replace(response, calls=self.web.with_waits(response.calls)))
+        if (step := self.web.pop(response.id, now)) is not None:
+            if (trip := step.trip) is not None:
+                trip.returned, trip.compute_s = now, now - trip.sent
+            self._deliver([step], response, head, data)
 
     def _send(self, message: BatchRequest, data: Sequence[Bytes]) -> None:
         has_responded, self._has_responded, self._trip.process = self._has_responded, False, self.number
@@ -312,7 +344,9 @@ class LocalChannel(Channel):
         except OSError as error:
             self._fail(ModelFailed(f"the request cannot be handed to the model: {error.strerror}"))
             return
-        if not sent:  # the process has not read what earlier gateways sent
+        if not sent and self.web.is_used:
+            self.web.outbox.put(encode(message), data)
+        elif not sent:  # the process has not read what earlier gateways sent
             self._fail(ModelFailed(f"the process of model {self.key[0]} takes no requests now: try again"))
 
 
@@ -352,6 +386,14 @@ def _batch_request(number: int, batch: list[InferenceRequest], now: float) -> tu
     sizes = [sum(map(len, column)) for column in columns]
     rows = list(map(_ROWS, batch))
     return RowsRequest(number, content.digest, rows, sizes, tensors, left_s, True, content.options), sum(columns, ())
+
+
+def _web_outcome(response: BatchResponse, data: bytes, version: int) -> WebResponse | IdunnoError:
+    for refusal in response.refused:
+        return from_code(refusal.code if refusal.code in PROCESS_ERROR_CODES else ModelFailed.code, refusal.text[:1000])
+    if (event := response.web) is None or (event.status < 200 and (event.status or event.is_last or data)):
+        return ModelFailed("the app's process sent a response that does not match the request")
+    return WebResponse(version, status=event.status, headers=event.headers, body=data, is_last=event.is_last)
 
 
 def _split_response(response: BatchResponse, data: bytes, count: int, version: int) -> list[Outputs | IdunnoError]:

@@ -39,10 +39,10 @@ from idunno.gateway.control.messages import (
     encode,
     from_node,
 )
-from idunno.gateway.control.outbox import Outbox
 from idunno.gateway.inference.core.request import DEADLINE_MAX_S, InferenceRequest, Relayed
-from idunno.ipc.inference import BatchRequest, decode_request
+from idunno.ipc.inference import BatchRequest, WebStep, decode_request
 from idunno.ipc.inference import encode as encode_request
+from idunno.ipc.outbox import WAITING_MAX, Outbox
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, close_all
 from idunno.scheduler.core.common.messages import Demand
 from idunno.wire.rpc import Connection, connect_socket
@@ -129,7 +129,9 @@ class NodeLink:
         number, node = next(self._numbers), channel.choice.replica.node
         pinned_to = node if channel.is_pinned else ""
         predict = Predict(number, *channel.key, encode_request(batch), channel.choice.wake, pinned_to, to=node)
-        if not self._send_message(predict, data):
+        if type(batch) is WebStep and len(self._relayed) < WAITING_MAX // 2:  # they come in bursts
+            self._outbox.put(predict, data)
+        elif not self._send_message(predict, data):
             raise Exhausted("this node cannot relay more requests: try again, or use a node that has the model")
         self._relayed[number] = channel
 

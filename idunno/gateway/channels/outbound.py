@@ -3,7 +3,8 @@
 # Rule 1: a link is opened when a model needs it, and nothing waits for it: until it is there,
 #         requests stay here or go through the nodes.
 # Rule 2: a gateway with batches in flight that is silent for SILENT_S is disconnected. Its batches
-#         are retried, which is safe because models change nothing.
+#         are retried, which is safe because models change nothing. For those that may have effects,
+#         the link stays open for up to PATIENCE_S, but takes no others.
 # Rule 3: the ticket is presented only to the certificate that the invitation names.
 from __future__ import annotations
 
@@ -28,6 +29,7 @@ log = logging.getLogger("idunno.gateway")
 SILENT_S: Final = 0.5
 PINGS_MAX: Final = 5
 """Pings per SILENT_S. They are counted, not timed, so a pause of this process drops no link."""
+PATIENCE_S: Final = 10.0
 CONNECT_S: Final = 3.0
 INVITATION_INTERVAL_S: Final = 5.0
 """The minimum interval between requests to a node for an invitation."""
@@ -76,10 +78,7 @@ class OutboundPeer:
         self._link.close()
         if self._timer is not None:
             self._timer.cancel()
-        self._update_processes(ProcessList([]))
-        in_flight, self._in_flight = self._in_flight, {}
-        for number, channel in in_flight.items():
-            channel.receive(Predicted(number, again=True), b"")
+        self._give_up({})
 
     # -- called by the connections -----------------------------------------------------------------
 
@@ -96,6 +95,13 @@ class OutboundPeer:
 
     # -- inside ------------------------------------------------------------------------------------
 
+    def _give_up(self, kept: dict[int, RemoteChannel]) -> None:
+        self.is_connected = False
+        self._update_processes(ProcessList([]))
+        in_flight, self._in_flight = self._in_flight, kept
+        for number in sorted(in_flight.keys() - kept.keys()):
+            in_flight[number].receive(Predicted(number, again=True), b"")
+
     def _update_processes(self, announcement: ProcessList) -> None:
         before = self.processes
         self.weighs_offers = announcement.weighs_offers
@@ -105,13 +111,16 @@ class OutboundPeer:
 
     def _ping(self) -> None:
         self._timer = None
-        if not self._in_flight:
+        if not self._in_flight and self.is_connected:
             return
         self._missed_pings += 1
-        if self._missed_pings >= PINGS_MAX:
-            log.warning("gateway of another node is silent: link closed", extra={"node": self.node})
-            self.close()
-            return
+        if self._missed_pings >= PINGS_MAX or not self.is_connected:
+            kept = {number: one for number, one in self._in_flight.items() if one.in_flight[0].is_unrepeatable}
+            if not kept or self._missed_pings >= PINGS_MAX * PATIENCE_S / SILENT_S:
+                log.warning("gateway of another node is silent: link closed", extra={"node": self.node})
+                self.close()
+                return
+            self._give_up(kept)
         self._link.send(Ping())
         self._timer = asyncio.get_running_loop().call_later(SILENT_S / PINGS_MAX, self._ping)
 

@@ -14,6 +14,7 @@ from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.replicas import Choice, Replicas
 from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE, InferenceRequest
 from idunno.gateway.inference.core.routing import STUCK_MIN_S, PeakLatency
+from idunno.gateway.inference.core.web_calls import AppLost
 from idunno.ipc.inference import BatchRequest, BatchResponse, decode_response
 from idunno.ipc.packets import Bytes
 
@@ -47,7 +48,7 @@ class RemoteChannel(Channel):
             return super().is_overdue(peak, now, allowed_s)
         if not self.in_flight or self.is_stuck or self.is_pinned:
             return False
-        if self.in_flight[0].offer is not None and now - self._trip.sent < STUCK_MIN_S:
+        if (self.in_flight[0].offer or self.in_flight[0].web_step) and now - self._trip.sent < STUCK_MIN_S:
             return False
         return self._replicas.is_overdue(self.choice, now - self._trip.sent, peak)
 
@@ -67,6 +68,8 @@ class RemoteChannel(Channel):
         if predicted.died:
             self.crash_reason = predicted.text
             self._owner.on_death(self, self._clear_batch())
+        elif (predicted.again or refusal is not None) and step.is_unrepeatable and not predicted.is_unsent:
+            self._fail(AppLost(f"node {choice.replica.node} has stopped, or cannot be reached"))
         elif predicted.again or refusal is not None:
             self._owner.on_retry(self, self._clear_batch())
         elif error is not None:
@@ -80,7 +83,10 @@ class RemoteChannel(Channel):
     def _may_retry(self, request: InferenceRequest) -> bool:
         """Every new conversation asks this node, and no ping watches the relay. If the node has
         opened the call after all, it expires there."""
-        return (self.choice.is_relayed and request.offer is not None) or super()._may_retry(request)
+        is_harmless = request.offer is not None or not (
+            request.web_step is None or request.is_unrepeatable or request.failed_attempts
+        )
+        return (self.choice.is_relayed and is_harmless) or super()._may_retry(request)
 
     def _send(self, batch: BatchRequest, data: Sequence[Bytes]) -> None:
         self._trip.worker = "" if self.choice.is_relayed else self.choice.replica.node  # "": it may refuse

@@ -292,6 +292,8 @@ class Predicted(msgspec.Struct, frozen=True, tag="predicted"):
     """The number of the channel there."""
     cost: Cost | None = None
     """With `again`: the node declines the batch's offer."""
+    is_unsent: bool = False
+    """With `code`: the batch has certainly not reached a process."""
 
 
 FromNode: TypeAlias = (

@@ -11,6 +11,7 @@
 # Rule 5: a step of a stream is pinned to its process, which alternates between steps and queued
 #         batches. The step fails if the process dies. A draining process finishes its streams.
 # Rule 6: a batch that a node refuses, or whose link closes, is queued again. That is no attempt.
+# Rule 7: rules 2, 4 and 5 do not apply to web requests, which overlap (core/web_calls.py).
 from __future__ import annotations
 
 import asyncio
@@ -18,10 +19,10 @@ import logging
 import math
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from idunno.base.errors import Conflict, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
+from idunno.base.errors import Conflict, DeadlineExceeded, IdunnoError, ModelFailed, NotFound, NotReady, Unavailable
 from idunno.gateway.channels.channel import Channel, LocalChannel, RelayedRequest, finish
 from idunno.gateway.channels.inbound import InboundPeers
 from idunno.gateway.channels.links import ProcessList
@@ -44,6 +45,7 @@ from idunno.gateway.inference.core.request import (
     digest,
 )
 from idunno.gateway.inference.core.routing import PeakLatency
+from idunno.gateway.inference.core.web_calls import AppLost
 from idunno.gateway.inference.pool import BYPASS_AFTER, ReplicaPool
 from idunno.ipc.inference import BatchResponse
 from idunno.ipc.packets import Packets
@@ -95,13 +97,16 @@ class Dispatcher:
             finish(request, self._refusal)
             return
         try:
-            if self._poison:
+            if self._poison and request.web_step is None:
                 self._check_poison(request)
             is_bundle = request.count > 1
             if is_bundle and (request.failed_attempts or self._poison):
                 raise Conflict("each request of this bundle must be judged by itself")
             pool = self._pool_for(request)
-            if type(request) is StepRequest:
+            if request.web_step is not None:
+                if (is_sent := bool(pool.channels)) and pool.place_web(request, self._loop.time()):
+                    self._meter.add_forwarded(pool.key, 1)
+            elif type(request) is StepRequest:
                 is_sent = pool.place_stream(request, self._loop.time())
             elif type(request) is RelayedRequest and (offer := request.offer) is not None:
                 pool.answer_offer(request, offer, self._loop.time())
@@ -196,7 +201,7 @@ class Dispatcher:
         for pool in self._pools.values():
             unfinished += pool.queue.clear()
             unfinished += [one for channel in pool.busy_channels() for one in channel.in_flight]
-        for request in unfinished:
+        for request in (*unfinished, *self._web_steps()):
             finish(request, error)
 
     def close(self) -> None:
@@ -236,12 +241,15 @@ class Dispatcher:
         else:
             self._meter.add_computed(channel.key, response.calls.chunks, response.took_s)
             self._meter.add_calls(channel.key, response.calls)
+            self._sweep_soon()
 
     def on_round_trip(self, channel: Channel, trip: RoundTrip) -> None:
         self._peaks[channel.key].record(trip.compute_s, trip.returned)
 
-    def on_death(self, channel: Channel, requests: list[InferenceRequest]) -> None:
-        self._drop_channel(channel)
+    def on_death(
+        self, channel: Channel, requests: list[InferenceRequest], unread: Sequence[InferenceRequest] = ()
+    ) -> None:
+        self.on_retry(channel, list(unread))
         (model, version), reason = channel.key, channel.crash_reason
         for request in requests:
             if request.finished:
@@ -250,6 +258,8 @@ class Dispatcher:
             if isinstance(request, RelayedRequest):
                 request.finished = True
                 request.on_death(reason)
+            elif request.web_step is not None:
+                finish(request, AppLost(f"the process of {model} has ended{_crash_note(reason, request)}"))
             elif request.failed_attempts == len(requests) == 1 and reason.startswith(TIMED_OUT):
                 # A retry would time out too.
                 finish(request, ModelFailed(f"model {model} was stopped{_crash_note(reason, request)}"))
@@ -267,6 +277,8 @@ class Dispatcher:
         self._drop_channel(channel)
         for request in requests:
             if not request.finished:
+                if request.web_step is not None:
+                    request.trip = None  # it has had no effect
                 self.submit(request)
 
     # -- inside ------------------------------------------------------------------------------------
@@ -292,9 +304,17 @@ class Dispatcher:
             text = f"the process of model {step.model} ended during this stream: send the request again"
             finish(step, Unavailable(text))
             return
+        if step.web_step is not None:
+            channel.send_web(step)
+            return
         channel.steps.append(step)
         if channel in pool.idle or channel.number in self._draining:
             pool.send_step(channel, self._loop.time())
+
+    def _web_steps(self) -> list[InferenceRequest]:
+        """Those in flight to processes of this node."""
+        channels = [channel for pool in self._pools.values() for channel in pool.channels.values()]
+        return [step for channel in (*self._draining.values(), *channels) for step in channel.web.in_flight.values()]
 
     def _pool_for(self, request: InferenceRequest) -> ReplicaPool:
         """The pool that queues the request. Raises NotFound, NotReady."""
@@ -398,6 +418,10 @@ class Dispatcher:
             if not draining.in_flight and not draining.has_streams:  # its streams have expired
                 self._drop_channel(draining)
         now, sweep_again = self._loop.time(), bool(self._draining)
+        for step in self._web_steps():
+            sweep_again = True
+            if step.deadline <= now:
+                finish(step, DeadlineExceeded(f"the request timed out waiting for model {step.model}"))
         self._poison = {key: found for key, found in self._poison.items() if found[0] > now}
         for key, pool in list(self._pools.items()):
             if pool.channels and len(pool.idle) == len(pool.channels) and not (pool.queue or pool.busy_remote):

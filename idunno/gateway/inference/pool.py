@@ -5,6 +5,7 @@
 # Rule 2: without a process here, core/replicas.py chooses the node.
 # Rule 3: a request that can no longer finish before its deadline does not run.
 # Rule 4: a conversation goes to the process that has its prompt cached (core/affinity.py).
+# Rule 5: a web request goes to the process with the fewest unanswered ones, and waits there.
 from __future__ import annotations
 
 from collections import Counter
@@ -22,6 +23,7 @@ from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.queue import Queue
 from idunno.gateway.inference.core.replicas import Choice, Replica, Replicas
 from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE, Body, InferenceRequest, ModelRoute, PackedRows
+from idunno.gateway.inference.core.web_calls import WebStepRequest
 from idunno.ipc.inference import Cost, Offer
 from idunno.wire.calls import MARGIN_S
 
@@ -89,6 +91,22 @@ class ReplicaPool:
             self.send_to(node, first, now)
         return node is not None
 
+    def place_web(self, opening: InferenceRequest, now: float) -> bool:
+        """For a pool with a process here. Returns whether the opening went to another node."""
+        clock = self._owner.clock()
+        channel = min(self.channels.values(), key=lambda one: one.web.load(clock))
+        self.batches += 1
+        if type(opening) is WebStepRequest:
+            opening.mark_for(self.queue.signature)
+            if len(self.replicas.by_node) > 1 and (load := channel.web.load(clock)):
+                self._discover(clock)
+                replica = min(self.replicas.linked(clock), key=_web_load, default=None)
+                if replica is not None and _web_load(replica) + 1 <= load:
+                    self.send_to(replica.node, opening, now)
+                    return True
+        channel.send_web(opening)
+        return False
+
     def answer_offer(self, step: RelayedRequest, offer: Offer, now: float) -> None:
         """Take or decline another gateway's offer. Raises NotReady."""
         if not self._working_channels():
@@ -102,6 +120,8 @@ class ReplicaPool:
         if is_relayed or replica is None:  # relayed steps would take all the room of its one assumed process
             replica = Replica(node)
         channel = self._channel_to(Choice(replica, is_relayed))
+        if step.web_step is not None:
+            channel.latency = routing.LatencyTracker() if step.web_step.sequence else replica.web
         self.busy_remote[channel] = None
         channel.send([step], None, now)
 
@@ -141,6 +161,12 @@ class ReplicaPool:
                     batch = self._shed_late(batch, now + MARGIN_S)  # too late to begin a load
                 elif has_waited and channel.latency.min_s > RESOLUTION_S:
                     batch = self._shed_late(batch, now + channel.latency.min_s)
+                if batch and type(opening := batch[0]) is WebStepRequest:
+                    if not isinstance(channel, RemoteChannel):
+                        forwarded += self.place_web(opening, now)
+                        continue
+                    opening.mark_for(self.queue.signature)
+                    channel.latency = channel.latency if channel.choice.wake else channel.choice.replica.web
                 if batch:
                     self.singles = 0 if has_waited or len(batch) > 1 else self.singles + 1
                     if isinstance(channel, LocalChannel):
@@ -253,3 +279,7 @@ class ReplicaPool:
             if request.deadline < end_time:
                 self.time_out(request, "in the queue of")
         return [request for request in batch if not request.finished]
+
+
+def _web_load(replica: Replica) -> float:
+    return replica.web.in_flight / replica.processes

@@ -258,6 +258,7 @@ class ClientRequest(InferenceRequest):
     )
 
     skips_breaker = False
+    trips_breaker = True
 
     def __init__(
         self,
@@ -370,7 +371,7 @@ class ClientRequest(InferenceRequest):
         order = history.next_number()
         self.number = self.number or order
         endpoint.stats.add_failure(now - self.started, error.code)
-        counts = not (self.has_streamed or self.is_background)
+        counts = self.trips_breaker and not (self.has_streamed or self.is_background)
         if counts and endpoint.breaker.record_failure(error, now - self.started, now):
             log.warning("model keeps failing: circuit breaker open", extra={"model": self.model, "code": error.code})
         self.refuse(error)

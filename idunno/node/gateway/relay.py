@@ -70,7 +70,7 @@ class Relay:
         """Relay a batch of the gateway."""
         if self._in_flight[batch.to] >= RELAYED_MAX:
             why = "this node cannot relay more requests"
-            self._gateway.respond(Predicted(batch.id, code=Exhausted.code, text=why), b"")
+            self._gateway.respond(Predicted(batch.id, code=Exhausted.code, text=why, is_unsent=True), b"")
             return
         self._in_flight[batch.to] += 1
         self._tasks.begin(self._relay(batch, data), "relayed batch")
@@ -92,32 +92,43 @@ class Relay:
     async def _call(self, batch: Predict, data: bytes) -> tuple[Predicted, bytes]:
         """The node may be this one: then nothing goes over the network."""
         node = next((record.node for record in self._machine.roster.nodes() if record.name == batch.to), None)
+        is_sent = False  # the other node waits for the end of the data
         try:
             if node is None:
                 raise Unavailable(f"node {batch.to} has left the cluster")
             caller = self._peers.to(node, Lane.CALLS if len(data) <= BODY_BYTES_MAX else Lane.BULK)
             async with caller.open(RELAY_BATCH, batch, timeout_s=decode_request(batch.batch).left_s) as stream:
                 await send_all(stream.send, data)
+                is_sent = True
                 await stream.end()
                 content = await receive_all(stream.receive)
                 return await stream.response(), content
         except (NotReady, Unavailable, Exhausted, Unconfirmed) as error:
             if batch.node:
                 raise Unavailable(f"node {batch.node}, which served this stream, is unavailable: {error}") from error
-            raise
+            return Predicted(batch.id, code=error.code, text=str(error), is_unsent=not is_sent), b""
 
     async def _serve(self, call: Call[Predict]) -> Predicted:
         """Serve a batch from another node."""
         batch = call.request
         data = await receive_all(call.receive)
+        try:
+            predicted, data = await self._deliver(batch, data, call)
+        except (NotReady, Exhausted) as error:
+            if batch.node:
+                raise
+            return Predicted(batch.id, code=error.code, text=str(error), is_unsent=True)
+        await send_all(call.send, data)
+        return predicted
+
+    async def _deliver(self, batch: Predict, data: bytes, call: Call[Predict]) -> tuple[Predicted, bytes]:
+        """Raises NotReady and Exhausted only before the gateway has the batch."""
         if batch.wake and not self._gateway.has_process(batch.model, batch.version):
             try:
                 await self._wake(batch.model, batch.version, left_s(call))
             except NotReady as error:
                 raise NotReady(f"node {self._machine.roster.name(self._me)}: {error}") from error
-        predicted, data = await self._gateway.send_batch(batch, data, left_s(call))
-        await send_all(call.send, data)
-        return predicted
+        return await self._gateway.send_batch(batch, data, left_s(call))
 
 
 async def receive_all(receive: Callable[[], Awaitable[Item | None]]) -> bytes:

@@ -53,8 +53,8 @@ from idunno.gateway.control.messages import (
     encode,
     from_gateway,
 )
-from idunno.gateway.control.outbox import Outbox
 from idunno.gateway.inference.core.request import ModelRoute
+from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets, Pair, close_all, pair
 from idunno.ipc.spawn import Spawn
 from idunno.node.gateway.predictions import CHECK_S, SILENT_S, GatewayRpcs

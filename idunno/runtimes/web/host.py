@@ -15,12 +15,11 @@ from typing import Any, Final, TypeVar
 from urllib.parse import unquote
 
 from idunno.base.errors import ModelFailed
-from idunno.models.web import WebRequest
+from idunno.models.web import SHUTDOWN_S, WebRequest
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
 
 T = TypeVar("T")
-SHUTDOWN_S: Final = 5.0
 _FAILURE: Final = b"Internal Server Error"
 _FAILURE_HEADERS: Final = [(b"content-type", b"text/plain; charset=utf-8"), (b"content-length", b"%d" % len(_FAILURE))]
 

@@ -8,14 +8,13 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
-from urllib.parse import quote
 
 import msgspec
 
 from idunno.base.errors import ModelFailed
 from idunno.base.text import one_line
 from idunno.models.kinds.interface import RowsRejected
-from idunno.models.web import BODY_BYTES_MAX, WebRequest
+from idunno.models.web import BODY_BYTES_MAX, WebRequest, path_and_query
 from idunno.runner.interface.web import Message
 from idunno.runtimes.web.host import Host
 
@@ -63,7 +62,7 @@ async def fetch(host: Host, method: str, target: str, body: bytes = b"") -> Resp
         if not message.get("more_body"):
             is_over.set()
 
-    path, _, query = quote(target, safe="/?&=%+,:").encode().partition(b"?")
+    path, query = path_and_query(target)
     headers = [(b"host", b"localhost"), (b"content-type", b"application/json"), (b"content-length", b"%d" % len(body))]
     request = WebRequest(method, path, query, headers, client=("0.0.0.0", 0), server=("localhost", 80))
     await host.serve(request, receive, send)

@@ -60,7 +60,9 @@ class ProcessChannel:
     def report_death(self, how: str) -> None:
         """Tell the gateway how the process died. It detects the death when the channel closes."""
         with suppress(packets.Ended, OSError):
-            packets.Packets(self._process).send(encode(BatchResponse(0, [], 0.0, died=how)))
+            packets.Packets(self._process).send(
+                encode(BatchResponse(0, [], 0.0, died=how, last_begun=self.activity.last_begun))
+            )
 
     def close(self) -> None:
         self._process.close()

@@ -14,10 +14,11 @@ MEASURE_MIN_S: Final = 0.2
 
 
 class CpuUse:
-    """Create it when the process has loaded its model."""
+    """Create it when the process has loaded its model. `counts_waits`: false for a web app, whose
+    many threads wait for a core only to wait for the GIL."""
 
-    def __init__(self, pid: int) -> None:
-        self._pid = pid
+    def __init__(self, pid: int, *, counts_waits: bool = True) -> None:
+        self._pid, self._counts_waits = pid, counts_waits
         self._before_s = self._cpu_s()
         self._waited_before_s = self._waited_s()
         self.tasks_s = 0.0  # time spent on the agent's tasks since then
@@ -28,7 +29,7 @@ class CpuUse:
         if worked_s < MEASURE_MIN_S:
             return 0.0
         waited_s = max(0.0, self._waited_s() - self._waited_before_s)  # a thread that ends takes its count along
-        return max(0.01, (self._cpu_s() - self._before_s + waited_s) / worked_s)
+        return max(0.01, (self._cpu_s() - self._before_s + waited_s * self._counts_waits) / worked_s)
 
     def _waited_s(self) -> float:
         waited_ns = 0

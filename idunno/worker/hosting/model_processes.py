@@ -43,6 +43,7 @@ class ModelProcesses:
         self.load_ms = 0  # of the last load, as in control.Loaded
         self.device: DeviceUse | None = None  # likewise
         self._main: Runner | None = None  # the process that may use all cores
+        self._limit = 0  # as in Signature.processes
         self._cores_used, self._cores_at_ms = 0.0, 0  # by the main process
         self._environment, self._listens = "", False
         self._network: Network | None = None
@@ -65,11 +66,11 @@ class ModelProcesses:
         self._may_fall_back = has_links and of_kind.name != WEB and not self._assignment.access
 
     def maximum(self, now_ms: int) -> int:
-        """The number of processes that fill the worker's cores."""
+        """The number of processes that fill the worker's cores, or that model.toml allows."""
         runner, is_due = self._main, not self._cores_used or now_ms >= self._cores_at_ms + MEASURE_MS
         if not self._cores.threads and runner is not None and self.count == 1 and runner.alive and is_due:
             self._cores_used, self._cores_at_ms = runner.cores_used or self._cores_used, now_ms
-        return self._cores.processes(self._cores_used)
+        return min(self._cores.processes(self._cores_used), self._limit or self._cores.slots)
 
     def last_request_ms(self) -> int:
         """When one of them last received an online request; 0: never."""
@@ -125,6 +126,7 @@ class ModelProcesses:
         self.device = loaded.device
         if loaded.signature is not None:
             self.signatures[runner] = stored.with_digest(loaded.signature)
+            self._limit = loaded.signature.processes
         return runner
 
     async def settle(self, runner: Runner, signature: Signature | None) -> None:

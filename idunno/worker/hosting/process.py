@@ -66,7 +66,7 @@ from idunno.models import model_toml
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature, call_timeout_s
 from idunno.models.timeouts import CALL_S, LOAD_S, TIMED_OUT, how_to_raise
-from idunno.models.web import WEB
+from idunno.models.web import SHUTDOWN_S, WEB
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels
@@ -174,7 +174,7 @@ class ChildRunner:
         self._state = "starting"
         self._model = ""
         self._on_exit: Callable[[bool], None] = lambda had_requests: None
-        self._call_s = CALL_S
+        self._call_s, self._is_web = CALL_S, False
         self._hang_timer: asyncio.TimerHandle | None = None
         self._header = b""  # of a response whose body has not been read yet
         self._lines = LastLines()
@@ -247,7 +247,8 @@ class ChildRunner:
         loaded = await self._call(request, Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._fail_protocol("it reported another device than it was given")
-        self._cpu_use, self._call_s = CpuUse(self.pid), call_timeout_s(loaded.signature)
+        self._is_web = runtime == WEB
+        self._cpu_use, self._call_s = CpuUse(self.pid, counts_waits=not self._is_web), call_timeout_s(loaded.signature)
         if is_private:
             self._lines.on_lines = None  # the rows of a replay or an example reach no log
             return loaded
@@ -361,7 +362,7 @@ class ChildRunner:
             await self._channels.withdraw(self._channel)
         if self._state == "idle":
             self._stdin.close()
-            if not await is_set_within(self._exited, EXIT_S):
+            if not await is_set_within(self._exited, EXIT_S + SHUTDOWN_S * self._is_web):
                 log.info("model process killed: it did not exit in time", extra={"model": self._model, "pid": self.pid})
         await self._reap()
 
@@ -512,7 +513,7 @@ class ChildRunner:
         if channel is not None:
             # Otherwise a few poison requests in a row would block all others for half a minute.
             had_requests = channel.activity.requests_s > 0 or self._died_in_request
-            if self._died_in_request:
+            if self._died_in_request or self._is_web:
                 channel.report_death(self._exit_reason() + self._last_output())
             self._channels.ended(channel)
             channel.close()

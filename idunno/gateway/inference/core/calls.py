@@ -105,6 +105,11 @@ class Calls:
         self._timer = self._timer or self._later(SWEEP_S, self._sweep)
         self.backend.submit(step)
 
+    def pause(self, call: OpenCall) -> None:
+        """Its client has no room."""
+        call.paused_at = self.clock()
+        self._timer = self._timer or self._later(SWEEP_S, self._sweep)
+
     def _sweep(self) -> None:
         self._timer = self._later(SWEEP_S, self._sweep) if self.open or self.steps else None
         now = self.clock()

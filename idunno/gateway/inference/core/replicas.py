@@ -31,11 +31,12 @@ COLD_S: Final = 1.0
 class Replica(LatencyTracker):
     """The processes that a node has for a version of a model. Without a link, one is assumed."""
 
-    __slots__ = ("cold_since", "is_announced", "link_backoff_until", "load_pause_until", "node")
+    __slots__ = ("cold_since", "is_announced", "link_backoff_until", "load_pause_until", "node", "web")
 
     def __init__(self, node: str) -> None:
         super().__init__()
         self.node = node
+        self.web = LatencyTracker()  # of web requests, which overlap, and so take no room
         self.is_announced = False
         self.cold_since: float | None = None  # when it last refused a relayed batch
         self.link_backoff_until = self.load_pause_until = -math.inf

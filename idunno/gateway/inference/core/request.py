@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from idunno.base.errors import IdunnoError, Unavailable
-from idunno.ipc.inference import BatchRequest, Offer, StreamRequest
+from idunno.ipc.inference import BatchRequest, Offer, StreamRequest, WebStep
 from idunno.models.signature import Signature
 from idunno.models.timeouts import TIMEOUT_MAX_S
 
@@ -142,6 +142,10 @@ class InferenceRequest:
 
     pin: Pin | None = None
     """Only this process can serve the request."""
+    web_step: WebStep | None = None
+    """Set if it is a step of a web request."""
+    is_unrepeatable = False
+    """It may have effects, so it is sent again only if it has certainly not reached a process."""
     count = 1
     """How many requests of clients it stands for. A bundle of several is never split or retried: it
     fails, and its sender submits them one by one."""

@@ -1,0 +1,158 @@
+# A request to a web app as a call (docs/internals/decisions/0078-web-requests-overlap.md).
+#
+# Rule 1: most calls end with their opening. The others are polled alone, while the client has room.
+# Rule 2: once an opening may have reached an app, it is sent again only if that version has
+#         declared its route free of effects, and the client has got nothing.
+# Rule 3: the request's deadline is for the start of the response. After that, it is for each step.
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, ModelFailed, NotFound, Unavailable
+from idunno.gateway.inference.core.calls import MISMATCH, Calls, OpenCall, Outcome
+from idunno.gateway.inference.core.request import Body, Chunk, InferenceRequest, Outputs, Pin, StreamStep
+from idunno.ipc.inference import Step, WebStep
+from idunno.models.signature import Signature
+from idunno.models.timeouts import how_to_raise
+from idunno.models.web import Headers, WebRequest, is_declared
+
+ATTEMPTS_MAX: Final = 3
+"""The request itself may kill the processes, but more often a neighbour does."""
+
+
+class WebResponse(Outputs, frozen=True, gc=False, kw_only=True):
+    """An app's response, or one event of it. Its headers are not validated."""
+
+    status: int
+    headers: Headers
+    body: bytes
+    is_last: bool = True
+
+
+class AppLost(ModelFailed):
+    """A process that may have had the request has died, or cannot be reached."""
+
+
+class WebStepRequest(InferenceRequest):
+    __slots__ = ("call", "can_read_logs", "is_unrepeatable", "pin", "web_step")
+
+    def __init__(self, call: WebCall, step: Step, deadline: float) -> None:
+        request, pin = call.request, call.pin
+        head, data = (None, b"") if pin else (call.head, call.body.content)
+        self.call, self.pin, self.can_read_logs, self.is_unrepeatable = call, pin, request.can_read_logs, False
+        self.web_step = message = WebStep(
+            *(0, "", [len(data)], False, 0.0),
+            stream=call.id,
+            step=step,
+            keep_s=call.keep_s,
+            process=pin.process if pin else 0,
+            sequence=call.events,
+            request=head,
+        )
+        content = StreamStep(data, message=message)
+        super().__init__(request.model, content, client=request.client, deadline=deadline, version=call.version)
+
+    def mark_for(self, signature: Signature | None) -> None:
+        """The opening goes to the version with this signature."""
+        self.call.may_repeat = signature is not None and is_declared(self.call.head, signature.route)
+        self.is_unrepeatable = not self.call.may_repeat
+
+    def done(self, outputs: Outputs) -> None:
+        self.call.on_outcome(self, outputs)
+
+    def failed(self, error: IdunnoError) -> None:
+        self.call.on_outcome(self, error)
+
+
+class WebCall(OpenCall):
+    """`on_head` gets the first event of a response that has several."""
+
+    def __init__(
+        self, calls: Calls, request: InferenceRequest, head: WebRequest, on_head: Callable[[WebResponse], None]
+    ) -> None:
+        assert isinstance(request.content, Body)
+        super().__init__(calls, request, request.content, "open")
+        self.head, self._on_head, self.may_repeat, self.version = head, on_head, False, 0
+        self.pin: Pin | None = None  # while a process is known to have the call
+        self._step: WebStepRequest | None = None  # whose outcome it waits for
+        calls.open.add(self)
+
+    def start(self) -> None:
+        self._close()
+        self.id, self._attempts, self.version = next(self.calls.ids), self._attempts + 1, self.request.version
+        self._submit("open")
+
+    def resume(self) -> None:
+        self.paused_at = None
+        if self._step is None and self.pin is not None:
+            self._submit("next")
+
+    def cancel(self) -> None:
+        self.request.finished = True
+        self.calls.open.discard(self)
+        if self._step is not None and self._step.trip is None:  # it is still queued
+            self._step.finished, self._step = True, None
+        self._close()
+
+    def finish(self, outcome: Outcome) -> None:
+        if isinstance(outcome, IdunnoError) and (self.pin or (self._step and self._step.trip)):
+            outcome = self._after_sending(outcome)
+        super().finish(outcome)
+
+    def on_outcome(self, step: WebStepRequest, outcome: Outcome) -> None:
+        if step is not self._step:
+            return
+        if isinstance(outcome, WebResponse):
+            self._step = None
+            if self.pin is None and (trip := step.trip) is not None:
+                self.request.trip, self.version = trip, outcome.version
+                self.pin = None if outcome.is_last else Pin(trip.worker, trip.process)
+            self._on_event(outcome)
+        elif isinstance(outcome, IdunnoError) and self._begins_again(outcome):
+            self.start()
+        else:
+            self.finish(outcome if isinstance(outcome, IdunnoError) else ModelFailed(MISMATCH))
+            self._step = None
+
+    def _begins_again(self, error: IdunnoError) -> bool:
+        if self.request.finished or self.events:
+            return False
+        if self.pin is None and self.request.version and isinstance(error, NotFound):  # the canary was rolled back
+            self.request.version = 0
+            return True
+        return self.may_repeat and isinstance(error, AppLost | Unavailable) and self._attempts < ATTEMPTS_MAX
+
+    def _after_sending(self, error: IdunnoError) -> IdunnoError:
+        """An error that does not invite a proxy to repeat the request."""
+        if isinstance(error, DeadlineExceeded) and str(error).startswith("the request timed out"):
+            return DeadlineExceeded(f"the app did not respond within {self.timeout_s:.0f} s; {how_to_raise('timeout')}")
+        is_lost = isinstance(error, AppLost | Unavailable) or (self.pin and isinstance(error, Exhausted))
+        if is_lost and not self.may_repeat:
+            cause = "the app's process or node has ended" if isinstance(error, Unavailable) else error
+            return AppLost(f"the request may have taken effect, and is not repeated: {cause}")
+        return error
+
+    def _on_event(self, event: WebResponse) -> None:
+        request = self.request
+        if request.finished or (event.is_last and not self.events):
+            return self.finish(event)
+        if event.status:
+            self.events += 1
+            if self.events == 1:
+                self._on_head(event)
+        has_room = not event.body or request.finished or request.chunk(event.body)
+        if event.is_last:
+            return self.finish(Chunk(event.version))
+        return self.resume() if has_room else self.calls.pause(self)
+
+    def _submit(self, step: Step) -> None:
+        deadline = self.calls.clock() + self.timeout_s if self.events else self.request.deadline
+        self._step = WebStepRequest(self, step, deadline)
+        self.calls.backend.submit(self._step)
+
+    def _close(self) -> None:
+        """The app gets `http.disconnect`, unless its response is complete."""
+        if self.pin is not None:
+            step, self.pin, self._step = WebStepRequest(self, "close", self.calls.clock() + self.timeout_s), None, None
+            self.calls.backend.submit(step)

@@ -1,0 +1,1 @@
+"""Serves the requests of gateways in the event loop of a web app."""

@@ -1,0 +1,122 @@
+"""One request in a web app's loop: ASGI's `receive` and `send`, and the events of its response.
+
+Rule 1: an event is all that the app has sent since the last one, up to EVENT_BYTES. It is kept
+        until a poll asks for the next, so a poll may be repeated.
+Rule 2: `send` waits while a whole event is unsent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Final
+
+from idunno.base.errors import IdunnoError
+from idunno.ipc.inference import WebEvent, WebStep
+from idunno.models.web import Headers, WebRequest
+from idunno.runner.interface.web import Message
+
+EVENT_BYTES: Final = 256 * 1024
+WHOLE_BYTES_MAX: Final = 8 * 1024 * 1024
+"""A complete response of this size is one event, so that it cannot break off."""
+
+
+class AppCall:
+    """`on_progress` is called for all that the app sends, with whether it is the head."""
+
+    task: asyncio.Task[None]
+
+    def __init__(
+        self, number: int, request: WebRequest, body: bytes, on_progress: Callable[[AppCall, bool], None]
+    ) -> None:
+        self.number, self.request, self.body = number, request, body
+        self.cancel_s = math.inf  # when its handler is cancelled
+        self.step: WebStep | None = None  # the one that waits for an event
+        self.due_s = 0.0  # when that step is answered in any case; without one, when the call expires
+        self.status = self.events = 0
+        self.headers: Headers = []
+        self.error: IdunnoError | None = None
+        self._on_progress = on_progress
+        self._unsent, self._kept = bytearray(), (WebEvent(), b"")
+        self._missing = math.inf  # of the Content-Length
+        self._is_read = self._has_ended = self._is_closed = False
+        self._changed = asyncio.Event()
+
+    @property
+    def is_complete(self) -> bool:
+        """WSGI adapters and middleware report the end only some time after the last byte."""
+        return self._has_ended or self._missing <= 0
+
+    def has_event(self, arrived: int) -> bool:
+        """The start of a response of known length waits a little for its rest."""
+        enough = 1 if self.events or self._missing == math.inf else EVENT_BYTES
+        return self.is_complete or arrived < self.events or len(self._unsent) >= enough
+
+    def event(self, arrived: int) -> tuple[WebEvent, bytes]:
+        """The one after the first `arrived`. It is empty if there is none yet."""
+        if arrived < self.events:
+            return self._kept
+        if not self.status:
+            return WebEvent(), b""
+        is_whole = self.is_complete and not self.events and len(self._unsent) <= WHOLE_BYTES_MAX
+        data = bytes(self._unsent if is_whole else self._unsent[:EVENT_BYTES])
+        del self._unsent[: len(data)]
+        self._kept = (
+            WebEvent(self.status, [] if self.events else self.headers, self.is_complete and not self._unsent),
+            data,
+        )
+        self.events += 1
+        self._changed.set()
+        return self._kept
+
+    def close(self, cancel_s: float) -> None:
+        """No step will follow. What runs after a complete response is never cancelled."""
+        self._is_closed = True
+        self._unsent.clear()
+        self._changed.set()
+        if not self.is_complete:
+            self.cancel_s = min(self.cancel_s, cancel_s)
+
+    async def receive(self) -> Message:
+        if not self._is_read:
+            self._is_read = True
+            return {"type": "http.request", "body": self.body, "more_body": False}
+        while not self._has_ended and (self.is_complete or not self._is_closed):
+            self._changed.clear()
+            await self._changed.wait()
+        return {"type": "http.disconnect"}
+
+    async def send(self, message: Message) -> None:
+        if self._has_ended or message["type"] != ("http.response.body" if self.status else "http.response.start"):
+            raise RuntimeError(f"the ASGI event {message['type']!r} is out of order")
+        if not self.status:
+            self._start(message)
+            return
+        while len(self._unsent) >= EVENT_BYTES:
+            self._changed.clear()
+            await self._changed.wait()
+        body = message.get("body", b"")
+        if len(body) > self._missing:
+            raise RuntimeError("the response is longer than its Content-Length")
+        if not self._is_closed:
+            self._unsent += body
+            self._missing -= len(body)
+        if not message.get("more_body"):
+            self._has_ended, self.cancel_s = True, math.inf
+            self._changed.set()
+        self._on_progress(self, False)
+        if not self.is_complete:  # a generator may never await, and a poll takes two turns of the loop
+            await asyncio.sleep(0)
+            await asyncio.sleep(0)
+
+    def _start(self, message: Message) -> None:
+        if not 200 <= (status := int(message["status"])) <= 599:
+            raise RuntimeError(f"{status} is not the status of a response")
+        self.status, self.headers = status, [(bytes(name), bytes(value)) for name, value in message.get("headers", ())]
+        for name, value in self.headers:
+            if name.lower() == b"content-length" and value.isdigit():
+                self._missing = int(value)
+        if not self._is_closed:
+            self.cancel_s = math.inf
+        self._on_progress(self, True)

@@ -1,0 +1,221 @@
+"""Serves a process's channel in its web app's loop, so that a request changes no thread
+(docs/internals/decisions/0078-web-requests-overlap.md).
+
+Rule 1: a step waits for the next event of its call, while other steps are served.
+Rule 2: a handler that times out is cancelled alone. The agent kills the process only if the loop is
+        blocked, or HUNG_MAX handlers time out while no other responds.
+Rule 3: batches of rows wait for the loop, so they are passed on to the main thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+import sys
+import time
+import traceback
+from collections import deque
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+
+from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, ModelFailed
+from idunno.inputs.tensors.feeds import Group
+from idunno.ipc.activity import Activity
+from idunno.ipc.inference import BatchResponse, CallLoad, Refusal, WebEvent, WebStep, decode_request, encode
+from idunno.ipc.outbox import Outbox
+from idunno.ipc.packets import Bytes, Ended, Packet, Packets
+from idunno.models.signature import call_timeout_s
+from idunno.models.timeouts import how_to_raise
+from idunno.models.web import REQUESTS_MAX, is_declared, is_row, output_of
+from idunno.runner.interface.model import CallContext
+from idunno.runner.interface.web import WebApp
+from idunno.runner.web.call import AppCall
+
+TICK_S: Final = 0.1
+"""An opening waits one or two ticks. Only its response tells a gateway where to cancel the call."""
+POLL_S: Final = 5.0
+"""The longest wait of a poll. Its response shows that a quiet stream is alive."""
+STACKS_S: Final = 1.0
+"""The least time between two printed stacks."""
+READS_MAX: Final = 64
+HUNG_MAX: Final = 10
+"""A thread cannot be cancelled, so the app may have none left."""
+_NO_EVENT: Final = WebEvent()
+
+
+class WebServer:
+    """To the main thread it is a channel that carries only batches of rows."""
+
+    def __init__(self, app: WebApp, packets: Packets, activity: Activity, context: CallContext) -> None:
+        self._app, self._loop, self._packets, self._activity, self._context = app, app.loop, packets, activity, context
+        self._timeout_s = call_timeout_s(context.signature)
+        self._outbox: Outbox[bytes] = Outbox(packets.try_send, 4 * REQUESTS_MAX)
+        self._calls: dict[int, AppCall] = {}  # those that a gateway may poll
+        self._running: set[AppCall] = set()  # also after their responses, for background tasks
+        self._batches: deque[Packet] = deque()  # at most one of each gateway that the node has started
+        self._has_batch, self._wake = os.pipe()
+        self._is_ticking, self._hung = False, 0
+        self._tick_s = self._cpu_s = 0.0  # the clocks at the last tick
+        self._ended_s: list[float] = []  # the durations of requests since then
+        self._progress_s = self._stacks_due_s = 0.0
+        self._loop.call_soon_threadsafe(self._loop.add_reader, packets.fileno(), self._on_readable)
+
+    # -- in the main thread ------------------------------------------------------------------------
+
+    def fileno(self) -> int:
+        return self._has_batch
+
+    def receive(self) -> Packet:
+        os.read(self._has_batch, 1)
+        return self._batches.popleft()
+
+    def send(self, head: bytes, data: Sequence[Bytes]) -> None:
+        self._loop.call_soon_threadsafe(self._outbox.put, head, data)
+
+    # -- in the app's loop -------------------------------------------------------------------------
+
+    def _on_readable(self) -> None:
+        self._outbox.flush()
+        try:
+            for _ in range(READS_MAX):
+                if (packet := self._packets.receive()) is None:
+                    return
+                if type(step := decode_request(packet.head)) is WebStep:
+                    self._on_step(step, bytes(packet.data))
+                else:
+                    self._batches.append(Packet(packet.head, memoryview(bytes(packet.data))))
+                    os.write(self._wake, b".")
+        except Ended:  # the node has ended, and ends this process, too
+            self._loop.remove_reader(self._packets.fileno())
+
+    def _on_step(self, step: WebStep, body: bytes) -> None:
+        now_s = time.monotonic()
+        if not self._is_ticking:
+            self._is_ticking, self._tick_s, self._cpu_s = True, now_s, time.process_time()
+            self._loop.call_later(TICK_S, self._tick)
+        if (call := self._calls.get(step.stream)) is None:
+            if step.request is None:
+                return self._refuse(step, ModelFailed("the app's process has dropped this request"))
+            if max(len(self._running), len(self._calls)) >= REQUESTS_MAX:
+                return self._refuse(step, Exhausted(f"the app has {REQUESTS_MAX} open requests: try again later"))
+            call = self._calls[step.stream] = AppCall(step.stream, step.request, body, self._on_progress)
+            call.task = self._loop.create_task(self._run(call, step.id, now_s))
+            self._running.add(call)
+        if call.step is not None:  # it was lost with a link, or the client has gone
+            self._respond(call.step.id)
+        call.step, call.due_s = (
+            step,
+            now_s + (TICK_S if step.step == "open" or (call.status and not call.events) else POLL_S),
+        )
+        if step.step == "close":
+            call.step = None
+            self._close(call)
+            return self._respond(step.id)
+        return self._answer_if_ready(call)
+
+    async def _run(self, call: AppCall, step: int, opened_s: float) -> None:
+        now_s = time.monotonic()
+        call.cancel_s = now_s + self._timeout_s
+        self._activity.on_web_request(step, now_s)
+        try:
+            await self._app.serve(call.request, call.receive, call.send)
+        except ModelFailed as error:
+            call.error = error
+        finally:
+            self._running.discard(call)
+            self._ended_s.append(min(time.monotonic() - opened_s, self._timeout_s))
+            if not call.is_complete:
+                call.error = call.error or ModelFailed("the app did not finish its response")
+            self._answer_if_ready(call)
+
+    def _on_progress(self, call: AppCall, is_start: bool) -> None:
+        """At once: what the app does next may block the loop."""
+        self._hung, self._progress_s = 0, time.monotonic()
+        if is_start and call.step is not None:  # a request can be repeated only until its client has the head
+            is_repeatable = is_declared(call.request, self._context.signature.route)
+            call.due_s = self._progress_s + (POLL_S if is_repeatable else TICK_S)
+        self._answer_if_ready(call)
+
+    def _answer_if_ready(self, call: AppCall, *, is_due: bool = False) -> None:
+        if (step := call.step) is None or not ((has_event := call.has_event(step.sequence)) or call.error or is_due):
+            return
+        call.step, call.due_s = None, time.monotonic() + step.keep_s
+        if call.error is not None and not has_event:
+            self._close(call)
+            self._refuse(step, call.error)
+            return
+        event, data = call.event(step.sequence)
+        self._respond(step.id, event, data)
+        if event.is_last and step.step == "open":  # else it stays until its end has arrived
+            self._close(call)
+        if event.is_last and not step.sequence and event.status < 300:
+            self._observe(call, data)
+
+    def _close(self, call: AppCall) -> None:
+        del self._calls[call.number]
+        call.close(time.monotonic() + self._timeout_s)
+
+    def _respond(self, step: int, event: WebEvent = _NO_EVENT, data: bytes = b"", **fields: Any) -> None:
+        response = BatchResponse(step, [], 0.0, open_streams=len(self._calls or self._running), web=event, **fields)
+        self._outbox.put(encode(response), [data])
+
+    def _refuse(self, step: WebStep, error: IdunnoError) -> None:
+        self._respond(step.id, refused=[Refusal(0, error.code, str(error))])
+
+    def _observe(self, call: AppCall, response: bytes) -> None:
+        """Show a row of the declared route to the samples for drift and replay."""
+        context, rows = self._context, np.empty(1, object)
+        if context.observer is not None and is_row(call.request, call.body, context.signature.route):
+            try:
+                rows[0] = msgspec.json.decode(call.body)
+            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # a form or a file
+                return
+            group = Group(range(1), {context.signature.inputs[0].name: rows}, {})
+            context.observer(
+                context, group, lambda _: dict(zip(["output"], output_of(call.headers, response), strict=False))
+            )
+
+    def _tick(self) -> None:
+        """Enforce deadlines, and report the load and that the loop runs."""
+        now_s, cpu_s = time.monotonic(), time.process_time()
+        for call in [one for one in self._running if one.cancel_s <= now_s]:
+            self._time_out(call, now_s)
+        for call in [one for one in self._calls.values() if one.due_s <= now_s]:
+            if call.step is None:  # its gateway is gone
+                self._close(call)
+            self._answer_if_ready(call, is_due=True)
+        busy_s = min(cpu_s - self._cpu_s, now_s - self._tick_s)  # waiting for a database is no load
+        self._respond(0, calls=CallLoad(self._ended_s[:REQUESTS_MAX], busy_s, 0.0))
+        self._is_ticking = bool(self._calls or self._running)
+        alive_s = now_s - self._timeout_s if self._hung >= HUNG_MAX else now_s if self._is_ticking else 0.0
+        self._activity.on_web_tick(alive_s, now_s - self._tick_s, now_s)
+        self._tick_s, self._cpu_s, self._ended_s = now_s, cpu_s, []
+        if self._is_ticking:
+            self._loop.call_later(TICK_S, self._tick)
+
+    def _time_out(self, call: AppCall, now_s: float) -> None:
+        text = f"the app did not respond within {self._timeout_s:g} s; {how_to_raise('timeout')}"
+        call.error, call.cancel_s = DeadlineExceeded(text), math.inf
+        self._hung += now_s - self._progress_s >= self._timeout_s
+        sys.stderr.write(f"idunno cancels {call.request.method} {call.request.path[:200].decode('latin-1')}: {text}\n")
+        if now_s >= self._stacks_due_s:
+            self._stacks_due_s = now_s + STACKS_S
+            sys.stderr.write(_stacks(call.task))
+        call.task.cancel()
+        self._answer_if_ready(call)
+
+
+def _stacks(task: asyncio.Task[None]) -> str:
+    """Where the task waits, and the threads to which it may have passed its work."""
+    frames = []
+    awaited: Any = task.get_coro()
+    while (frame := getattr(awaited, "cr_frame", None)) is not None:
+        frames.append((frame, frame.f_lineno))
+        awaited = awaited.cr_await
+    threads = {"".join(traceback.format_stack(frame)) for frame in sys._current_frames().values()}
+    own = [f"A thread of the app was here:\n{one}" for one in sorted(threads) if f'File "{os.getcwd()}/' in one]
+    return "".join(["It was here:\n", *traceback.StackSummary.extract(frames).format(), *own])
