@@ -127,6 +127,7 @@ nav:
       - reference/local-models.md
       - reference/projects.md
       - reference/web-apps.md
+      - reference/network.md
       - reference/model-py.md
       - reference/hub-sources.md
       - reference/hub-models.md

@@ -34,6 +34,7 @@ from idunno.features.dashboard import cli as dashboard
 from idunno.features.doctor import cli as doctor
 from idunno.features.drift import cli as drift
 from idunno.features.locations import cli as locations
+from idunno.features.network import cli as network
 from idunno.features.owners import cli as owners
 from idunno.features.schedules import cli as schedules
 from idunno.features.streams import cli as streams
@@ -85,6 +86,7 @@ for _module in (
     streams,
     accuracy,
     owners,
+    network,
     local_nodes,
     members,
     top,

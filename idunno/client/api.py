@@ -36,6 +36,7 @@ from idunno.features.dashboard.client import Dashboard
 from idunno.features.doctor.client import Doctor
 from idunno.features.locations.client import Locations
 from idunno.features.model_logs.client import ModelLogs
+from idunno.features.network.client import Network
 from idunno.features.owners.client import Owners
 from idunno.features.schedules.client import Schedules
 from idunno.features.streams.client import Streams
@@ -67,6 +68,7 @@ class Cluster(
     Locations,
     Schedules,
     Owners,
+    Network,
     Audit,
     ModelLogs,
     Operations,

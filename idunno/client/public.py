@@ -73,6 +73,7 @@ from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, Dr
 from idunno.features.gpus.core.devices import Device, DeviceUse
 from idunno.features.locations.api import Location, LocationCheck
 from idunno.features.model_logs.api import ModelLog, ModelLogLine
+from idunno.features.network.api import NetworkGrant
 from idunno.features.owners.api import OwnerChange, Ownership
 from idunno.features.replay.api import Replay
 from idunno.features.schedules.api import ScheduleInfo
@@ -231,6 +232,7 @@ __all__ = [
     "ModelSettings",
     "ModelSignature",
     "ModelWorker",
+    "NetworkGrant",
     "NewHttpKeyAnswer",
     "NewHttpKeyResponse",
     "NewTokenAnswer",

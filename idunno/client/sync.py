@@ -358,6 +358,11 @@ class Cluster(_Mirror[api.Cluster]):
     unshare = _waits(api.Cluster.unshare)
     audit = _waits(api.Cluster.audit)
 
+    # the network of models
+    network_grants = _waits(api.Cluster.network_grants)
+    grant_network = _waits(api.Cluster.grant_network)
+    revoke_network = _waits(api.Cluster.revoke_network)
+
     # the cluster itself
     members = _waits(api.Cluster.members)
     member_events = _waits(api.Cluster.member_events)

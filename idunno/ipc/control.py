@@ -28,6 +28,8 @@ FRAME_BYTES_MAX: Final = 4 * 1024 * 1024
 REQUEST_FRAME_BYTES_MAX: Final = 65 * 1024 * 1024
 """The agent's frames may be larger: an Answer has the body of a whole request."""
 LENGTH: Final = struct.Struct("<I")
+WORKING_FOLDER: Final = "idunno-model"
+"""The name of a model's folder if it is a writable copy."""
 SOURCES_MAX: Final = 2
 """Inputs that a child keeps open (this job's, and one more), so that no task reads a zip's index
 again."""
@@ -51,6 +53,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     signature: Signature | None = msgspec.field(default=None, name="contract")  # None: the child makes it
     prove: bool = True  # check batch invariance of a new signature on synthetic rows
     gpu: Gpu | None = None  # the one for which the process was sandboxed
+    has_effects: bool = False  # as in Setup
 
 
 class Settle(msgspec.Struct, frozen=True, tag="settle"):

@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
+
+from idunno.base.errors import InvalidArgument
+
+PORTS_MAX: Final = 32
+"""Of a version, and of a user's grant."""
+PORTS_VARIABLE: Final = "IDUNNO_PORTS"
+"""Tells a model's process which ports it has."""
 
 
 class Access(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -27,3 +35,17 @@ class Access(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
 
 
 NO_ACCESS: Final = Access()
+
+
+def checked_ports(ports: Sequence[int]) -> tuple[int, ...]:
+    """Sorted, and each once. Raises InvalidArgument."""
+    if not isinstance(ports, Iterable) or any(type(port) is not int or not 0 < port < 65536 for port in ports):
+        raise InvalidArgument("ports are a list of numbers from 1 to 65535, such as [5432, 443]")
+    if len(ports) > PORTS_MAX:
+        raise InvalidArgument(f"these are {len(ports)} ports, but the limit is {PORTS_MAX}")
+    return tuple(sorted(set(ports)))
+
+
+def port_list(ports: Iterable[int]) -> str:
+    """As commands take them."""
+    return ",".join(map(str, ports))

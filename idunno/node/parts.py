@@ -42,6 +42,7 @@ from idunno.features.gpus.service.uses import DeviceUses
 from idunno.features.locations.service.service import LocationService
 from idunno.features.machines.api import Resources, checked_labels
 from idunno.features.model_logs.service import ModelLogService
+from idunno.features.network.service import NetworkService
 from idunno.features.notebook.service import ExampleService
 from idunno.features.owners.service import OwnerService
 from idunno.features.pipelines.service.stages import Directors
@@ -410,6 +411,7 @@ class Parts:
         """The administrative services."""
         platform, name = self.platform, self.config.name
         ClockService(self.clocks, self.coordinator, self.membership, self.server, platform.now_ms)
+        NetworkService(self.coordinator, self.server)
         OwnerService(self.coordinator, self.server, self.schedules)
         AuditService(self.coordinator, self.server, self.schedules.owners)
         BackupService(

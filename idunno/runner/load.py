@@ -39,6 +39,7 @@ def load_model(
     watchdog: Callable[[], AbstractContextManager[None]] = nullcontext,
     on_mismatch: Callable[[], None] = lambda: None,
     to_gpu: Callable[..., Any] | None = None,
+    has_effects: bool = False,
 ) -> BatchedModel:
     """`signature`: the stored one; None builds it. The other arguments are those of Setup.
 
@@ -48,7 +49,9 @@ def load_model(
     model_kind, path = kind(runtime), Path(folder)
     entry, api = entry_of(path, model_kind)
     settings, source = settings_of(path) if model_kind.select is not None else ({}, "")
-    setup = Setup(path, entry, api, threads, signature, prove, watchdog, on_mismatch, settings, source, to_gpu)
+    setup = Setup(
+        path, entry, api, threads, signature, prove, watchdog, on_mismatch, settings, source, to_gpu, has_effects
+    )
     if signature is not None or not model_kind.runs_code:
         return BatchedModel(*_load(model_kind, setup))
     different = tuple(mismatches(models_in_use(model_kind, files_below(path), os.path.relpath(entry, path))))

@@ -212,6 +212,7 @@ class ModelRunner:
             request.threads,
             request.signature,
             prove=request.prove,
+            has_effects=request.has_effects,
             watchdog=Watchdog(model_toml.timeouts(Path(request.folder))).call if is_new else nullcontext,
             on_mismatch=self.on_mismatch,
             to_gpu=None if on_gpu is None else on_gpu.move,

@@ -368,6 +368,7 @@ class Agent:
             self._config.memory_bytes,
             self._loader.room(),
             unconfined=self._code.unconfined,
+            network_for=self._code.network_for,
             kept=self._keeper.kept,
             mismatched=self._mismatched(),
             has_spare=self._accepts_tasks and self._prefetch.has_spare(self._unfinished_us()),

@@ -23,7 +23,7 @@ def key_values(ctx: click.Context, param: click.Parameter, given: tuple[str, ...
 
 def ports(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> list[int]:
     words = ",".join(given).replace(",", " ").split()
-    for word in words:
+    for word in words or given:  # an empty value must not mean none, or all
         if not word.isdecimal() or len(word) > 5 or not 0 < int(word) < 65536:
             raise click.BadParameter(f"write TCP ports, such as 5432,443, not {word[:80]!r}; hosts cannot be limited")
     return [int(word) for word in words]

@@ -52,7 +52,7 @@ from idunno.features.notebook.client import save_object
 from idunno.features.notebook.client.gate import Check, Gate
 from idunno.features.replay.core import fails_all, in_words
 from idunno.features.streams.api import STREAMS
-from idunno.models.access import Access
+from idunno.models.access import Access, checked_ports
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.repositories import Choices
@@ -224,7 +224,12 @@ class Models(Base):
             env or {},
             Path(env_file) if env_file else None,
         )
-        access = Access(tuple(sorted(set(secrets))), tuple(sorted(set(network))))
+        access = Access(tuple(sorted(set(secrets))), checked_ports(network))
+        if network and shadow and not route:
+            raise InvalidArgument(
+                "a shadow would repeat the effects of a version with a network: deploy a canary, or declare a web "
+                "app's route free of effects"
+            )
         if access:
             await self._check_upgraded(8, "a version with secrets or a network")
         if keep_owner:

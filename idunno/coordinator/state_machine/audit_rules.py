@@ -24,6 +24,7 @@ from idunno.coordinator.state_machine.schema.retention_commands import RetainJob
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
 from idunno.coordinator.state_machine.state.audit_log import AUTOMATIC
+from idunno.models.access import port_list
 from idunno.wire.calls import Actor, Role
 from idunno.wire.http_keys import user_of
 
@@ -80,6 +81,11 @@ def _node(command: c.RemoveNode | c.PauseNode, machine: MachineState) -> Iterato
 def _revoke_user(command: c.RevokeUser, machine: MachineState) -> Iterator[RecordChange]:
     user = machine.roster.user(command.name)
     yield _change(machine, "user.revoke" if user and user.fingerprint else "user.release", command.name)
+
+
+def _grant_ports(command: c.GrantPorts, machine: MachineState) -> Iterator[RecordChange]:
+    detail = f"ports {port_list(command.ports)}" if command.ports else "all ports"
+    yield RecordChange("network.revoke" if command.remove else "network.grant", command.user, detail, command.user)
 
 
 def _add_key(command: c.AddKey, machine: MachineState) -> Iterator[RecordChange]:
@@ -200,6 +206,7 @@ RULES: Final[dict[type[Any], Rule]] = {
     c.SetTimeBack: _plain("cluster.set-clock", ""),
     c.AddUser: _plain("user.login", "{c.user.name}", "role {c.user.role}, with token {c.token}"),
     c.RevokeUser: _revoke_user,
+    c.GrantPorts: _grant_ports,
     c.AddToken: _plain("token.create", "{c.token.token}", "role {c.token.role}"),
     c.AddKey: _add_key,
     c.RevokeToken: _revoke_token,

@@ -19,6 +19,7 @@ from idunno.coordinator.state_machine.schema.names import check_request
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.features.machines.api import StatedNeeds, checked_labels
 from idunno.features.secrets.core import variables
+from idunno.models.access import checked_ports
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
 DEVICES_BYTES_MAX: Final = 64 * 1024
@@ -48,6 +49,7 @@ def _deploy(command: c.Deploy) -> None:
         # The same check as in the workers, which store the file under this path.
         check_file_name(file.path)
     _rule(command)
+    checked_ports(command.access.ports)
     StatedNeeds.of(command.needs.labels, command.needs.device)
     _check_size("the source of a model", len(command.source), SOURCE_BYTES_MAX)
     _check_size("the alias of a model", len(command.fingerprint + command.followed), SOURCE_BYTES_MAX)
@@ -112,6 +114,11 @@ def _ownership(command: team_commands.Transfer | team_commands.Share) -> None:
         _check_size("a user name", len(user), NAME_BYTES_MAX)
 
 
+def _grant(command: c.GrantPorts) -> None:
+    _check_size("a user name", len(command.user), NAME_BYTES_MAX)
+    checked_ports(command.ports)
+
+
 def _change(command: team_commands.RecordChange) -> None:
     _check_size("the action and owner of a change", len(command.action) + len(command.owner), 2 * NAME_BYTES_MAX)
 
@@ -147,6 +154,7 @@ _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     c.CompleteTask: _node,
     c.Deploy: _deploy,
     c.FailAttempt: _node,
+    c.GrantPorts: _grant,
     c.JudgeRollout: _judgement,
     c.PlanJob: _job,
     c.ReportWorker: _report,

@@ -340,6 +340,7 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     c.ConfirmDigest: (Role.NODE, None),
     c.AddUser: (Role.NODE, None),
     c.RevokeUser: (Role.ADMIN, None),
+    c.GrantPorts: (Role.ADMIN, None),
     c.AddToken: (Role.ADMIN, None),
     c.RevokeToken: (Role.ADMIN, None),
     c.AddKey: (Role.ADMIN, None),

@@ -95,7 +95,9 @@ def _confirm_digest(machine: MachineState, command: c.ConfirmDigest, caller: Cal
 
 
 def _add_user(machine: MachineState, command: c.AddUser, caller: Caller) -> msgspec.Struct:
-    return machine.emit_if(machine.roster.add_user(command.user, command.token, machine.now_ms), e.RosterChanged())
+    added = machine.roster.add_user(command.user, command.token, machine.now_ms)
+    trust.enforce(machine, command.user.name)  # a user who becomes an admin needs no grant
+    return machine.emit_if(added, e.RosterChanged())
 
 
 def _revoke_user(machine: MachineState, command: c.RevokeUser, caller: Caller) -> Done:
@@ -110,6 +112,12 @@ def _revoke_user(machine: MachineState, command: c.RevokeUser, caller: Caller) -
         return done
 
     return machine.once(command, command.name, caller, revoke)
+
+
+def _grant_ports(machine: MachineState, command: c.GrantPorts, caller: Caller) -> Done:
+    done = machine.roster.grant_ports(command.user, command.ports, remove=command.remove)
+    trust.enforce(machine, command.user)
+    return machine.emit_if(done, e.RosterChanged())
 
 
 def _add_token(machine: MachineState, command: c.AddToken, caller: Caller) -> Done:
@@ -153,6 +161,7 @@ HANDLERS: Final[Handlers] = {
     c.ConfirmDigest: _confirm_digest,
     c.AddUser: _add_user,
     c.RevokeUser: _revoke_user,
+    c.GrantPorts: _grant_ports,
     c.AddToken: _add_token,
     c.RevokeToken: _revoke_token,
     c.AddKey: _add_key,

@@ -20,7 +20,7 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord, deploye
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.state.secrets import SecretRecord
-from idunno.models.access import Access
+from idunno.models.access import Access, port_list
 from idunno.wire.calls import Role
 
 SECRETS_MAX: Final = 200
@@ -42,6 +42,10 @@ def lacking(machine: MachineState, deployer: str, access: Access) -> str:
     for name in access.secrets:
         if machine.secrets.find(deployer, name) is None:
             return f"{deployer} has no secret {name}: as that user, run `idunno secret set {name}`"
+    user = machine.roster.user(deployer)
+    missing = port_list(port for port in access.ports if user is None or port not in user.ports)
+    if missing and present_actor(machine.roster, deployer).role is not Role.ADMIN:
+        return f"{deployer} may not use port {missing}: ask an admin to run `idunno network grant {deployer} {missing}`"
     return ""
 
 

@@ -101,7 +101,15 @@ class ReplayService:
                 signature = await StoredSignature(self._store, model, serving.version, serving.files).read()
         except (IdunnoError, TimeoutError):  # the result says that the replay is incomplete
             signature, records, silent = None, [], ["the file store"]
-        return Replayer(serving.version, signature, records, silent, is_strict=new.strict, must_answer=new.must_answer)
+        return Replayer(
+            serving.version,
+            signature,
+            records,
+            silent,
+            is_strict=new.strict,
+            must_answer=new.must_answer,
+            has_network=bool(new.access.ports),
+        )
 
     async def _gather(self, serving: ModelRecord) -> tuple[list[Record], list[str]]:
         """The version's records, and the nodes that may have more but did not send them."""
@@ -202,9 +210,10 @@ class Replayer:
         *,
         is_strict: bool,
         must_answer: bool = False,
+        has_network: bool = False,
     ) -> None:
         self._old, self._is_strict, self._errors = old, is_strict, Counter[str]()
-        self._must_answer = must_answer
+        self._must_answer, self._has_network = must_answer, has_network
         self._records = [record for record in records if record.rows]
         self.has_rows, why = bool(self._records), ""
         if silent:
@@ -216,6 +225,9 @@ class Replayer:
         self._result = api.Replay(against, incomplete="" if self.has_rows else _shortened(why))
 
     async def run(self, runner: Runner, new: Signature | None) -> None:
+        if self._has_network and (new is None or not new.route):
+            self._result = replace(self._result, incomplete="it has a network, so a row may have effects")
+            return
         if self._old is not None and self._old.image is not None and (new is None or new.image != self._old.image):
             self._result = replace(self._result, incomplete="images are recorded after their preprocessing")
             return

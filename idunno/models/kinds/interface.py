@@ -69,6 +69,8 @@ class Setup:
     to_gpu: Callable[..., Any] | None = None
     """Only for built-in kinds, in a version for a GPU. It takes an onnxruntime session with its
     model and options, and returns the session to use instead."""
+    has_effects: bool = False
+    """The model has a network, so it must not be called with synthetic inputs."""
 
     @property
     def signature(self) -> Signature | None:

@@ -82,6 +82,10 @@ class NodeConfig:
     sandbox: bool = True
     """Whether models run in a sandbox. If false, models can read whatever the node's user can,
     start programs and use the network, so the node runs only code deployed by admins."""
+    model_network: str = "granted"
+    """Whether this node runs [models with a network](../reference/network.md#nodes): "granted" (if
+    it can hold them to their ports), "off", or "trusted" (if it cannot, those of admins get the
+    node's own rights)."""
     sandbox_disk: str = "4 GB"
     """The disk quota of each model process and each training run."""
     environments_disk: str = "20 GB"
@@ -180,6 +184,8 @@ class NodeConfig:
             parse_size(field, getattr(self, field))
         if self.scheduler_works not in ("auto", "always", "never"):
             raise InvalidArgument(f"scheduler_works={self.scheduler_works!r} must be auto, always or never")
+        if self.model_network not in ("granted", "off", "trusted"):
+            raise InvalidArgument(f"model_network={self.model_network!r} must be granted, off or trusted")
         if self.log_level not in ("debug", "info", "warning", "error"):
             raise InvalidArgument(f"log_level={self.log_level!r} must be debug, info, warning or error")
         if not 0 <= self.gateway_port < 65536:
@@ -345,5 +351,7 @@ def save_config(directory: Path, config: NodeConfig) -> None:
     for name in ("http_require_keys", "labels", "gpus", "gpu_memory", "gpu_software", "cuda_packages"):
         if not settings[name]:  # after a downgrade, an earlier release would refuse the file
             del settings[name]
+    if config.model_network == "granted":  # likewise
+        del settings["model_network"]
     lines = [f"{name} = {toml_value(value)}\n" for name, value in settings.items()]
     replace_file(str(directory / CONFIG_FILE), "".join(lines).encode())

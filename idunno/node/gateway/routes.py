@@ -129,6 +129,7 @@ class GatewayRoutes:
             digest="" if signature is None else rules_of(signature),
             signature_pending=signature is None and version.read_task is not None and not version.was_tried,
             is_tracked=self._machine.namespace.find(tracking_name(record.model)) is not None,
+            has_network=bool(record.access.ports),
             holders=tuple(ready),
         )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import ExitStack
 from importlib.util import find_spec
 from ipaddress import ip_address
 
@@ -64,6 +65,7 @@ class Serving:
     ) -> None:
         self._config, self._machine, self._certificate, self._key = config, machine, certificate, key
         self._addresses: list[str] = []
+        self._claims = ExitStack()  # they must outlast the gateway's sockets
         self._readiness = Readiness()
         self.origins: list[str] = []
         """Where browsers reach this node, as http://HOST:PORT or https://HOST:PORT."""
@@ -95,7 +97,7 @@ class Serving:
         protocols = [one.protocol for one in http_addresses(config.http)]
         if GRPC in protocols and find_spec("h2") is None:
             raise InvalidArgument(f"an address for {GRPC} needs an extra: pip install 'idunno[grpc]'")
-        sockets = listen(config.http)
+        sockets = listen(config.http, None if config.http_require_keys else self._claims)
         own = [one for name, one in zip(protocols, sockets, strict=True) if not name]
         self._addresses = addresses(own, parse_address(config.address)[0])
         schemes = ["https" if is_open(one) else "http" for one in own]
@@ -151,6 +153,7 @@ class Serving:
         await self._certificate.stop()
         await self._relay.stop()
         await self.gateway.stop()
+        self._claims.close()
 
 
 def _check_certificate(certificate: str, key: str) -> None:

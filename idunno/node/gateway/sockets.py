@@ -5,12 +5,14 @@ from __future__ import annotations
 import errno
 import logging
 import socket
+from contextlib import ExitStack
 from ipaddress import ip_address
 from typing import Final
 
 from idunno.base.errors import Conflict
 from idunno.base.os_errors import reason
 from idunno.node.directory.config import CONFIG_FILE, HttpAddress, http_addresses
+from idunno.sandbox.host.port_claims import KEYLESS, PortClaimed, claimed
 
 log = logging.getLogger("idunno.gateway")
 
@@ -20,12 +22,15 @@ BACKLOG: Final = 1024
 """Connections that wait while a gateway is being started."""
 
 
-def listen(http: str) -> list[socket.socket]:
-    """Open the sockets for the setting `http`. Raises Conflict if a port is taken."""
+def listen(http: str, claims: ExitStack | None) -> list[socket.socket]:
+    """Open the sockets for the setting `http`. Raises Conflict if a port is taken.
+
+    `claims` gets those on the ports of loopback addresses; None: these require keys.
+    """
     found: list[socket.socket] = []
     try:
         for address in http_addresses(http):
-            found.append(_listen(address))
+            found.append(_listen(address, claims))
     except BaseException:
         for listener in found:
             listener.close()
@@ -49,7 +54,7 @@ def is_open(listener: socket.socket) -> bool:
     return not ip_address(listener.getsockname()[0].partition("%")[0]).is_loopback
 
 
-def _listen(address: HttpAddress) -> socket.socket:
+def _listen(address: HttpAddress, claims: ExitStack | None) -> socket.socket:
     host, first, or_next, _ = address
     # 0: any free port. A node must not fail for a port that nobody has chosen.
     for port in [*range(first, min(first + TRIED, 65536)), 0] if or_next else [first]:
@@ -58,12 +63,19 @@ def _listen(address: HttpAddress) -> socket.socket:
             # Connections that have just ended do not hold the port. Another server does.
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             listener.bind((host, port))
+            if claims is not None and not is_open(listener):
+                claims.enter_context(claimed(KEYLESS, listener.getsockname()[1]))
             listener.listen(BACKLOG)
             if port != first:
                 log.warning("HTTP port is in use", extra={"port": first, "instead": listener.getsockname()[1]})
             return listener
         except OSError as error:
             listener.close()
+            if isinstance(error, PortClaimed) and not or_next:
+                raise Conflict(
+                    f"a model on this machine may connect to port {port}, and could change the cluster there: set http in "
+                    f"{CONFIG_FILE} to another port, or http_require_keys = true"
+                ) from None
             if error.errno != errno.EADDRINUSE:
                 raise Conflict(f"the node cannot listen for HTTP at {host}:{port}: {reason(error)}") from error
     raise Conflict(f'port {first} of {host} is taken: set http in {CONFIG_FILE} to a free one, or to "off"')

@@ -65,7 +65,9 @@ class UserCode:
         self._tasks = Tasks()
         if sandboxes is not None:
             bytes_max = parse_size("environments_disk", config.environments_disk)
-            self.of_models = environments = Environments(sandboxes, files, machine, bytes_max=bytes_max)
+            self.of_models = environments = Environments(
+                sandboxes, files, machine, bytes_max=bytes_max, model_network=config.model_network
+            )
             records, attempts = Records(files, machine), Attempts(sandboxes, environments, files, machine, cores=cores)
             self._trainers = [
                 Trainer(

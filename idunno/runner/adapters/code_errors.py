@@ -16,9 +16,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from idunno.ipc.control import WORKING_FOLDER
+from idunno.models.access import PORTS_VARIABLE
 from idunno.models.kinds.requirements import excluded_by_python
 from idunno.models.signature import TEXT, Signature, row_size, takes_raw
 from idunno.runner.adapters.batches import InvalidOutput, MissingOutput
+from idunno.runner.interface.network_errors import network_hint
 from idunno.sandbox.child.confine import hint_for
 
 HINTS: Final[dict[type, str]] = {
@@ -27,7 +30,9 @@ HINTS: Final[dict[type, str]] = {
 }
 _NATIVE_DETAILS: Final = re.compile(r"^\[\d\d:\d\d:\d\d\] \S+:\d+: |\nStack trace:\n.*", re.DOTALL)
 """XGBoost's time and C++ locations. With them, each attempt would fail in other words."""
-SANDBOX_HINT: Final = "the sandbox lets a model write only below TMPDIR, and gives it no network and no processes"
+SANDBOX_HINT: Final = (
+    "the sandbox lets a model write only in its own folders, and gives it no processes, and by default no network"
+)
 AUDIO_PROGRAMS: Final = ("ffmpeg", "ffprobe", "avconv", "sox")
 CAUSES_MAX: Final = 16
 """A chain of exceptions may be a cycle."""
@@ -54,7 +59,7 @@ def reason(error: BaseException, folder: Path) -> str:
     usual = sandbox_hint(error) if is_sandbox_refusal(error) else HINTS.get(type(error))
     if isinstance(error, ModuleNotFoundError) and not isinstance(cause := _first_cause(error), ModuleNotFoundError):
         usual = f"its import has failed with {type(cause).__name__}: {cause}"  # transformers reports any failure so
-    hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or usual, hint_for(error)])]
+    hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or usual, network_hint(error), hint_for(error)])]
     if ".dt accessor" in text:
         hints.append('CSV and JSON have no dates: name such columns in model.toml, as in dates = ["signup"]')
     return f"{text}{locations[-1] if locations else ''}{''.join(f': {hint}' for hint in hints)}"
@@ -88,7 +93,8 @@ def is_sandbox_refusal(error: BaseException | None) -> bool:
         # A PermissionError that the model raises itself has no errno.
         is_denied = isinstance(error, PermissionError) and error.errno in (errno.EPERM, errno.EACCES)
         is_read_only = str(getattr(error, "sqlite_errorname", "")).startswith(("SQLITE_CANTOPEN", "SQLITE_READONLY"))
-        if is_denied or is_read_only or isinstance(error, socket.gaierror):
+        has_no_resolver = isinstance(error, socket.gaierror) and PORTS_VARIABLE not in os.environ
+        if is_denied or is_read_only or has_no_resolver:
             return True
         # Code that has handled a refusal may then fail for another reason.
         quoted = error.__context__ if str(error.__context__) in str(error) else None
@@ -101,6 +107,8 @@ def sandbox_hint(error: BaseException | None) -> str:
     for _ in range(CAUSES_MAX):
         if error is None:
             break
+        if isinstance(error, PermissionError) and isinstance(error.filename, str) and _is_large_file(error.filename):
+            return f"{SANDBOX_HINT}; the largest files of the model stay read-only, so write to a new one"
         for frame, _ in traceback.walk_tb(error.__traceback__):
             if frame.f_code is subprocess.Popen.__init__.__code__:
                 command = frame.f_locals["self"].args
@@ -110,6 +118,10 @@ def sandbox_hint(error: BaseException | None) -> str:
                 return f"it starts the program {program}, but {SANDBOX_HINT}{way_out}"
         error = error.__cause__ or error.__context__
     return SANDBOX_HINT
+
+
+def _is_large_file(path: str) -> bool:
+    return os.path.islink(path) and WORKING_FOLDER in Path(path).absolute().parts
 
 
 def _is_misspelt(error: AttributeError) -> bool:

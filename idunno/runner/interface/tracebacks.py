@@ -9,6 +9,7 @@ import traceback
 from typing import Final
 
 import idunno
+from idunno.runner.interface.network_errors import network_hint
 
 BURST: Final = 10
 WINDOW_S: Final = 10.0
@@ -21,6 +22,8 @@ def print_traceback(error: BaseException) -> None:
     last = max((at for at, frame in enumerate(shown.stack) if frame.filename.startswith(_OWN_FRAMES[0])), default=-1)
     shown.stack[:] = [one for one in shown.stack[last + 1 :] if not one.filename.startswith(_OWN_FRAMES)] or shown.stack
     sys.stderr.write("".join(shown.format()))
+    if hint := network_hint(error):
+        sys.stderr.write(f"idunno: {hint}\n")
 
 
 class Tracebacks:

@@ -24,12 +24,16 @@ class _Vectors(msgspec.Struct):
 
 
 def with_endpoints(
-    signature: Signature, handlers: Mapping[str, Handler], watchdog: Callable[[], AbstractContextManager[None]]
+    signature: Signature,
+    handlers: Mapping[str, Handler],
+    watchdog: Callable[[], AbstractContextManager[None]],
+    *,
+    may_probe: bool = True,
 ) -> Signature:
     if not handlers:
         return signature
     signature = replace(signature, endpoints=tuple(handlers), created_s=int(time.time()))
-    if EMBEDDINGS not in handlers:
+    if EMBEDDINGS not in handlers or not may_probe:
         return signature
     with watchdog():
         ending = calls.run(handlers[EMBEDDINGS], {"model": "", "input": list(PROBES), "encoding_format": "float"})

@@ -10,17 +10,21 @@ import io
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
+from idunno.base.text import some_of
 from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group
-from idunno.models.batching import Reason
+from idunno.ipc.control import WORKING_FOLDER
+from idunno.models.batching import Mode, Reason
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import IMAGE, JSON, Signature, TensorSpec, takes_frame, takes_raw
+from idunno.models.web import WEB
 from idunno.runner.adapters import code_errors
 from idunno.runner.adapters.predictor import PredictorModel, ValidatingPredictor, WebPredictor
 from idunno.runner.adapters.signature import ANY_OUTPUT, signature_for
@@ -48,7 +52,10 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
         validated=tuple(predictor.validated) if isinstance(predictor, ValidatingPredictor) else (),
         route=predictor.route if isinstance(predictor, WebPredictor) else "",
     )
-    signature = with_endpoints(signature, predictor.handlers, setup.watchdog)
+    signature = with_endpoints(signature, predictor.handlers, setup.watchdog, may_probe=not setup.has_effects)
+    signature = _with_databases(signature, setup.folder)
+    if setup.has_effects:
+        return validate_labels(_with_effects(signature))
     trial = _Trial(model, setup)
     may_try = setup.prove and not predictor.stream_only and not any(one.required for one in predictor.parameters)
     if may_try and not (predictor.outputs and predictor.independent) and not takes_raw(signature):
@@ -60,6 +67,29 @@ def infer_signature(kind: str, model: PredictorModel, setup: Setup) -> Signature
     if may_try and takes_raw(signature) and predictor.try_empty:
         trial.try_empty_row(signature)
     return validate_labels(signature)
+
+
+def _with_databases(signature: Signature, folder: Path) -> Signature:
+    """Warns of SQLite files, since code that writes into one expects the rows to last."""
+    files = folder.rglob("*") if folder.name == WORKING_FOLDER else ()
+    names = sorted(path.name for path in files if path.suffix in (".db", ".sqlite", ".sqlite3"))
+    if not names:
+        return signature
+    warning = f"each process has its own {some_of(names)}, and what it writes there is lost when it ends"
+    return replace(signature, warnings=(*signature.warnings, warning))
+
+
+def _with_effects(signature: Signature) -> Signature:
+    """Decides on batching without a check, which would repeat the rows of jobs, and alter some."""
+    policy = signature.batching if signature.batching.is_decided else synthetic.without_check(signature)
+    if not policy.is_decided and policy.whole:
+        policy = policy.interacting("code with a network is not checked, so perhaps the output")
+    elif not policy.is_decided:
+        why = "code with a network is not checked; if its rows are independent, set `batch = true` in model.toml"
+        policy = policy.decide(Mode.ALONE, Reason.OTHER, why)
+    repeats = "it has a network, and a row may run more than once, as after a failure: make what it writes idempotent"
+    warnings = [repeats] if signature.kind != WEB or signature.route else []  # else it takes no rows
+    return replace(signature.with_batching(policy), warnings=(*signature.warnings, *warnings))
 
 
 @dataclass(frozen=True, slots=True)

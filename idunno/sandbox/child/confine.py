@@ -1,6 +1,6 @@
 # A process sandboxes itself, on Linux, without any privilege.
 #
-# Rule 1: Landlock restricts files, and seccomp the rest (system_calls.py).
+# Rule 1: Landlock restricts files and TCP ports, and seccomp the rest (system_calls.py).
 # Rule 2: all restrictions apply, or `confine` raises. None is silently omitted.
 # Rule 3: root keeps its user id, because its Python is often unreadable for other users. It loses
 #         all capabilities except reading, which Landlock limits.
@@ -24,6 +24,7 @@ _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
 _PR_GET_SECCOMP, _PR_SET_SECCOMP, _PR_SET_NO_NEW_PRIVS = 21, 22, 38
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR, _MAKE_SOCKET = 1, 2, 4, 8, 1 << 9
 _TRUNCATE, _IOCTL_DEV = 1 << 14, 1 << 15
+_CONNECT_TCP: Final = 2
 _DENIED_RIGHTS: Final = _EXECUTE | 1 << 6 | _MAKE_SOCKET | 1 << 10 | 1 << 11 | _IOCTL_DEV
 """Executing, and creating devices, sockets or pipes: the node opens what a process leaves."""
 _CAP_DAC_READ_SEARCH: Final = 1 << 2
@@ -46,6 +47,11 @@ def why_not() -> str:
     return ""
 
 
+def why_any_port() -> str:
+    """Why this system cannot hold a process to some TCP ports; "" if it can."""
+    return why_not() or ("its kernel is older than Linux 6.7" if landlock_version() < 4 else "")
+
+
 def forbids_moves() -> bool:
     """Whether a sandboxed process cannot rename or link a file into another folder, even within its
     own. Landlock 1 (Linux 5.13 to 5.18) has no rule that would allow it."""
@@ -66,27 +72,37 @@ def confine(
     listed: Iterable[str],
     write: str,
     network: bool,
+    ports: Sequence[int] = (),
     listens: bool = False,
     devices: Sequence[str] = (),
     is_nvidia: bool = False,
 ) -> None:
     """Restrict this process to reading below `read`, listing names below `listed`, and writing
     below `write`. `listens`: it may listen on a Unix socket there. `devices`: the files of its GPU,
-    which `is_nvidia` if it has NVIDIA's own driver. Raises OSError; the process must then end."""
+    which `is_nvidia` if it has NVIDIA's own driver. `ports`: it may connect over TCP, only to
+    these. Raises OSError; the process must then end."""
     if len(os.listdir("/proc/self/task")) != 1:
         raise OSError("a process with a second thread cannot be sandboxed")
     _call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-    _restrict_files(
+    _restrict(
         read,
         listed,
         write,
         _DENIED_RIGHTS & ~_MAKE_SOCKET if listens else _DENIED_RIGHTS,
         _gpu_rules(devices, is_nvidia=is_nvidia),
+        ports,
     )
     _drop_capabilities()
     machine, truncate = os.uname().machine, landlock_version() >= 3
     program = system_calls.program(
-        machine, os.getpid(), network=network, listens=listens, truncate=truncate, drm=bool(devices), nvidia=is_nvidia
+        machine,
+        os.getpid(),
+        network=network,
+        only_tcp=bool(ports),
+        listens=listens,
+        truncate=truncate,
+        drm=bool(devices),
+        nvidia=is_nvidia,
     )
     code = ctypes.create_string_buffer(program)
     _call("prctl", _PR_SET_SECCOMP, 2, struct.pack("HP", len(code) // 8, ctypes.addressof(code)), 0, 0)
@@ -106,12 +122,20 @@ def _gpu_rules(devices: Sequence[str], *, is_nvidia: bool) -> list[tuple[str, in
     return rules
 
 
-def _restrict_files(
-    read: Iterable[str], listed: Iterable[str], write: str, denied: int, more: Iterable[tuple[str, int]]
+def _restrict(
+    read: Iterable[str],
+    listed: Iterable[str],
+    write: str,
+    denied: int,
+    more: Iterable[tuple[str, int]],
+    ports: Sequence[int],
 ) -> None:
     version = landlock_version()
     all_rights = (1 << (13 if version < 2 else 14 if version < 3 else 15 if version < 5 else 16)) - 1
-    ruleset = _call("syscall", _CREATE_RULESET, struct.pack("Q", all_rights), 8, 0)
+    handled = struct.pack("QQ", all_rights, _CONNECT_TCP) if ports else struct.pack("Q", all_rights)
+    ruleset = _call("syscall", _CREATE_RULESET, handled, len(handled), 0)
+    for port in ports:
+        _call("syscall", _ADD_RULE, ruleset, 2, struct.pack("QQ", _CONNECT_TCP, port), 0)
     rules = [
         *((path, _READ_FILE | _READ_DIR) for path in (*read, "/proc/self")),
         *((path, _READ_DIR) for path in listed),

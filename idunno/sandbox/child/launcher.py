@@ -43,6 +43,8 @@ class Plan(NamedTuple):
     """Both as in `confine`."""
     gpu_path: tuple[str, ...] = ()
     """Where a process with a GPU finds the packages for it."""
+    ports: tuple[int, ...] = ()
+    """As in `confine`."""
 
 
 def launch() -> None:
@@ -81,6 +83,7 @@ def launch() -> None:
             listed=plan.listed,
             write=plan.write,
             network=plan.network,
+            ports=plan.ports,
             listens=plan.listens,
             devices=plan.devices,
             is_nvidia=plan.is_nvidia,

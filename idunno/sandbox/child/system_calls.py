@@ -46,6 +46,9 @@ _FCNTLS: Final = (8, 10, 15, 1024, 1026)
 """F_SETOWN, F_SETSIG and F_SETOWN_EX signal; F_SETLEASE and F_NOTIFY stall or watch others."""
 _PRCTLS: Final = (1, 4)
 """PR_SET_PDEATHSIG and PR_SET_DUMPABLE would let the process outlive its node, or hide from it."""
+_MSG_FASTOPEN: Final = 0x20000000
+_TCP_OPTIONS: Final = (30, 31)
+"""TCP_FASTOPEN_CONNECT connects in a later call, and TCP_ULP can change the socket's protocol."""
 
 _LOAD, _EQUAL, _AT_LEAST, _AND, _RETURN = 0x20, 0x15, 0x35, 0x54, 0x06
 _ALLOW, _KILL, _ERROR = 0x7FFF0000, 0x80000000, 0x50000
@@ -60,23 +63,39 @@ def program(
     pid: int,
     *,
     network: bool,
+    only_tcp: bool = False,
     listens: bool = False,
     truncate: bool = False,
     drm: bool = False,
     nvidia: bool = False,
 ) -> bytes:
-    """The filter for the process `pid`. With `network` it may open TCP and UDP connections. Else,
-    with `listens`, it may listen on Unix sockets. `truncate`: Landlock restricts that call, so the
-    filter need not refuse it. `drm`, `nvidia`: it may call these GPU drivers."""
+    """The filter for the process `pid`. With `network` it may open TCP and UDP connections, or
+    `only_tcp`. Else, with `listens`, it may listen on Unix sockets. `truncate`: Landlock restricts
+    that call, so the filter need not refuse it. `drm`, `nvidia`: it may call these GPU drivers."""
     column, architecture = MACHINES[machine]
     code: Code = [(_LOAD, 0, 0, 4), (_EQUAL, 1, 0, architecture), *_return(_KILL), (_LOAD, 0, 0, 0)]
     code += [(_AT_LEAST, 0, 1, LAST_CALL + 1), *_return(_ERROR | errno.ENOSYS)]  # those of x32 as well
-    sockets = _socket_rules(network=network, listens=listens, nvidia=nvidia)
+    sockets = _tcp_rules() if only_tcp else _socket_rules(network=network, listens=listens, nvidia=nvidia)
     for calls, body in sockets + _rules(pid, _DRM_IOCTLS * drm + _NVIDIA_IOCTLS * nvidia, truncate=truncate):
         for call in calls.split(","):
             if (number := int(call.split()[1 + column])) >= 0:
                 code += [(_EQUAL, 0, len(body), number), *body]
     return b"".join(struct.pack("HBBI", *line) for line in [*code, *_return(_ALLOW)])
+
+
+def _tcp_rules() -> list[tuple[str, Code]]:
+    """Landlock checks the port only in `connect`, and only of plain TCP: not of MPTCP or SCTP."""
+    allow, deny = _return(_ALLOW), _return(_DENY)
+    return [
+        # AF_INET or AF_INET6, SOCK_STREAM, and the default protocol or IPPROTO_TCP
+        (_SOCKET, _only(0, (2, 10)) + _only(1, (1,), mask=0xF) + _only(2, (0, 6)) + allow),
+        (f"{_BIND}, {_LISTEN}", deny),
+        # Such a pair of Unix sockets can never connect again.
+        ("socketpair 53 199", _only(0, (1,)) + _only(1, (1,), mask=0xF) + allow),
+        ("sendto 44 206, sendmmsg 307 269", _never(3, (_MSG_FASTOPEN,), mask=_MSG_FASTOPEN)),
+        ("sendmsg 46 211", _never(2, (_MSG_FASTOPEN,), mask=_MSG_FASTOPEN)),
+        ("setsockopt 54 208", _only(1, (6,), otherwise=_ALLOW) + _never(2, _TCP_OPTIONS)),
+    ]
 
 
 def _socket_rules(*, network: bool, listens: bool, nvidia: bool) -> list[tuple[str, Code]]:

@@ -147,7 +147,7 @@ class Sandboxes:
     def __init__(
         self, directory: str, limits: Limits | None = None, *, is_on: bool = True, guard: MemoryGuard | None = None
     ) -> None:
-        from idunno.sandbox.child.confine import why_not  # it needs ctypes
+        from idunno.sandbox.child.confine import why_any_port, why_not  # it needs ctypes
 
         self.directory, self.limits = os.path.realpath(directory), limits or Limits()
         self._variables = {name: os.environ[name] for name in INHERITED if name in os.environ}
@@ -161,6 +161,8 @@ class Sandboxes:
         """Why code cannot be kept from the node's secrets here; "" if it can."""
         if not self.unconfined and (holder := holder_of(self.directory, self._python.read)):
             self.unconfined = f"its directory is below {holder}, which every model may read"
+        self.unlimited = self.unconfined or why_any_port()
+        """Why a process cannot be held to some TCP ports here; "" if it can."""
 
     async def remove_leftovers(self) -> None:
         """Remove the folders that a killed run of the node has left. They hold users' data."""
@@ -181,6 +183,7 @@ class Sandboxes:
         environment: str = "",
         read: Sequence[str] = (),
         network: bool = False,
+        ports: tuple[int, ...] = (),
         listens: bool = False,
         gpu: Gpu | None = None,
         variables: Mapping[str, str] | None = None,
@@ -190,7 +193,7 @@ class Sandboxes:
 
         `inherited`: descriptors. `environment`: the folder with its packages; "": it has the
         node's. `read`: what else it may read. `listens`: it may listen on a Unix socket. `gpu`: the
-        one that it may use.
+        one that it may use. `ports`: its `network` has only these, over TCP.
         """
         loop, limits = asyncio.get_running_loop(), limits or self.limits
         folder = f"{self.directory}/{FOLDER}/{_THIS_RUN}-{next(_NUMBERS)}"
@@ -205,6 +208,7 @@ class Sandboxes:
             listed=self._python.listed,
             write=own,
             network=network,
+            ports=ports,
             file_bytes_max=2 * limits.disk_bytes,  # the monitor acts first, with a better message
             listens=listens,
         )

@@ -271,6 +271,7 @@ class SchedulerLeader:
         NotFound."""
         record = self._cluster.machine.roster.node(request.node)
         self.holders.mismatched[request.node] = request.mismatched
+        self.holders.record_network(request.node, request.network_for)
         if self.holders.unconfined.record(request.node, request.unconfined):
             self.holders.check_all()
         # The poll is open before the core is called, because the core's outputs may respond to this

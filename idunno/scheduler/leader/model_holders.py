@@ -16,8 +16,9 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema.commands import Assign, Deploy, Unassign
-from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, NodeRecord, deployer_of
 from idunno.scheduler.core.common.config import SchedulerConfig
+from idunno.scheduler.core.common.messages import NetworkFor
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
 from idunno.scheduler.core.placement import holders
 from idunno.scheduler.core.placement.assignments import Assigned
@@ -25,7 +26,7 @@ from idunno.scheduler.core.placement.companions import Companions, Holding
 from idunno.scheduler.core.placement.failed_setups import FailedSetups
 from idunno.scheduler.core.placement.placement import Move
 from idunno.scheduler.leader.proposals import Proposals
-from idunno.scheduler.state.unconfined import Unconfined
+from idunno.scheduler.state.unconfined import Unconfined, is_trusted
 
 MODELS_PER_TURN: Final = 20
 """Models checked in one turn of the loop: about 2 ms with 100 nodes."""
@@ -50,6 +51,7 @@ class ModelHolders:
         self._dispatch, self._assigned, self._proposals = dispatch, assigned, proposals
         self._now_ms, self._schedule = now_ms, schedule
         self._failed_setups, self.unconfined = FailedSetups(), Unconfined()
+        self._network_for: dict[NodeId, NetworkFor] = {}  # as their last polls said
         self.mismatched: dict[NodeId, list[str]] = {}  # as in each worker's last poll
         # Workers that may try again to set up a version that they failed to set up.
         self._may_retry: dict[tuple[str, int], set[NodeId]] = {}
@@ -97,11 +99,16 @@ class ModelHolders:
         self._moves_from[move.key] = move.source
         self._propose(Assign(*move.key, move.node, move.why))
 
+    def record_network(self, node: NodeId, network_for: NetworkFor) -> None:
+        if self._network_for.get(node, "all") != network_for:
+            self._network_for[node] = network_for
+            self.check_all()
+
     def candidates(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeId]:
         """The present nodes that may hold this version."""
         roster = self._cluster.machine.roster
-        choose = holders.eligible_among if version.needs else holders.eligible
-        nodes = choose(fitting.nodes_for(roster, version.needs, version.files), self._me, self._config.scheduler_works)
+        choose = holders.eligible_among if version.needs or version.access.ports else holders.eligible
+        nodes = choose(self._nodes_for(version, deployer), self._me, self._config.scheduler_works)
         return self.unconfined.candidates(nodes, roster, deployer, version.runtime)
 
     def gets_requests(self, record: ModelRecord) -> bool:
@@ -167,7 +174,17 @@ class ModelHolders:
         return Holding(workers, failed, able, set(self.candidates(record, deployer)))
 
     def _fit(self, record: ModelRecord) -> set[NodeId]:
-        return {node.node for node in fitting.nodes_for(self._cluster.machine.roster, record.needs, record.files)}
+        return {node.node for node in self._nodes_for(record, deployer_of(record))}
+
+    def _nodes_for(self, version: ModelRecord | Deploy, deployer: str) -> list[NodeRecord]:
+        """The nodes that meet its needs, and would give it its ports. If none would, they are all
+        tried, so that the deployer sees their reasons."""
+        roster = self._cluster.machine.roster
+        fit = fitting.nodes_for(roster, version.needs, version.files)
+        if not version.access.ports:
+            return fit
+        accepted = ("all", "admins") if is_trusted(roster, deployer) else ("all",)
+        return [node for node in fit if self._network_for.get(node.node, "all") in accepted] or fit
 
     def _propose(self, command: Assign | Unassign) -> None:
         subject = "deploy", command.model, command.version, command.node

@@ -11,7 +11,7 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
@@ -36,6 +36,7 @@ from idunno.sdfs.core.environment_names import (
     is_wheel,
     requirements_file,
 )
+from idunno.worker.environments.granted_network import GrantedNetwork
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.lasting_lists import LastingLists
 from idunno.worker.environments.preferences import Wanted
@@ -83,8 +84,11 @@ class Environments(ModelCode):
         *,
         bytes_max: int,
         variables: Mapping[str, str] = os.environ,
+        model_network: str = "granted",
     ) -> None:
         self.unconfined = sandboxes.unconfined
+        self._granted = GrantedNetwork(model_network, sandboxes.unlimited, variables)
+        self.network_for = self._granted.is_for
         self._sandboxes, self._files, self._machine, self._variables = sandboxes, files, machine, variables
         self._limits = sandboxes.limits._replace(disk_bytes=bytes_max)
         self._resolver = Resolver(sandboxes, self._limits, variables)
@@ -130,6 +134,9 @@ class Environments(ModelCode):
             return None
         file = settings_file(assignment, files, is_admin=is_trusted(self._machine.roster, assignment.owner))
         return await asyncio.to_thread(network_for, upstream.decode(await self._content(file)), self._variables)
+
+    def granted_network(self, assignment: Assignment) -> AbstractContextManager[Network]:
+        return self._granted.opened(assignment, is_admin=is_trusted(self._machine.roster, assignment.owner))
 
     @asynccontextmanager
     async def held(

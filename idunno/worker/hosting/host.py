@@ -352,6 +352,8 @@ class ModelHost:
         if (on_gpu := self.assignment.needs.gpu) and (refusal := why_not_on_gpu(of_kind.name)):
             raise Unresolvable(refusal)
         network = await self._code.network(self.assignment, files)
+        if self.assignment.access.ports:
+            network = self._exit_stack.enter_context(self._code.granted_network(self.assignment))
         environment = await self._exit_stack.enter_async_context(
             self._code.environment(self.assignment, files, self._load_allowed)
         )

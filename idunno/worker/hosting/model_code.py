@@ -3,11 +3,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 
 from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
-from idunno.scheduler.core.common.messages import Assignment
+from idunno.scheduler.core.common.messages import Assignment, NetworkFor
 from idunno.worker.hosting.runner import Network
 
 
@@ -20,6 +20,7 @@ class ModelCode:
 
     unconfined = ""
     """Why this worker has no sandbox; "": it has one."""
+    network_for: NetworkFor = "all"
 
     def environment(
         self, assignment: Assignment, files: Sequence[ModelFile], is_first: asyncio.Event
@@ -33,6 +34,10 @@ class ModelCode:
     async def network(self, assignment: Assignment, files: Sequence[ModelFile]) -> Network | None:
         """None: the model's processes have none. Raises IdunnoError, as `environment` does."""
         return None
+
+    def granted_network(self, assignment: Assignment) -> AbstractContextManager[Network | None]:
+        """As `network`, for a version with ports. Its processes must end before the context."""
+        return nullcontext()
 
     def progress(self, model: str, version: int) -> str:
         """What is being done for the packages of the model; "": nothing."""

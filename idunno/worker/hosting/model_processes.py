@@ -167,4 +167,5 @@ class ModelProcesses:
             on_exit=partial(self._on_exit, runner),
             is_private=is_private,
             is_writable=is_writable,
+            has_effects=bool(self._assignment.access.ports),
         )

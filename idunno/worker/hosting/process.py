@@ -132,6 +132,7 @@ class ChildFactory:
                 listens=listens,
                 gpu=gpu,
                 network=network is not None,
+                ports=network.ports if network else (),
                 read=network.read if network else (),
                 variables=network.variables if network else None,
             )
@@ -236,6 +237,7 @@ class ChildRunner:
         on_exit: Callable[[bool], None] = lambda had_requests: None,
         is_private: bool = False,
         is_writable: bool = False,
+        has_effects: bool = False,
     ) -> Loaded:
         self._model, self._on_exit = model, on_exit
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
@@ -243,7 +245,7 @@ class ChildRunner:
             folder = await self._files.share_model(folder, runs_code=kind(runtime).runs_code, is_writable=is_writable)
         self._begin_log(version, folder)
         self._sandbox.slows_prints = runtime == WEB
-        request = Load(folder, runtime, threads, signature, check_batching, self._gpu)
+        request = Load(folder, runtime, threads, signature, check_batching, self._gpu, has_effects)
         loaded = await self._call(request, Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._fail_protocol("it reported another device than it was given")

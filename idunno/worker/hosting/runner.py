@@ -86,11 +86,13 @@ class Runner(Protocol):
         on_exit: Callable[[bool], None] = lambda had_requests: None,
         is_private: bool = False,
         is_writable: bool = False,
+        has_effects: bool = False,
     ) -> Loaded:
         """Load the model from the absolute `folder`. Without a signature the process derives one;
         `check_batching` adds the batch-invariance check on synthetic rows. model.toml may override
         `timeout_s`. `on_exit` is called on any exit, with whether the process had online
-        requests. `is_private`: it gets none. `is_writable`: it runs in a copy of the folder."""
+        requests. `is_private`: it gets none. `is_writable`: it runs in a copy of the folder.
+        `has_effects`: it gets no synthetic rows."""
         ...
 
     async def settle(self, signature: Signature, *, timeout_s: float) -> Loaded:
@@ -165,6 +167,7 @@ class Network:
 
     variables: Mapping[str, str] = field(repr=False)  # one is a key
     read: Sequence[str]
+    ports: tuple[int, ...] = ()  # only these, over TCP; empty: all
 
 
 class RunnerFactory(Protocol):

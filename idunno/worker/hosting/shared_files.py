@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from idunno.ipc.control import SOURCES_MAX
+from idunno.ipc.control import SOURCES_MAX, WORKING_FOLDER
 from idunno.sandbox.host import folders
 from idunno.sandbox.host.limits import DISK_RESERVE
 from idunno.sandbox.host.sandboxes import Sandbox
@@ -19,7 +19,6 @@ from idunno.worker.hosting.working_folder import external_data, make_copy
 from idunno.worker.storage.stored_files import on_disk
 
 OUTPUT: Final = "idunno-output.jsonl"
-WORKING_FOLDER: Final = "idunno-model"
 
 
 class SharedFiles:

@@ -58,14 +58,16 @@ def load(tmp_path, monkeypatch):
         files = [SimpleNamespace(path=path.name, size=path.stat().st_size) for path in folder.iterdir()]
         processes.choose_layout(kind("python"), files)
         stored = SimpleNamespace(with_digest=lambda signature: signature)
-        await (await processes.load(str(folder), None, stored, None, is_private=False)).close()
+        runner = await processes.load(str(folder), None, stored, None, is_private=False)
+        await runner.close()
+        return processes.signatures[runner]
 
     return load
 
 
 async def test_each_process_writes_into_its_own_copy_which_ends_with_it(load, tmp_path):
     await load(WRITES)
-    await load(WRITES)
+    assert "app.db" in (await load(WRITES)).warnings[0]
     assert (tmp_path / "cache/logs/app.log").read_text() == "old"
     assert not list((tmp_path / "node/sandboxes").iterdir())
 

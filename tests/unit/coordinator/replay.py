@@ -93,6 +93,8 @@ def _story(rng: random.Random, world: World, job: str) -> None:
     if world.machine.roster.machine_version >= 7:
         steps += _dataset_steps(random.Random(job), f"d{job}")
         steps += _team_steps(job)
+    if world.machine.roster.machine_version >= 8:
+        steps += [(c.GrantPorts("alice", (443, 5432)), ADMIN), (c.GrantPorts("alice", (443,), remove=True), ADMIN)]
     for command, actor in steps:
         for _ in range(2):
             world.now_ms += rng.randrange(10)

@@ -35,6 +35,7 @@ from idunno.coordinator.state_machine.schema.roster_commands import AddToken as 
 from idunno.coordinator.state_machine.schema.roster_commands import AddUser as AddUser
 from idunno.coordinator.state_machine.schema.roster_commands import ConfirmDigest as ConfirmDigest
 from idunno.coordinator.state_machine.schema.roster_commands import Genesis as Genesis
+from idunno.coordinator.state_machine.schema.roster_commands import GrantPorts as GrantPorts
 from idunno.coordinator.state_machine.schema.roster_commands import PauseNode as PauseNode
 from idunno.coordinator.state_machine.schema.roster_commands import RaiseVersion as RaiseVersion
 from idunno.coordinator.state_machine.schema.roster_commands import RemoveNode as RemoveNode
@@ -385,6 +386,7 @@ Command: TypeAlias = (
     | ConfirmDigest
     | AddUser
     | RevokeUser
+    | GrantPorts
     | AddToken
     | RevokeToken
     | AddKey
@@ -467,6 +469,7 @@ SINCE: Final[dict[type[Any], int]] = {
     key_commands.NoteKeyUse: 7,
     secret_commands.SetSecret: 8,
     secret_commands.RemoveSecret: 8,
+    GrantPorts: 8,
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.
 A machine that knows only older versions stops at such a command. Until the cluster's version is

@@ -113,6 +113,7 @@ class UserRecord(Record, frozen=True):
     since_ms: int = 0
     key: bytes = b""  # as in NodeRecord
     certificate: bytes = b""
+    ports: tuple[int, ...] = ()  # those that an admin has granted for models; from state machine version 8 on
 
 
 def reserved_user(name: str, role: str, since_ms: int) -> UserRecord:

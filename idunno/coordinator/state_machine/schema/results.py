@@ -118,6 +118,7 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     commands.ConfirmDigest: Done,
     commands.AddUser: UserAdded,
     commands.RevokeUser: Done,
+    commands.GrantPorts: Done,
     commands.AddToken: Done,
     commands.RevokeToken: Done,
     commands.AddKey: Done,

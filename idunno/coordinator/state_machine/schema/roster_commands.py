@@ -77,6 +77,14 @@ class RevokeUser(Record, frozen=True, tag="revoke-user"):
     keep_name: bool = False  # never release it; only from state machine version 7 on
 
 
+class GrantPorts(Record, frozen=True, tag="grant-ports"):
+    """Add to the TCP ports with which a user may deploy, or remove some."""
+
+    user: str
+    ports: tuple[int, ...]
+    remove: bool = False  # without ports: all
+
+
 class AddToken(Record, frozen=True, tag="add-token"):
     token: TokenRecord
 

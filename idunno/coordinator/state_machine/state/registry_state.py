@@ -151,8 +151,9 @@ def with_derived_state(record: ModelRecord, name_of: NameOf, lost: str = "") -> 
     if ready and (not pending or record.state == "deployed"):
         return msgspec.structs.replace(record, state="deployed", reason="", failures=())
     failed = len(record.failures)
-    may_have_key = record.is_upstream and bool(pending)  # the nodes without it fail first
-    if not ready and not may_have_key and failed >= (1 if record.failure_is_final else FAILURES_ALLOWED):
+    # The nodes that lack its key, or refuse its ports, fail first.
+    may_succeed = bool(pending) and (record.is_upstream or bool(record.access.ports))
+    if not ready and not may_succeed and failed >= (1 if record.failure_is_final else FAILURES_ALLOWED):
         reason = f"{failed} workers could not set it up: {'; '.join(record.failures)}"
         return msgspec.structs.replace(record, state="failed", reason=reason)
     if record.unloaded_by:

@@ -33,6 +33,7 @@ from idunno.coordinator.state_machine.schema.results import Done, NodeAdded, Use
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 from idunno.coordinator.state_machine.state.leaps import Leaps
 from idunno.features.machines.api import UNREPORTED, Resources
+from idunno.models.access import checked_ports
 from idunno.wire.calls import Actor, Peer, Role
 from idunno.wire.http_keys import GRANTS, check_rights
 
@@ -357,7 +358,7 @@ class Roster:
         if old is not None and not is_same and not (for_name and old.fingerprint and not old.key):
             raise Conflict(why_taken(old))
         self._check_new_user(user)
-        new = msgspec.structs.replace(user, since_ms=now_ms)
+        new = msgspec.structs.replace(user, since_ms=now_ms, ports=old.ports if old and old.role == user.role else ())
         self._store_user(new)
         return UserAdded(new)
 
@@ -392,6 +393,18 @@ class Roster:
         else:
             del self._users[name]
         return Done()
+
+    def grant_ports(self, name: str, ports: tuple[int, ...], *, remove: bool) -> Done:
+        """A grant is part of the user's record, so it ends when the user is revoked."""
+        user = self._users.get(name)
+        if user is None or not user.fingerprint or is_reserved(user):
+            raise NotFound(f"there is no user {name[:80]} with a login or a key; see `idunno users`")
+        if user.role != Role.USER.value:
+            why = "may use every port without a grant" if user.role == Role.ADMIN.value else "cannot deploy"
+            raise Conflict(f"{name} has the role {user.role}, and so {why}")
+        changed = set(user.ports) - set(ports or user.ports) if remove else {*user.ports, *ports}
+        self._users[name] = msgspec.structs.replace(user, ports=checked_ports(list(changed)))
+        return Done(changed=self._users[name] != user)
 
     def _store_user(self, user: UserRecord) -> None:
         if (old := self._users.get(user.name)) is not None:

@@ -84,14 +84,16 @@ class Shadow(InferenceRequest):
         applications, in_flight = self._applications, self._state.in_flight
         self._began = applications.clock()
         is_behind = bool(in_flight) and (len(in_flight) >= SHADOWS_MAX or self._began - in_flight[0] > SHADOW_LAG_S)
-        if is_behind or applications.shadow_bytes + self._size() > SHADOW_BYTES_MAX:
+        route = applications.route(self.model, self.version)
+        has_effects = route is not None and not route.may_replay
+        if has_effects or is_behind or applications.shadow_bytes + self._size() > SHADOW_BYTES_MAX:
             self._stats.skipped += 1
             if self._first is not None:
                 self._first.alone()
             return
         in_flight.append(self._began)
         applications.shadow_bytes += self._size()
-        self.content = self._state.packed(self._source, applications.route(self.model, self.version))
+        self.content = self._state.packed(self._source, route)
         applications.backend.submit(self)
 
     def done(self, response: Outputs) -> None:

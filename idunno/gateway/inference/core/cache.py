@@ -4,6 +4,7 @@
 #         cache, and only their responses are cached.
 # Rule 2: concurrent equal requests are merged into one, which ends when the last client has left.
 # Rule 3: an entry belongs to one version of a model: a new version starts with an empty cache.
+#         A version with a network has none.
 from __future__ import annotations
 
 import re
@@ -61,6 +62,10 @@ class Cache:
 
     def submit(self, request: InferenceRequest, version: int, max_age_s: float) -> None:
         """`version`: the one that serves."""
+        route = self._backend.routes.get(request.model)
+        if route is not None and (route.of(version) or route).has_network:
+            self._backend.submit(request)
+            return
         key, now = digest(request, version), self._clock()
         entry = self._entries.get(key)
         if entry is not None and now - entry.started <= max_age_s:

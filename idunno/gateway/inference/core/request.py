@@ -235,12 +235,19 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     owner_is_admin: bool = False
     is_tracked: bool = False
     """Its responses are kept, to be compared with labels (features/accuracy/)."""
+    has_network: bool = False
+    """Its answers may change, and its rows may have effects."""
 
     def of(self, version: int) -> ModelRoute | None:
         """The route of `version` (0: the serving version), or None if it is not served."""
         if version in (0, self.version):
             return self
         return next((other for other in self.others if other.version == version), None)
+
+    @property
+    def may_replay(self) -> bool:
+        """Whether it may get a copy of a request that another version answers."""
+        return not self.has_network or (self.signature is not None and bool(self.signature.route))
 
     @property
     def is_stepwise(self) -> bool:

@@ -1,7 +1,7 @@
 # Calls between workers and the scheduler. The calls of clients are in api/.
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 
@@ -97,6 +97,10 @@ class Kept(msgspec.Struct, frozen=True):
     processes: int
 
 
+NetworkFor: TypeAlias = Literal["all", "admins", "nobody"]
+"""Whose versions with ports a worker takes."""
+
+
 class Poll(msgspec.Struct, frozen=True):
     """A worker asks for tasks and reports its state. The response comes when there is something to
     send, or after `wait_s`."""
@@ -116,6 +120,7 @@ class Poll(msgspec.Struct, frozen=True):
     kept: list[Kept] = []  # `keep` of the last response
     has_spare: bool = False  # it takes one lease more than `free` if that is urgent
     mismatched: list[str] = []  # models whose compiled form has differed from their library
+    network_for: NetworkFor = "all"
 
 
 class PollResponse(msgspec.Struct, frozen=True):

@@ -39,6 +39,7 @@ COMMANDS: list[c.Command] = [
     c.ConfirmDigest(1, bytes(32)),
     c.AddUser(user("carol"), "t-user"),
     c.RevokeUser("alice"),
+    c.GrantPorts("alice", (443,)),
     c.AddToken(token("t1", "user")),
     c.RevokeToken("t-user"),
     c.AddKey(key("k1", "shop"), user("shop")),

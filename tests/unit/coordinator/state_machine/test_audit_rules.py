@@ -52,6 +52,7 @@ def test_every_command_of_a_user_has_a_rule():
         c.AddKey(key("k", "shop"), user("shop")),
         c.RevokeToken("t-user"),
         c.RevokeUser("bob"),
+        c.GrantPorts("bob", (443,)),
         c.PauseNode(N1, True),
         Share(DIGITS, "alice", "bob"),
         Transfer(DIGITS, "alice", "bob"),

@@ -39,12 +39,19 @@ class Process:
         return response
 
 
-async def outcome(*responses, old=AB, new=AB, silent=(), empty=False, strict=False, must_answer=False):
+async def outcome(*responses, old=AB, new=AB, silent=(), empty=False, strict=False, **more):
     records = [Record(1, 10, b"rows")] * len(responses) + [Record(1, 0, b"")] * empty
-    replayer = Replayer(1, old, records, list(silent), is_strict=strict, must_answer=must_answer)
+    replayer = Replayer(1, old, records, list(silent), is_strict=strict, **more)
     if replayer.has_rows:
         await replayer.run(Process(responses), new)
     return decode(replayer.conclude(new))
+
+
+async def test_a_version_with_a_network_is_replayed_only_through_its_declared_route():
+    assert (await outcome(FINE, has_network=True)).rows == 0
+    assert (await outcome(FINE, has_network=True, new=signature("a", "b", route="/predict"))).rows == 10
+    with pytest.raises(VersionRefused, match="network"):
+        await outcome(FINE, has_network=True, strict=True)
 
 
 async def test_only_bounded_counts_and_known_error_types_are_kept():

@@ -15,6 +15,7 @@ from idunno.gateway.applications.core.runs import Applications
 from idunno.gateway.applications.core.stage_rows import check_type, difference, differences, estimate_rows
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.request import Body, InferenceRequest, ModelRoute, Outputs, Stopping, Tensor
+from idunno.models.signature import Signature, TensorSpec
 from idunno.scheduler.api.applications import Application, Stage, Variant
 
 MODELS = {
@@ -187,6 +188,17 @@ def test_a_shadow_is_asked_after_the_response_and_only_while_few_are_in_flight(m
     gateway.work()
     shadow = gateway.plan.stats.variants[1]
     assert (shadow.compared, shadow.different, shadow.skipped, gateway.applications.shadow_bytes) == (2, 1, 1, 0)
+
+
+@pytest.mark.parametrize("declared", ["", "/predict"])
+def test_a_version_with_a_network_is_a_shadow_only_through_its_declared_route(declared) -> None:
+    gateway = Gateway(Stage([Variant("total"), Variant("first", shadow=True)]))
+    signature = Signature("web", (TensorSpec("x", "json", (None,), 0),), (), route=declared)
+    gateway.routes["first"] = msgspec.structs.replace(gateway.routes["first"], has_network=True, signature=signature)
+    gateway.begin([[1]])
+    gateway.work()
+    assert gateway.plan.stats.variants[1].skipped == (not declared)
+    assert bool(gateway.applications.shadow_bytes) == bool(declared)
 
 
 def test_a_canary_answers_its_share_also_within_an_application_and_is_compared() -> None:

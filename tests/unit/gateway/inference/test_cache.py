@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from idunno.base.errors import DeadlineExceeded
 from idunno.gateway.inference.core import cache
@@ -24,6 +25,16 @@ def test_only_who_wants_an_old_answer_gets_one() -> None:
     world.now += 61
     assert world.ask("POST", "/models/digits", ROW, **AGE) == first
     assert len(world.predictions.asked) == 4
+
+
+def test_requests_to_a_version_with_a_network_are_neither_cached_nor_merged() -> None:
+    world = World(holds=True)
+    world.predictions.routes["digits"] = replace(world.predictions.routes["digits"], has_network=True)
+    for _ in range(2):
+        world.send("POST", "/models/digits", ROW, **AGE)
+    world.predictions.go(world.predictions.asked[0])
+    world.send("POST", "/models/digits", ROW, **AGE)
+    assert len(world.predictions.asked) == 3
 
 
 def test_equal_requests_are_one_until_the_last_client_has_left() -> None:

@@ -1,0 +1,66 @@
+"""Recognises a connection that the sandbox has refused, in the exception of any client library."""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import socket
+import traceback
+from collections.abc import Iterator
+from typing import Final
+
+from idunno.models.access import PORTS_VARIABLE
+
+ERRORS_MAX: Final = 32
+"""A chain of exceptions may be a cycle."""
+_DENIED: Final = re.compile(r"(?:socket|connect).{0,200}(?:Operation not permitted|Permission denied)")
+"""For libraries in C, such as libpq, whose errors have only a text."""
+_PORT: Final = re.compile(r"\bport[ =](\d{1,5})\b")
+
+
+def network_hint(error: BaseException) -> str:
+    """The option that would allow the connection; "" for any other error."""
+    granted = [port for port in os.environ.get(PORTS_VARIABLE, "").split(",") if port]
+    errors = _chain(error)
+    if not any(_is_denied(one) or (not granted and _is_unreachable(one)) for one in errors):
+        return ""
+    port = next((port for one in reversed(errors) for port in _ports(one)), "PORT")
+    if port in granted:
+        return ""
+    return f"to let it connect over TCP, deploy it with `--network {','.join([*granted, port])}`"
+
+
+def _chain(error: BaseException) -> list[BaseException]:
+    errors = [error]
+    for one in errors:
+        members = one.exceptions if isinstance(one, BaseExceptionGroup) else ()
+        inner = [other for other in (one.__cause__ or one.__context__, *members) if other is not None]
+        errors += inner[: ERRORS_MAX - len(errors)]
+    return errors
+
+
+def _is_denied(error: BaseException) -> bool:
+    if not isinstance(error, PermissionError):
+        return _DENIED.search(str(error)) is not None
+    # Only `connect` gives EACCES without a file. EPERM may also mean a process.
+    codes = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__)]
+    in_socket = any(code.co_filename == socket.__file__ or "create_connection" in code.co_name for code in codes)
+    return error.filename is None and (error.errno == errno.EACCES or in_socket)
+
+
+def _is_unreachable(error: BaseException) -> bool:
+    """If it cannot create a socket, psycopg's error has no text at all."""
+    name = type(error).__module__.removesuffix("2"), type(error).__name__
+    return isinstance(error, socket.gaierror) or name in (("psycopg", "OperationalError"), ("aiodns.error", "DNSError"))
+
+
+def _ports(error: BaseException) -> Iterator[str]:
+    """Python's errors do not name the address, but the frames that connect have it."""
+    yield from _PORT.findall(str(error))
+    for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):
+        for name, value in list(frame.f_locals.items()):
+            is_address = "addr" in name and isinstance(value, tuple) and len(value) > 1
+            port = value[1] if is_address else value if name == "port" else None
+            if type(port) is int and 0 < port < 65536:
+                yield str(port)

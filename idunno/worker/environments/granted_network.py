@@ -1,0 +1,85 @@
+# Gives a version's processes the TCP ports with which it was deployed (decision 81).
+#
+# Rule 1: each port stays claimed for as long as the version may have a process here.
+# Rule 2: a node that cannot limit ports opens its whole network, and only to the code of admins.
+from __future__ import annotations
+
+import os
+import ssl
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from typing import Final
+
+from idunno.base.errors import ModelFailed
+from idunno.base.os_errors import reason
+from idunno.models.access import PORTS_VARIABLE, port_list
+from idunno.models.kinds import kind
+from idunno.sandbox.host.port_claims import GRANTED, PortClaimed, claimed
+from idunno.scheduler.core.common.messages import Assignment, NetworkFor
+from idunno.worker.environments.pip_settings import NAME_SERVICE
+from idunno.worker.hosting.model_code import Unresolvable
+from idunno.worker.hosting.runner import Network
+
+DNS_PORT: Final = 53
+RESOLVER_VARIABLES: Final = {"RES_OPTIONS": "use-vc", "GRPC_DNS_RESOLVER": "native"}
+"""glibc then resolves names over TCP, and gRPC leaves that to glibc."""
+RESOLVER_FOLDERS: Final = ("/run/systemd/resolve", "/run/resolvconf")
+"""The file behind /etc/resolv.conf is replaced there, which would end a rule for that file."""
+READ: Final = (*NAME_SERVICE, *RESOLVER_FOLDERS, "/etc/services", "/etc/protocols")
+
+
+class GrantedNetwork:
+    """`setting`: `model_network` of node.toml. `unlimited`: why this node cannot limit ports; "" if
+    it can. `variables`: those of the node."""
+
+    def __init__(self, setting: str, unlimited: str, variables: Mapping[str, str]) -> None:
+        self._unlimited, self._variables = unlimited, variables
+        self.is_for: NetworkFor = "all"
+        self._refusal = ""
+        if setting == "off":
+            self.is_for, self._refusal = "nobody", 'its node.toml sets model_network = "off"'
+        elif unlimited:
+            self.is_for = "admins" if setting == "trusted" else "nobody"
+            self._refusal = (
+                f"it cannot limit ports, because {unlimited}; so an admin must deploy the model, and node.toml must "
+                'trust it with the node\'s own rights: model_network = "trusted"'
+            )
+
+    @contextmanager
+    def opened(self, assignment: Assignment, *, is_admin: bool) -> Iterator[Network]:
+        """`is_admin`: the version's deployer is one. Raises ModelFailed."""
+        of_kind, ports = kind(assignment.runtime), assignment.access.ports
+        if of_kind.listens or not of_kind.runs_code or assignment.needs.gpu:
+            what = "on a GPU" if assignment.needs.gpu else f"of kind {of_kind.name}"
+            raise Unresolvable(f"a model {what} cannot have a network: deploy it without ports")
+        if self.is_for == "nobody" or (self.is_for == "admins" and not is_admin):
+            raise ModelFailed(f"this node gives the model no network: {self._refusal}")
+        certificates = self._certificates()
+        read = [*READ, *certificates.values()]
+        if self._unlimited:
+            yield Network(certificates | {PORTS_VARIABLE: port_list(ports)}, read)
+            return
+        with ExitStack() as claims:
+            for port in (*ports, DNS_PORT):
+                _claim(port, claims)
+            variables = certificates | RESOLVER_VARIABLES | {PORTS_VARIABLE: port_list(ports)}
+            yield Network(variables, read, (*ports, DNS_PORT))
+
+    def _certificates(self) -> dict[str, str]:
+        """The variables that lead libraries to the system's CAs, also those with their own."""
+        system = ssl.get_default_verify_paths()
+        bundle = self._variables.get("REQUESTS_CA_BUNDLE") or system.cafile
+        paths = {"SSL_CERT_FILE": system.cafile, "SSL_CERT_DIR": system.capath, "REQUESTS_CA_BUNDLE": bundle}
+        return {name: os.path.abspath(path) for name, path in paths.items() if path}
+
+
+def _claim(port: int, claims: ExitStack) -> None:
+    try:
+        claims.enter_context(claimed(GRANTED, port))
+    except PortClaimed:
+        raise ModelFailed(
+            f"a node on this machine serves HTTP without keys at port {port}, where the model could change the cluster: "
+            "use another port, or set http_require_keys = true in that node's node.toml"
+        ) from None
+    except OSError as error:
+        raise ModelFailed(f"port {port} cannot be claimed for the model: {reason(error)}") from error

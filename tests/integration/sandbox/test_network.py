@@ -1,0 +1,75 @@
+# What a process with granted ports can reach, among servers that the test starts.
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from idunno.models.access import Access
+from idunno.sandbox.child import confine
+from idunno.scheduler.core.common.messages import Assignment
+from idunno.worker.environments.granted_network import GrantedNetwork
+from tests.integration.sandbox import servers
+from tests.integration.sandbox.support import node as node
+from tests.integration.sandbox.support import tried
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(bool(confine.why_any_port()), reason=confine.why_any_port())]
+
+
+async def check(folder, port, allowed, refused):
+    assignment = Assignment("m", 1, "python", [], access=Access(ports=(port,)))
+    with GrantedNetwork("granted", "", {}).opened(assignment, is_admin=False) as network:
+        outcomes = await tried(
+            folder, allowed + refused, network=True, ports=network.ports, read=network.read, variables=network.variables
+        )
+    assert outcomes == dict.fromkeys(allowed, "done") | dict.fromkeys(refused, "refused")
+
+
+async def test_only_plain_tcp_connections_to_a_granted_port_are_added(tmp_path, node):
+    with socket.create_server(("127.0.0.1", 0)) as granted, socket.create_server(("127.0.0.1", 0)) as other:
+        here, there = granted.getsockname(), other.getsockname()
+        allowed = [
+            f"socket.create_connection({here}).sendmsg([b'x'])",
+            "socket.socket().setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)",
+            "socket.socketpair()",
+        ]
+        refused = [
+            *node.values(),
+            f"socket.socket(socket.AF_INET6).connect(('::ffff:127.0.0.1', {there[1]}))",
+            "socket.socket(type=socket.SOCK_DGRAM)",
+            "socket.socket(proto=socket.IPPROTO_MPTCP)",
+            "socket.socket(proto=socket.IPPROTO_SCTP)",
+            f"socket.socket().sendto(b'x', socket.MSG_FASTOPEN, {there})",
+            f"socket.socket().sendmsg([b'x'], [], socket.MSG_FASTOPEN, {there})",
+            "socket.socket().setsockopt(socket.IPPROTO_TCP, 30, 1)",
+            "socket.socket().bind(('127.0.0.1', 0))",
+            "socket.socket().listen()",
+            f"os.chdir({str(tmp_path / 'node')!r}); a, b = socket.socketpair(); b.close(); a.connect('node.sock')",
+        ]
+        await check(tmp_path, here[1], allowed, refused)
+
+
+def test_names_resolve_and_the_nodes_certificates_are_trusted(tmp_path):
+    isolated = ["unshare", "--map-root-user", "--net", "--mount"]
+    has_tools = all(map(shutil.which, ("unshare", "ip", "openssl")))
+    if not has_tools or subprocess.run([*isolated, "true"], check=False).returncode:
+        pytest.skip("it needs user namespaces, ip and openssl")
+    command = [*isolated, sys.executable, "-m", __name__, tmp_path]
+    subprocess.run(command, check=True, timeout=120, cwd=Path(__file__).parents[3])
+
+
+def _in_namespaces(folder):
+    os.environ["SSL_CERT_FILE"] = str(servers.start(folder))
+    (folder / "node/weights").mkdir(parents=True)
+    get = "import urllib.request; urllib.request.urlopen('https://{}')".format
+    asyncio.run(check(folder, 443, [get(servers.HOST)], [get("other.test"), get("127.0.0.1")]))
+
+
+if __name__ == "__main__":
+    _in_namespaces(Path(sys.argv[1]))
