@@ -16,7 +16,7 @@ from idunno.gateway.access.access import Access, OwnUser, with_api_keys
 from idunno.gateway.access.clients import Connect, UserClients, no_node
 from idunno.gateway.access.connection_user import own_user
 from idunno.gateway.access.core.keys import Keys
-from idunno.gateway.control.messages import GRPC, MLFLOW, Address
+from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP, Address
 from idunno.gateway.http import config, cors, request
 from idunno.gateway.http.guard import Guard
 from idunno.gateway.http.router import FOR_METRICS, HttpRoute, Router
@@ -36,6 +36,7 @@ from idunno.gateway.protocols.oip.repository import Repository
 from idunno.gateway.protocols.oip.routes import OipRoutes, ReadLarge, read_here
 from idunno.gateway.protocols.openai import errors as openai_errors
 from idunno.gateway.protocols.openai import routes as openai
+from idunno.gateway.protocols.web.routes import WebRouter
 from idunno.wire.calls import Role
 
 OTHER_DESCRIPTORS: Final = 64
@@ -73,6 +74,8 @@ class HttpServer(Server):
         elif address.protocol.startswith(MLFLOW):  # with /v2, as MLServer has both
             routes = own_routes(service, clients, durable, batches, read_large)
             routes += mlflow.routes(service, address.protocol.removeprefix(MLFLOW))
+        elif address.protocol.startswith(WEB_APP):
+            routes = []
         elif address.protocol:
             protocol = load_protocol(address.protocol)
             routes, refusal = [*protocol.routes(service, clients), durable.route()], protocol.refusal
@@ -93,7 +96,7 @@ class HttpServer(Server):
             pages = list(dashboard.routes(index=next(route.action for route in routes if route.path == "/")))
             routes += access.with_optional_keys(pages) if needs_key else pages
             early += [one for one in pages if one.early]  # they authenticate the caller themselves
-        origins = frozenset(origin.encode() for origin in address.origins)
+        origins = frozenset(origin.encode() for origin in address.origins if not address.public)
         guard = Guard(None if address.is_open else hosts, origins)
         self.routes = routes
         if needs_key:
@@ -101,19 +104,23 @@ class HttpServer(Server):
             router = access.before_bodies(Router(routes, guard), Router(public, guard), needs_no_key)
         else:
             router = _keys_optional(access, routes, guard)
-        router = until_caught_up(backend, _keys_optional(access, early, guard), router)
+        router = with_api_keys(until_caught_up(backend, _keys_optional(access, early, guard), router))
+        is_web_app = address.protocol.startswith(WEB_APP)
+        if is_web_app or not address.protocol or address.protocol.startswith(MLFLOW):
+            web = WebRouter(service, access, address, guard)
+            router, self.routes = web if is_web_app else web.before(router), [*routes, web.route]
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 10
         super().__init__(
-            cors.with_preflights(origins, with_api_keys(router)),
+            cors.with_preflights(origins, router),
             wall_time,
             connections_max=max(1, (descriptors - OTHER_DESCRIPTORS) // share),
             # However many addresses there are, each has room for the largest body.
             bytes_max=max(config.BODY_BYTES_MAX, min(config.MEMORY_BYTES_MAX, memory) // share),
         )
         self._site.refusal, self._site.needs_key = refusal, needs_key
-        self._site.origins = origins
-        if refusal is request.refusal:
+        self._site.origins, self._site.is_public = origins, bool(address.public)
+        if refusal is request.refusal and not is_web_app:
             self._site.below = openai_errors.PREFIX, chat_errors.refusal
             self._site.upload_path = UPLOAD_PATH.encode()
         self._site.store_durable = None if connect is no_node else durable.submit

@@ -97,8 +97,9 @@ def _how_to_reach(path: Path) -> str:
     type=TEXT,
     multiple=True,
     metavar="PROTOCOL@PORT",
-    help="From now on, also serve grpc, boat, clipper, hydro, mlbuffet, mlbuffet2, torchserve or mlflow:MODEL at "
-    "PORT (or HOST:PORT) of the first node. A range such as boat@8080-8084 gives each node one port. May be repeated.",
+    help="From now on, also serve grpc, boat, clipper, hydro, mlbuffet, mlbuffet2, torchserve, mlflow:MODEL or "
+    "web:MODEL at PORT (or HOST:PORT) of the first node. A range such as boat@8080-8084 gives each node one port. "
+    "May be repeated.",
 )
 @click.option(
     "--label",

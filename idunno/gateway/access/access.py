@@ -100,14 +100,14 @@ class Access:
 
     def with_keys(self, routes: Iterable[HttpRoute]) -> list[HttpRoute]:
         """For routes at which each request needs a key."""
-        return [route._replace(action=self._with_key(route, is_required=True)) for route in routes]
+        return [route._replace(action=self.with_key(route, is_required=True)) for route in routes]
 
     def with_optional_keys(self, routes: Iterable[HttpRoute]) -> list[HttpRoute]:
         """For routes that also serve requests without a key. There an ordinary key is only counted,
         and no key fails a health check."""
 
         def checked(route: HttpRoute) -> HttpRoute:
-            plain, with_key = route.action, self._with_key(route, is_required=False)
+            plain, with_key = route.action, self.with_key(route, is_required=False)
 
             def act(request: Request, **names: str) -> None:
                 given = request.headers.get(b"authorization", b"")
@@ -137,7 +137,7 @@ class Access:
 
         return route
 
-    def _with_key(self, route: HttpRoute, *, is_required: bool) -> Action:
+    def with_key(self, route: HttpRoute, *, is_required: bool) -> Action:
         action, allow, role, is_public = route.action, route.allow, route.role, route.role is Role.ANYONE
         roles = {other.value for other in Role if other.rank >= role.rank}
 

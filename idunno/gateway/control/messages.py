@@ -43,6 +43,8 @@ GRPC: Final = "grpc"
 """In place of a compatibility protocol: the Open Inference Protocol over gRPC."""
 MLFLOW: Final = "mlflow:"
 """Before a model's name: idunno's own routes, and MLflow's for that model at the root."""
+WEB_APP: Final = "web:"
+"""Before a model's name: only that web app, at the root."""
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -56,6 +58,8 @@ class Address(msgspec.Struct, frozen=True):
     """Those of the web pages that may call it."""
     requires_keys: bool = False
     """It takes a key even if it is on loopback."""
+    public: str = ""
+    """Of a web app's address: it takes no key at all, and serves only this owner's app."""
 
 
 class ValidKeys(msgspec.Struct, frozen=True, tag="keys"):

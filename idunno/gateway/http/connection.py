@@ -13,6 +13,7 @@ import asyncio
 import logging
 import re
 import socket
+import struct
 import time
 from collections import deque
 from collections.abc import Callable
@@ -36,6 +37,8 @@ _CONTENT_LENGTH: Final = re.compile(rb"\r\ncontent-length:[^\r]*", re.IGNORECASE
 _absolute: Final = re.compile(rb"https?://([^/?]+)/?(.*)", re.IGNORECASE).fullmatch
 HTTP_1_0: Final = b":1.0"
 """Marks the headers of a client that knows no chunked responses. No real header has this name."""
+DECLINED_UPGRADE: Final = b"idunno-declined-upgrade"
+"""The name under which a handler gets the header Upgrade."""
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
@@ -66,6 +69,7 @@ class Site:
         self.heads: dict[bytes, Head] = {}  # the cache of parsed heads
         self.siblings: dict[bytes, Siblings] = {}  # of those heads, by their bytes without Content-Length
         self.needs_key = False  # other machines reach it, over TLS or through a proxy
+        self.is_public = False  # strangers may send bodies, so no memory is reserved for what they only announce
         self.problem, self.has_quorum = "", True  # as in the node's Readiness
         self.is_unready = False  # the node stops soon: all is served, but no connection is kept alive
         self.is_stopping = False  # no connection is accepted any more
@@ -74,8 +78,8 @@ class Site:
 
     def set_time(self, now: float, date: str) -> None:
         """`now`: the loop's time, accurate to SWEEP_S. `date`: the Date header."""
-        self.now = now
-        self.common = b"x-content-type-options: nosniff\r\ndate: %b\r\n" % date.encode()
+        self.now, self.date = now, b"date: %b\r\n" % date.encode()
+        self.common = b"x-content-type-options: nosniff\r\n" + self.date
         self.ok_prefix = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%bcontent-length: " % (JSON, self.common)
 
 
@@ -102,6 +106,8 @@ class Connection(asyncio.Protocol):
         self._is_half_closed = False
         self._prefix_sent: Request | None = None  # the first byte of its response has been sent
         self._streaming: Request | None = None  # the headers of its streamed response have been sent
+        self._is_chunked = False  # that response
+        self._deferred: dict[Request, Handler] = {}  # see `defer`
 
     # -- called by the transport -------------------------------------------------------------------
 
@@ -124,6 +130,7 @@ class Connection(asyncio.Protocol):
         if self._incoming is not None:
             abandoned.append(self._take_incoming())
         self._body_parts, self._last_parsed, self._prefix_sent, self._streaming = [], None, None, None
+        self._deferred.clear()
         del self._parser  # it holds this connection, which only the collector would free
         if self._unsent_bytes is not None:
             site.memory.free(self._unsent_bytes)
@@ -219,7 +226,11 @@ class Connection(asyncio.Protocol):
             return
         name = name.lower()
         if name in request.headers:
+            request.lines = request.lines or list(request.headers.items())
+            request.lines.append((name, value))
             value = b"%b, %b" % (request.headers[name], value)
+        elif request.lines:
+            request.lines.append((name, value))
         request.headers[name] = value
 
     def on_headers_complete(self) -> None:
@@ -256,7 +267,7 @@ class Connection(asyncio.Protocol):
             request.upload = Upload(self._on_upload_full)
             self.hold(request, BUFFER_BYTES)
             request.handle(request.handler)
-        elif size:
+        elif size and not self.site.is_public:
             if self.site.memory.take(size):
                 request.size = size
             else:
@@ -359,7 +370,8 @@ class Connection(asyncio.Protocol):
         if request is None:
             return b""
         lines = [b"%b %b HTTP/1.1" % (request.method, request.target)]
-        lines += [b"%b: %b" % header for header in request.headers.items() if header[0] != b"upgrade"]
+        for name, value in request.lines or request.headers.items():
+            lines.append(b"%b: %b" % (DECLINED_UPGRADE if name == b"upgrade" else name, value))
         return b"\r\n".join(lines) + b"\r\n\r\n"
 
     # -- responses ---------------------------------------------------------------------------------
@@ -391,32 +403,52 @@ class Connection(asyncio.Protocol):
         else:
             self.hold(request, len(response))
 
+    def defer(self, request: Request, handler: Handler) -> bool:
+        """Whether the request is pipelined behind others. `handler` then gets it after them."""
+        if self._in_flight[0] is request:
+            return False
+        self._deferred[request] = handler
+        return True
+
+    def _handle_deferred(self) -> None:
+        if self._in_flight and (handler := self._deferred.pop(self._in_flight[0], None)):
+            self._in_flight[0].handle(handler)
+
     def begin_stream(self, request: Request, kind: bytes, headers: bytes) -> None:
         if not self._in_flight or self._in_flight[0] is not request:
             raise InvalidArgument("a streamed response cannot be pipelined behind other requests")
-        self._is_closing |= HTTP_1_0 in request.headers
-        headers += request.id_header + request.note_header
-        headers += b"" if HTTP_1_0 in request.headers else b"transfer-encoding: chunked\r\n"
+        self.send_head(request, b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%b%b" % (kind, self.site.common, headers))
+
+    def send_head(self, request: Request, head: bytes, sized: bytes | None = None) -> None:
+        """Begin a streamed response to the first request in flight. `head`: its status line and
+        headers. `sized`: the start of a body whose length follows from `head`."""
+        head += request.id_header + request.note_header
+        self._is_chunked = sized is None and HTTP_1_0 not in request.headers
+        if self._is_chunked:
+            head += b"transfer-encoding: chunked\r\n"
+        elif sized is None:
+            self._is_closing = True
         if self.site.origins:
-            headers += cors.response_headers(self.site.origins, request.headers)
+            head += cors.response_headers(self.site.origins, request.headers)
         if self._is_closing and len(self._in_flight) == 1:
-            headers += b"connection: close\r\n"
-        head = b"HTTP/1.1 200 OK\r\ncontent-type: %b\r\n%b%b\r\n" % (kind, self.site.common, headers)
-        self._transport.write(head[1:] if request is self._prefix_sent else head)
+            head += b"connection: close\r\n"
+        elif HTTP_1_0 in request.headers:
+            head += b"connection: keep-alive\r\n"
+        self._transport.write(b"%b\r\n%b" % (head[1:] if request is self._prefix_sent else head, sized or b""))
         self._prefix_sent = self._streaming = request
 
     def stream(self, request: Request, piece: bytes) -> bool:
         if request.is_over or self._transport.is_closing() or request.method == b"HEAD":
             return False
         if piece:  # an empty chunk would end the response
-            self._transport.write(piece if HTTP_1_0 in request.headers else b"%x\r\n%b\r\n" % (len(piece), piece))
+            self._transport.write(b"%x\r\n%b\r\n" % (len(piece), piece) if self._is_chunked else piece)
         return self._unsent_bytes is None
 
     def end_stream(self, request: Request) -> None:
         if not request.is_over:
-            is_chunked = HTTP_1_0 not in request.headers and request.method != b"HEAD"
+            is_chunked = self._is_chunked and request.method != b"HEAD"
             request.on_disconnect, request.on_drain, request.response = None, None, b"0\r\n\r\n" if is_chunked else b""
-            self._streaming = None
+            self._streaming = self._prefix_sent = None
             self._flush()
 
     def hold(self, request: Request, size: int) -> None:
@@ -441,6 +473,8 @@ class Connection(asyncio.Protocol):
                 self._send_continue()
             if self._is_closing:
                 self._close()
+        elif self._deferred:
+            asyncio.get_running_loop().call_soon(self._handle_deferred)
         if was_full:
             self._update_reading()
 
@@ -534,6 +568,11 @@ class Connection(asyncio.Protocol):
                 self._close()
 
     def abort(self) -> None:
+        if self._streaming is not None and HTTP_1_0 in self._streaming.headers and not self._transport.is_closing():
+            # Such a client takes a close for the end of the body, so it gets a reset.
+            found = self._transport.get_extra_info("socket")
+            if found is not None:
+                found.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self._transport.abort()
 
     def check_timeouts(self) -> None:
@@ -545,7 +584,7 @@ class Connection(asyncio.Protocol):
                 self.site.memory.add(unsent - self._unsent_bytes)
                 self._unsent_bytes, self._since = unsent, self.site.now
             elif waited > config.UNSENT_S:
-                self._transport.abort()
+                self.abort()
         elif self._incoming is not None:
             allowed = config.SLOW_S + self._body_bytes / config.BODY_BYTES_PER_S
             if waited > allowed and not self._waits_for_room:

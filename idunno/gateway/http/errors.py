@@ -1,7 +1,7 @@
 # Errors specific to HTTP. Most have the code invalid-argument, and a status of their own.
 from __future__ import annotations
 
-from idunno.base.errors import InvalidArgument, NotFound, Unauthenticated
+from idunno.base.errors import InvalidArgument, ModelFailed, NotFound, Unauthenticated
 
 
 class MethodNotAllowed(InvalidArgument):
@@ -48,3 +48,9 @@ class Unsupported(InvalidArgument):
     """The protocol has it, this server does not."""
 
     http_status = 501
+
+
+class BadGateway(ModelFailed):
+    """A web app gave no valid response. Its callers would take a 422 for the app's own."""
+
+    http_status = 502

@@ -29,6 +29,7 @@ REASONS: Final = {
     201: b"Created",
     202: b"Accepted",
     303: b"See Other",
+    307: b"Temporary Redirect",
     400: b"Bad Request",
     401: b"Unauthorized",
     403: b"Forbidden",
@@ -66,7 +67,7 @@ class Request:
 
     __slots__ = (
         *("began", "body", "connection", "handler", "headers", "id_header", "method", "note_header", "on_disconnect"),
-        *("on_drain", "response", "siblings", "size", "target", "upload", "user", "key", "rights"),
+        *("on_drain", "response", "siblings", "size", "target", "upload", "user", "key", "rights", "lines"),
     )
 
     def __init__(self, connection: Connection, began: float = 0.0) -> None:
@@ -78,6 +79,7 @@ class Request:
         self.id_header = self.note_header = b""  # added to any response
         self.target = b""  # the path with its query, as sent
         self.headers: dict[bytes, bytes] = {}  # by lower-case name
+        self.lines: list[tuple[bytes, bytes]] | None = None  # the headers one by one, if a name is repeated
         self.method = b""
         self.body = b""
         self.upload: Upload | None = None  # instead of `body`: see Site.upload_path

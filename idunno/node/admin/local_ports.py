@@ -27,7 +27,7 @@ def parse_served(options: Sequence[str], nodes: int) -> Served:
     """Parse the values of `--serve`: PROTOCOL@[HOST:]PORT[-LAST]. Raises InvalidArgument."""
     served: Served = [[] for _ in range(nodes)]
     for text in dict.fromkeys(options):
-        match = re.fullmatch(r"([^@,\s]+)@(?:([^@,\s]+):)?([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+        match = re.fullmatch(r"([^@,\s]+)@(?:([^@,\s]+):)?([0-9]{1,5})(?:-([0-9]{1,5}))?( [^,]*)?", text)
         if match is None:
             raise InvalidArgument(f"--serve {text[:80]!r}: write PROTOCOL@PORT, for example grpc@8500")
         ports = range(int(match[3]), int(match[4] or match[3]) + 1)
@@ -38,7 +38,7 @@ def parse_served(options: Sequence[str], nodes: int) -> Served:
         for addresses, port in zip(served, ports, strict=False):
             if port in ports_of(served):
                 raise InvalidArgument(f"--serve names port {port} twice: give each address its own port")
-            addresses += http_addresses(f"{match[1]}@{match[2] or HOST}:{port}")
+            addresses += http_addresses(f"{match[1]}@{match[2] or HOST}:{port}{match[5] or ''}")
     return served
 
 

@@ -16,7 +16,7 @@ from idunno.base.ids import check_label
 from idunno.base.toml_writer import toml_value
 from idunno.features.gpus.core.settings import GpuSettings, parse_settings
 from idunno.features.machines.api import checked_labels
-from idunno.gateway.control.messages import GRPC, MLFLOW
+from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.protocols.registry import check_protocol
 from idunno.node.system.disk import replace_file
@@ -112,8 +112,8 @@ class NodeConfig:
     http: str = "127.0.0.1:8000+"
     """The addresses (HOST:PORT) on which the node serves HTTP: up to 64, comma-separated or as a
     list, or "off". A trailing `+` allows the next free port. NAME@HOST:PORT serves another protocol
-    there: grpc, boat, clipper, hydro, mlbuffet, mlbuffet2, torchserve, or mlflow:MODEL for one
-    model."""
+    there: grpc, boat, clipper, hydro, mlbuffet, mlbuffet2, torchserve, mlflow:MODEL for one
+    model, or web:MODEL for one web app, which [can be public](web-apps.md#public-addresses)."""
     http_names: str = ""
     """Further host names and IP addresses at which HTTP clients reach this node, comma-separated or
     as a list. The node's certificate names them, and loopback addresses allow them in the `Host`
@@ -224,11 +224,16 @@ class HttpAddress(NamedTuple):
     """Whether to fall back to the next free port."""
     protocol: str = ""
     """The protocol that it serves; "" for idunno's own."""
+    public: str = ""
+    """The owner whose web app it serves without keys."""
+    is_plain: bool = False
+    """Whether that app is served without TLS, also to other machines."""
 
     def __str__(self) -> str:
         """As the setting `http` writes it."""
         host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{self.protocol}{'@' * bool(self.protocol)}{host}:{self.port}{'+' * self.or_next}"
+        options = self.public and f" public={self.public}{' plain' * self.is_plain}"
+        return f"{self.protocol}{'@' * bool(self.protocol)}{host}:{self.port}{'+' * self.or_next}{options}"
 
 
 def parse_address(text: str) -> tuple[str, int]:
@@ -250,16 +255,32 @@ def http_addresses(text: str) -> list[HttpAddress]:
             "0.0.0.0:PORT covers all addresses of a machine"
         )
     for one in listed:
-        name, at, address = one.strip().rpartition("@")
+        first, *options = one.split() if one.strip().startswith(WEB_APP) else [one.strip()]
+        name, at, address = first.rpartition("@")
+        if name == WEB_APP.removesuffix(":"):
+            raise InvalidArgument(f"the address of a web app must name it: write {WEB_APP}MODEL@{address}")
         if name == MLFLOW.removesuffix(":"):
             raise InvalidArgument(f"MLflow's API names no model, so its address must: write {MLFLOW}MODEL@{address}")
-        if name.startswith(MLFLOW):
-            check_label("model", name.removeprefix(MLFLOW))
+        if name.startswith((MLFLOW, WEB_APP)):
+            check_label("model", name.partition(":")[2])
         elif at and name != GRPC:
             check_protocol(name)
         host, port = parse_address(address.removesuffix("+"))
-        found.append(HttpAddress(host, port, address.endswith("+"), name))
+        found.append(HttpAddress(host, port, address.endswith("+"), name, *_public(name, options)))
     return found
+
+
+def _public(protocol: str, options: list[str]) -> tuple[str, bool]:
+    """The owner, and whether the address is plain. Raises InvalidArgument."""
+    if not options:
+        return "", False
+    match = re.fullmatch(r"(plain )?public=(\S{1,200})", " ".join(sorted(options)))
+    if match is None or not protocol:
+        raise InvalidArgument(
+            f"{' '.join(options)[:80]!r} cannot follow this address: write `{WEB_APP}MODEL@HOST:PORT public=OWNER` "
+            "with the owner that `idunno models` shows, and add `plain` for HTTP without TLS"
+        )
+    return match[2], bool(match[1])
 
 
 def parse_size(field: str, text: str) -> int:

@@ -14,7 +14,8 @@ from idunno.gateway.control.messages import GRPC, Address
 
 TIMEOUT_S: Final = 7.0
 """The first gateway may have to start for it. A step of the check has 10 s."""
-HTTP_REQUEST: Final = b"GET /healthz HTTP/1.0\r\n\r\n"
+HTTP_REQUEST: Final = b"GET /healthz HTTP/1.1\r\n\r\n"
+"""It lacks a Host header, so the gateway itself refuses it, and no web app gets it."""
 GRPC_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 

@@ -92,6 +92,7 @@ class GatewayRoutes:
             has_rule=found is not None and bool(found.rule),
             owner=owner,
             owner_is_admin=is_admin,
+            is_given_away=owner != record.owner,
         )
 
     def confined(self) -> list[str]:

@@ -104,8 +104,10 @@ class Serving:
         self.origins = [f"{scheme}://{address}" for scheme, address in zip(schemes, self._addresses, strict=True)]
         page_origins = tuple(parse_origins(config.http_origins))
         configs = [
-            Address(name, is_open(one), page_origins, config.http_require_keys)
-            for name, one in zip(protocols, sockets, strict=True)
+            Address(
+                entry.protocol, is_open(one) and not entry.is_plain, page_origins, config.http_require_keys, entry.public
+            )
+            for entry, one in zip(http_addresses(config.http), sockets, strict=True)
         ]
         for shown, one, address_config in zip(addresses(sockets), sockets, configs, strict=True):
             host, port = one.getsockname()[:2]

@@ -55,7 +55,7 @@ def is_open(listener: socket.socket) -> bool:
 
 
 def _listen(address: HttpAddress, claims: ExitStack | None) -> socket.socket:
-    host, first, or_next, _ = address
+    host, first, or_next = address[:3]
     # 0: any free port. A node must not fail for a port that nobody has chosen.
     for port in [*range(first, min(first + TRIED, 65536)), 0] if or_next else [first]:
         listener = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)

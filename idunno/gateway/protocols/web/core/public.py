@@ -1,0 +1,18 @@
+"""Decides whether a public address serves the model that has its name now."""
+
+from __future__ import annotations
+
+from idunno.gateway.inference.core.request import ModelRoute
+from idunno.models.web import WEB
+
+
+def why_not_public(route: ModelRoute | None, owner: str) -> str:
+    """Empty if it is a web app of `owner`. Anyone can deploy a free name and give the model to
+    `owner`, so after a transfer `owner` must also have deployed the serving version."""
+    if route is None:
+        return "there is no such model"
+    if route.is_given_away:
+        return "the model was transferred, and its owner has not deployed the serving version"
+    if route.owner != owner:
+        return f"the model belongs to {route.owner}"
+    return "" if route.signature is None or route.signature.kind == WEB else "the model is not a web app"

@@ -1,0 +1,131 @@
+# Sends one request to a web app, and writes the app's response.
+#
+# Rule 1: a response that breaks, or has another length than it has announced, never looks
+#         complete. So the last announced byte waits for the end of the response.
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.features.tracing.core.propagation import from_headers
+from idunno.gateway.http.errors import BadGateway
+from idunno.gateway.http.request import Request
+from idunno.gateway.inference.core.calls import OpenCall
+from idunno.gateway.inference.core.request import Body, Outputs
+from idunno.gateway.inference.service import InferenceService, ModelEndpoint
+from idunno.gateway.inference.web import WebClientRequest, WebResponse
+from idunno.gateway.protocols.web.core.headers import for_client
+from idunno.models.web import Headers, WebRequest
+
+UNAVAILABLE: Final = "the app cannot respond now: its owner can run `idunno status` and `idunno trace` for the reason"
+"""For all errors at a public address. The true one may name nodes, users or the app's code."""
+LOCAL_PROXY: Final = "127.0.0.1"
+"""As under uvicorn, only a client at this address may say for whom it forwards."""
+
+
+class Exchange(WebClientRequest):
+    """A request that is the first in flight on its connection."""
+
+    __slots__ = ("_has_body", "_has_sent", "_head", "_last_byte", "_left", "_request", "_root")
+
+    def __init__(self, service: InferenceService, request: Request, endpoint: ModelEndpoint) -> None:
+        self._request, self._root, connection = request, b"", request.connection
+        self._has_sent = self._has_body = False
+        self._left: int | None = None  # of the announced length
+        self._head = self._last_byte = b""
+        caller, traceparent = request.user or connection.client, from_headers(request.headers)
+        super().__init__(service, endpoint, Body(request.body), connection, caller, request.began, traceparent)
+
+    def forward(self, head: WebRequest) -> None:
+        """`head` lacks what depends on the connection or the body."""
+        request, headers, scheme = self._request, head.headers, head.scheme
+        client, server = request.connection.addresses
+        if b"transfer-encoding" in request.headers:  # a WSGI app reads no body without a length
+            headers = [*headers, (b"content-length", b"%d" % len(request.body))]
+        if client[0] == LOCAL_PROXY:
+            scheme = "https" if request.headers.get(b"x-forwarded-proto") == b"https" else scheme
+            if forwarded := request.headers.get(b"x-forwarded-for", b"").rpartition(b",")[2].strip():
+                client = forwarded.decode("latin-1"), 0
+        self._root = head.root_path.encode()
+        request.on_disconnect, request.on_drain = self.cancel, self.resume
+        self.submit(replace(head, headers=headers, scheme=scheme, client=client, server=server))
+
+    def send_head(self, status: int, headers: Headers) -> None:
+        try:
+            self._take_head(status, headers)
+        except BadGateway as error:
+            self._give_up(error)
+        else:
+            self._write_head(b"")
+
+    def send_chunk(self, value: bytes) -> bool:
+        if not self._has_body:
+            return True
+        if self._left is not None:
+            self._left -= len(value)
+            if self._left < 0:
+                self._give_up(_wrong_length())
+                return False
+            if not self._left:
+                value, self._last_byte = value[:-1], value[-1:]
+        return self._request.stream(value)
+
+    def done(self, outputs: Outputs) -> None:
+        """An invalid response is recorded as a failure."""
+        size = 0
+        if isinstance(outputs, WebResponse):
+            try:
+                self._take_head(outputs.status, outputs.headers)
+            except BadGateway as error:
+                return self.failed(error)
+            size = len(outputs.body)
+        return super().done(outputs) if self._left in (None, size) else self.failed(_wrong_length())
+
+    def respond(self, outputs: Outputs) -> None:
+        if isinstance(outputs, WebResponse):
+            self._write_head(outputs.body)
+        else:
+            self._request.stream(self._last_byte)
+        self._request.end_stream()
+
+    def refuse(self, error: IdunnoError) -> None:
+        request = self._request
+        if self._has_sent:
+            return request.break_stream()
+        # Proxies and clients repeat a request after a 503.
+        if isinstance(error, ModelFailed) or (error.may_have_happened and error.http_status in (500, 503)):
+            error = BadGateway(str(error))
+        if self.number:
+            request.id_header = self.service.history.header % self.number
+        return request.refuse(type(error)(UNAVAILABLE) if request.connection.site.is_public else error)
+
+    def _take_head(self, status: int, headers: Headers) -> None:
+        """Raises BadGateway."""
+        request = self._request
+        # Except at a public address, only `http_origins` lets pages of other origins read it.
+        keeps_cors = request.connection.site.is_public or not (self._root or b"origin" in request.headers)
+        self._head, length = for_client(status, headers, self._root, keeps_cors=keeps_cors)
+        self._has_body = request.method != b"HEAD" and status not in (204, 304)
+        self._left = length if self._has_body else None
+
+    def _write_head(self, body: bytes) -> None:
+        request, head, self._has_sent = self._request, self._head, True
+        if b"\ndate:" not in head:
+            head += request.connection.site.date
+        if (self._root or self.endpoint.route.is_tracked) and b"\nx-request-id:" not in head:
+            head += self.service.history.header % self.number
+        if self._has_body and self._left is None:
+            request.connection.send_head(request, head)
+            request.stream(body)
+        else:
+            request.connection.send_head(request, head, body if self._has_body else b"")
+
+    def _give_up(self, error: BadGateway) -> None:
+        assert isinstance(self.operation, OpenCall)
+        self.operation.finish(error)
+
+
+def _wrong_length() -> BadGateway:
+    return BadGateway("the app's response does not have the length that its Content-Length gives: correct that header")
