@@ -164,6 +164,7 @@ class Member(msgspec.Struct, AsDataclass, frozen=True):
     cpus: int = 0  # that models may use
     memory_bytes: int = 0
     devices: list[Device] = []  # the GPUs that models may use
+    urls: dict[str, list[str]] = {}  # of each web app's own addresses, and under "" those of idunno's own routes
 
 
 def active(members: Iterable[Member]) -> dict[NodeId, Member]:

@@ -438,6 +438,7 @@ class Parts:
             clock_problem=self.clocks.problem,
             loop_late=self.loop_delay.counts,
             http=None if self.serving is None else self.serving.http.add_to,
+            http_warnings=list if self.serving is None else self.serving.warnings,
             streams=self.streams,
             schedules=self.schedules,
         )

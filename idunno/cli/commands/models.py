@@ -14,6 +14,7 @@ from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Sec
 from idunno.cli.common.project_options import key_values, project_options
 from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
+from idunno.cli.common.web_urls import web_urls
 from idunno.features.canary.cli import NO_RULE, check_rule
 
 if TYPE_CHECKING:
@@ -168,7 +169,7 @@ def deploy(
     began = time.monotonic()
     shown: dict[str, str] = {}
 
-    why, notices = WaitReason(), list[str]()
+    why, notices, urls = WaitReason(), list[str](), list[str]()
 
     def told(line: str) -> None:
         notices.append(line)  # a step of an installation is progress, too
@@ -222,6 +223,8 @@ def deploy(
                 told=told,
                 **project,
             )
+        with suppress(IdunnoError):  # the model is deployed all the same
+            urls.extend(await web_urls(cluster, name, info.runtime))
         if reference is None and info.replay is not None:
             with suppress(IdunnoError):  # the model is deployed all the same
                 for old in (await cluster.drift(name)).references:
@@ -269,7 +272,9 @@ def deploy(
         )
     if info.source:
         note(f"version {info.version} is from {render.printable(info.source)}")
-    show_deployed(info, began, replay=info.replay, source=info.source)
+    for url in urls:
+        note(f"it is served at {url}")
+    show_deployed(info, began, replay=info.replay, source=info.source, **({"urls": urls} if urls else {}))
 
 
 def _untried(info: ModelInfo, signature: Signature) -> str:

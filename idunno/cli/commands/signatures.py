@@ -9,6 +9,7 @@ import click
 
 from idunno.cli.common import render
 from idunno.cli.common.running import result, work
+from idunno.cli.common.web_urls import web_urls
 from idunno.features.accuracy import cli as accuracy
 from idunno.features.canary import cli as canary
 from idunno.features.drift import cli as drift
@@ -34,6 +35,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
     from idunno.cli.common.quorum import with_quorum
 
     application = model.removeprefix(APPLICATION_PREFIX) or model
+    urls: list[str] = []
 
     async def body(
         cluster: Cluster,
@@ -46,6 +48,7 @@ def show_signature(model: str, *, as_toml: bool) -> None:
             raise
         if as_toml:
             return found, None, None, None, []
+        urls.extend(await web_urls(cluster, found.model, found.kind))
         by_worker = (await cluster.status()).mismatched if found.execution.startswith(COMPILED) else {}
         mismatched = sorted(node for node, models in by_worker.items() if found.model in models)
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
@@ -61,8 +64,9 @@ def show_signature(model: str, *, as_toml: bool) -> None:
         text = write(found)
         result(text, lambda: click.echo(text, nl=False))
         return
-    page = _page(found, days, mismatched, scores, judged)
+    page = _page(found, days, mismatched, scores, judged, urls)
     document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
+    document |= {"urls": urls} if urls else {}
     result(document, lambda: click.echo("\n".join(map(render.printable, page))))
 
 
@@ -118,6 +122,7 @@ def _page(
     mismatched: Sequence[str] = (),
     scores: Accuracy | None = None,
     judged: CanaryReport | None = None,
+    urls: Sequence[str] = (),
 ) -> Iterator[str]:
     """`mismatched`: the workers that have turned off the model's compiled form."""
     from idunno.client.serving.signatures import HOW_TO_MERGE, could_merge
@@ -128,6 +133,8 @@ def _page(
     yield from _owners_and_deployers(found)
     for what, text in (("source", found.source), ("task", found.task)):
         yield from (what, f"  {text}") if text else ()
+    if urls:
+        yield from ("served at", *(f"  {url}" for url in urls))
     if found.endpoints:
         yield from ("endpoints", *(f"  /v1/{endpoint}" for endpoint in found.endpoints))
     for what, specs in (("inputs", found.inputs), ("outputs", found.outputs)):

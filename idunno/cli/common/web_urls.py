@@ -13,6 +13,6 @@ async def web_urls(cluster: Cluster, model: str, kind: str) -> list[str]:
     from idunno.models.web import WEB
 
     members = await cluster.members() if kind == WEB else []
-    shared = [f"{url}web/{model}/" for member in members for url in member.urls.get("", ())]
+    shared = [f"{url}/web/{model}/" for member in members for url in member.urls.get("", ())]
     shared.sort(key=lambda url: not url.startswith("https:"))  # first those that other machines reach
-    return [*dict.fromkeys(url for member in members for url in member.urls.get(model, ())), *shared[:1]]
+    return [*dict.fromkeys(f"{url}/" for member in members for url in member.urls.get(model, ())), *shared[:1]]

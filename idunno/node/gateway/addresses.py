@@ -22,6 +22,7 @@ KEPT_S: Final = 30.0
 
 class Addresses(msgspec.Struct, frozen=True):
     http: list[str]
+    urls: dict[str, list[str]] = {}  # as in Member
 
 
 HTTP_ADDRESSES: Final = Method("node.http", Empty, Addresses, Role.READER)
@@ -30,9 +31,9 @@ HTTP_ADDRESSES: Final = Method("node.http", Empty, Addresses, Role.READER)
 class HttpAddresses:
     """`mine`: the addresses of this node."""
 
-    def __init__(self, me: NodeId, mine: Callable[[], list[str]], peers: Peers, server: Registrar) -> None:
+    def __init__(self, me: NodeId, mine: Callable[[], Addresses], peers: Peers, server: Registrar) -> None:
         self._me, self._mine, self._peers = me, mine, peers
-        self._cache: dict[NodeId, tuple[str, float]] = {}  # until when
+        self._cache: dict[NodeId, tuple[Addresses, float]] = {}  # until when
         server.register(HTTP_ADDRESSES, self._serve)
 
     async def add_to(self, members: Sequence[Member]) -> list[Member]:
@@ -43,14 +44,16 @@ class HttpAddresses:
             (node for node in shown if node not in self._cache and node != self._me),
             lambda node: self._peers.to(node).call(HTTP_ADDRESSES, Empty(), timeout_s=TIMEOUT_S),
         )
-        self._cache |= {node: (" ".join(response.http), now_s + KEPT_S) for node, response in responses.items()}
-        self._cache |= dict.fromkeys(silent, ("", now_s + KEPT_S))
+        self._cache |= {node: (response, now_s + KEPT_S) for node, response in responses.items()}
+        self._cache |= dict.fromkeys(silent, (Addresses([]), now_s + KEPT_S))
         if self._me in shown:
-            self._cache[self._me] = " ".join(self._mine()), 0.0
+            self._cache[self._me] = self._mine(), 0.0
         return [
-            msgspec.structs.replace(member, http=self._cache[member.id][0]) if member.id in self._cache else member
+            msgspec.structs.replace(member, http=" ".join(entry[0].http), urls=entry[0].urls)
+            if (entry := self._cache.get(member.id))
+            else member
             for member in members
         ]
 
     async def _serve(self, call: Call[Empty]) -> Addresses:
-        return Addresses(self._mine())
+        return self._mine()

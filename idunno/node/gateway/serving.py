@@ -16,13 +16,14 @@ from idunno.coordinator.applier import Applier
 from idunno.coordinator.ports import Coordination
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.effects import ApplicationChanged, ModelChanged, RosterChanged
-from idunno.gateway.control.messages import GRPC, Address, Listen, Readiness
+from idunno.gateway.control.messages import GRPC, WEB_APP, Address, Listen, Readiness
 from idunno.gateway.http.cors import parse_origins
 from idunno.gateway.http.tls import http_context
+from idunno.gateway.protocols.web.core.public import why_not_public
 from idunno.ipc.packets import Pair
 from idunno.ipc.spawn import Spawn
 from idunno.node.directory.config import NodeConfig, http_addresses, parse_address
-from idunno.node.gateway.addresses import HttpAddresses
+from idunno.node.gateway.addresses import Addresses, HttpAddresses
 from idunno.node.gateway.applications import AllStats
 from idunno.node.gateway.certificate import HttpCertificate
 from idunno.node.gateway.invitations import GatewayInvitations
@@ -66,11 +67,12 @@ class Serving:
         self._config, self._machine, self._certificate, self._key = config, machine, certificate, key
         self._addresses: list[str] = []
         self._claims = ExitStack()  # they must outlast the gateway's sockets
+        self._urls: dict[str, list[str]] = {}
         self._readiness = Readiness()
         self.origins: list[str] = []
         """Where browsers reach this node, as http://HOST:PORT or https://HOST:PORT."""
         self._bound: dict[str, tuple[str, int, Address]] = {}  # by HOST:PORT
-        self.http = HttpAddresses(me, lambda: self._addresses, peers, server)
+        self.http = HttpAddresses(me, lambda: Addresses(self._addresses, self._urls), peers, server)
         self.gateway = GatewaySupervisor(
             config.name,
             machine,
@@ -100,18 +102,25 @@ class Serving:
         sockets = listen(config.http, None if config.http_require_keys else self._claims)
         own = [one for name, one in zip(protocols, sockets, strict=True) if not name]
         self._addresses = addresses(own, parse_address(config.address)[0])
-        schemes = ["https" if is_open(one) else "http" for one in own]
-        self.origins = [f"{scheme}://{address}" for scheme, address in zip(schemes, self._addresses, strict=True)]
         page_origins = tuple(parse_origins(config.http_origins))
         configs = [
             Address(
-                entry.protocol, is_open(one) and not entry.is_plain, page_origins, config.http_require_keys, entry.public
+                entry.protocol,
+                is_open(one) and not entry.is_plain,
+                page_origins,
+                config.http_require_keys,
+                entry.public,
             )
             for entry, one in zip(http_addresses(config.http), sockets, strict=True)
         ]
         for shown, one, address_config in zip(addresses(sockets), sockets, configs, strict=True):
             host, port = one.getsockname()[:2]
             self._bound[shown] = host, port, address_config
+        for reached, served in zip(addresses(sockets, parse_address(config.address)[0]), configs, strict=True):
+            if not served.protocol or served.protocol.startswith(WEB_APP):
+                url = f"{'https' if served.is_open else 'http'}://{reached}"
+                self._urls.setdefault(served.protocol.removeprefix(WEB_APP), []).append(url)
+        self.origins = self._urls.get("", [])
         names = [name.strip() for name in config.http_names.split(",") if name.strip()]
         certificate, key = config.http_certificate, config.http_key
         if any(one.is_open for one in configs):
@@ -139,6 +148,16 @@ class Serving:
         """For each address, why it gives no response; "" if it gives one."""
         reasons = await asyncio.gather(*(why_silent(*bound) for bound in self._bound.values()))
         return dict(zip(self._bound, reasons, strict=True))
+
+    def warnings(self) -> list[str]:
+        """On the public addresses that refuse all requests. Their callers are not told why."""
+        return [
+            f"{one.protocol}@{shown} of {self._config.name} is public for an app of {one.public}, but {why}: deploy "
+            "the app as that user, or change `http` in node.toml"
+            for shown, (_, _, one) in self._bound.items()
+            if one.public
+            and (why := why_not_public(self.gateway.route(one.protocol.removeprefix(WEB_APP)), one.public))
+        ]
 
     async def turn_unready(self) -> None:
         """Report that the node stops, and go on serving until load balancers have noticed."""

@@ -79,10 +79,11 @@ class StatusService:
         clock_problem: Callable[[], str],
         loop_late: Callable[[], dict[str, int]],
         http: Callable[[Sequence[Member]], Awaitable[list[Member]]] | None = None,
+        http_warnings: Callable[[], list[str]] = list,
         streams: StreamService | None = None,
         schedules: ScheduleService | None = None,
     ) -> None:
-        self._http, self._streams = http, streams
+        self._http, self._http_warnings, self._streams = http, http_warnings, streams
         self._schedules = schedules
         self._name, self._machine, self._driver, self._membership = name, machine, driver, membership
         self._known, self._peers, self._files, self._scheduler = known, peers, files, scheduler
@@ -241,6 +242,7 @@ class StatusService:
             unready=list(unready_models(machine)),
             rolled_back=rolled_back(machine.registry),
             streams=streams,
+            http_warnings=self._http_warnings(),
             broken=list(broken_applications(machine)),
             schedules=list(self._schedules_for(actor)),
         )

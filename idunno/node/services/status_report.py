@@ -72,6 +72,7 @@ class StatusInputs(msgspec.Struct, frozen=True):
     streams: Sequence[StreamInfo] = ()
     broken: Sequence[BrokenApplication] = ()
     schedules: Sequence[ScheduleInfo] = ()
+    http_warnings: Sequence[str] = ()
 
 
 def members(
@@ -157,6 +158,7 @@ def status(seen: StatusInputs) -> StatusResponse:
         warnings=[
             *([f"{name(seen.me) if seen.me in known else seen.me}: {seen.shortage}"] if seen.shortage else []),
             *((seen.clock_problem,) if seen.clock_problem else ()),
+            *seen.http_warnings,
             *(f"{row.name}: {row.problem}" for row in rows if row.problem),
             *(f"{node} accepts no blocks: {problem}" for node, problem in sorted(extra.disk_problems.items())),
             *(

@@ -32,6 +32,7 @@ from idunno.models.openai import (
 )
 from idunno.models.parameters import CONTRIBUTIONS
 from idunno.models.signature import IMAGE, Parameter, Signature
+from idunno.models.web import WEB
 from idunno.wire.calls import Role
 from idunno.wire.http_keys import Rights
 
@@ -247,6 +248,7 @@ class Served(NamedTuple):
     endpoints: Sequence[str] = ()
     input_type: str = ""
     is_durable: bool = False
+    is_web_app: bool = False
 
 
 def with_document(routes: Iterable[HttpRoute], service: InferenceService) -> list[HttpRoute]:
@@ -271,7 +273,7 @@ def _served(service: InferenceService, rights: Rights) -> Iterator[tuple[str, Se
         if route.state == "deployed" and (one := route.signature) is not None:
             summary = f"{one.task or one.kind} model, version {route.version}"
             added = [Parameter(CONTRIBUTIONS, "bool", False)] if one.contributions else []
-            yield name, Served(summary, one, [*one.parameters, *added], one.endpoints)
+            yield name, Served(summary, one, [*one.parameters, *added], one.endpoints, is_web_app=one.kind == WEB)
     for name, plan in service.applications.plans.items():
         application, versions = plan.application, service.applications.versions
         routes = [route for one in application.variants() for route in versions(one.model, one.version)]
@@ -284,7 +286,12 @@ def _served(service: InferenceService, rights: Rights) -> Iterator[tuple[str, Se
 
 
 def describe(routes: Iterable[HttpRoute], served: Mapping[str, Served], *, needs_key: bool) -> dict[str, Any]:
-    paths = {f"/models/{quote(name, safe='')}": {"post": _prediction(name, one)} for name, one in served.items()}
+    paths: dict[str, dict[str, Any]] = {}
+    for name, one in served.items():
+        if one.is_web_app:
+            paths[f"/web/{name}/{{path}}"] = {method: _web_operation(name, method) for method in ("get", "post")}
+        if not one.is_web_app or (one.signature is not None and one.signature.route):
+            paths[f"/models/{quote(name, safe='')}"] = {"post": _prediction(name, one)}
     for route in routes:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, served)
     about = "" if needs_key else " At this address, only changes and durable requests need a key."
@@ -398,6 +405,17 @@ def _prediction(name: str, served: Served) -> dict[str, Any]:
         "parameters": list(map(_parameter, served.parameters)),
         "requestBody": {"required": True, "content": content},
         "responses": _prediction_responses(may_stream=signature is not None and signature.streams),
+    }
+
+
+def _web_operation(name: str, method: str) -> dict[str, Any]:
+    return {
+        "summary": "web app, which takes any method and path",
+        "tags": ["Your models"],
+        "operationId": f"web-{method}-{name}",
+        "parameters": [{"name": "path", "in": "path", "required": True, "schema": STRING}],
+        **({"requestBody": {"content": {"application/json": {"schema": {}}}}} if method == "post" else {}),
+        "responses": {"default": {"description": "The app's own response"}},
     }
 
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from idunno.base.errors import Unavailable
 from idunno.gateway.access.clients import UserClients
 from idunno.gateway.access.core.keys import Key, Keys
-from idunno.gateway.control.messages import GRPC, MLFLOW, Address
+from idunno.gateway.control.messages import GRPC, MLFLOW, WEB_APP, Address
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.hydro.routes import ENDPOINT, PIPELINE, id_of
 from idunno.gateway.protocols.registry import PROTOCOLS
@@ -112,7 +112,8 @@ class Site:
             part = '--b\r\ncontent-disposition: form-data; name="{}"\r\n\r\n{}\r\n'.format
             body = part("model", model) + part("file", "x") + "--b--"
             headers = "content-type: multipart/form-data; boundary=b\r\n"
-        return await self.send(f"{route.method} {path}", key, b"" if route.method == "GET" else body.encode(), headers)
+        method = route.method.replace("ANY", "DELETE")
+        return await self.send(f"{method} {path}", key, b"" if method == "GET" else body.encode(), headers)
 
     async def _call(self, path, key, model):
         from h2.connection import H2Connection
@@ -143,7 +144,7 @@ async def written(transport):
 
 
 @pytest.mark.parametrize("address", ADDRESSES)
-@pytest.mark.parametrize("protocol", ["", GRPC, MLFLOW + OWN, *PROTOCOLS])
+@pytest.mark.parametrize("protocol", ["", GRPC, MLFLOW + OWN, WEB_APP + OWN, *PROTOCOLS])
 @pytest.mark.real_time
 async def test_every_route_with_each_kind_of_key(protocol, address, node_calls):
     if protocol == GRPC:
@@ -229,6 +230,7 @@ async def test_application_uses_stages_that_the_key_cannot_call():
         ("boat", "/predict", b"1", "echo", "default"),
         ("", "/v1/embeddings", b'{"model": "org/echo"}', "org", "echo"),
         (MLFLOW + OWN, "/invocations", ROW, "invocations", OWN),
+        (WEB_APP + OWN, "/web/echo/", ROW, "echo", OWN),
     ],
 )
 async def test_key_is_checked_after_aliases(protocol, path, body, alias, called):
