@@ -20,7 +20,9 @@ pytestmark = pytest.mark.cluster
 APPS = Path(__file__).with_name("compared")
 SERVERS = {"asgi": ["uvicorn", "asgi_app:app"], "wsgi": ["flask", "--app", "wsgi_app", "run"]}
 JSON = "Content-Type: application/json"
-FORM = b'--b\r\ncontent-disposition: form-data; name="file"; filename="a"\r\ncontent-type: a/b\r\n\r\n\0\xff\r\n--b--\r\n'
+FORM = (
+    b'--b\r\ncontent-disposition: form-data; name="file"; filename="a"\r\ncontent-type: a/b\r\n\r\n\0\xff\r\n--b--\r\n'
+)
 
 
 def request(line, *headers, body=None, version="1.1"):
