@@ -12,9 +12,8 @@ from idunno.base.errors import InvalidArgument, ModelFailed, NotReady
 from idunno.gateway.access.core.keys import Key, Keys
 from idunno.gateway.control.messages import Address
 from idunno.gateway.inference.core.request import Chunk
+from idunno.gateway.inference.core.web_calls import WebCall, WebResponse
 from idunno.gateway.inference.service import InferenceService
-from idunno.gateway.inference.web import WebResponse
-from idunno.gateway.protocols.web.exchange import Exchange
 from idunno.gateway.server import HttpServer
 from idunno.node.directory.config import http_addresses
 from idunno.node.gateway.probes import HTTP_REQUEST
@@ -48,7 +47,7 @@ class Front:
 
     def respond(self, *headers, status=200, body=b""):
         pairs = [tuple(header.encode("latin-1").split(b": ", 1)) for header in headers]
-        self.exchanges[-1].respond(WebResponse(version=1, status=status, headers=pairs, body=body))
+        self.exchanges[-1].done(WebResponse(version=1, status=status, headers=pairs, body=body))
         return self.written.decode("latin-1")
 
     @property
@@ -65,12 +64,11 @@ def at(monkeypatch):
     def start(address):
         front = Front(address)
 
-        def submit(exchange, head):
-            front.exchanges.append(exchange)
-            front.heads.append(head)
+        def hold(call):
+            front.exchanges.append(call.request)
+            front.heads.append(call.head)
 
-        monkeypatch.setattr(Exchange, "submit", submit)
-        monkeypatch.setattr(Exchange, "cancel", lambda exchange: setattr(exchange, "finished", True))
+        monkeypatch.setattr(WebCall, "start", hold)
         return front
 
     return start
@@ -186,6 +184,7 @@ def test_an_invalid_response_is_a_bad_gateway(at, headers):
     front.send("GET /")
     front.respond(*headers, body=b"ab")
     assert [status for status, _, _ in front.client.answers()] == [502]
+    assert len(front.service.history.failed) == 1
 
 
 @pytest.mark.parametrize(("method", "status"), [("HEAD", 200), ("GET", 204), ("GET", 304)])
@@ -213,7 +212,7 @@ def test_a_broken_stream_never_looks_complete(at, length, ending):
         exchange.send_chunk(b"more")
         assert exchange.finished
     else:
-        exchange.respond(Chunk(1))
+        exchange.done(Chunk(1))
     body = front.written.partition(b"\r\n\r\n")[2]
     assert len(body) < length if length else body == b"4\r\nbody\r\n"
     assert front.client.transport.closed
