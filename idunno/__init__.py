@@ -24,7 +24,7 @@ if sys.platform == "win32":
 
 from idunno.base.version import VERSION as __version__
 
-__all__ = ["__version__", "connect", "connect_async", "load", "local_cluster"]
+__all__ = ["__version__", "connect", "connect_async", "load", "local_cluster", "plan_deploy"]
 
 
 def __getattr__(name: str) -> object:

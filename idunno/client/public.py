@@ -41,6 +41,7 @@ from idunno.client.jobs.control import HasId
 from idunno.client.jobs.jobs import Job as AsyncJob
 from idunno.client.jobs.retention import Forgotten
 from idunno.client.serving.failures import Failure, FinishedJob
+from idunno.client.serving.plans import DeployPlan, plan_deploy
 from idunno.client.serving.predictions import Prediction
 from idunno.client.serving.signatures import ModelSignature
 from idunno.client.sync import Cluster, Job, connect
@@ -183,6 +184,7 @@ __all__ = [
     "DecodeError",
     "DeleteAnswer",
     "DeleteResponse",
+    "DeployPlan",
     "Deployment",
     "Device",
     "DeviceUse",
@@ -309,4 +311,5 @@ __all__ = [
     "connect_async",
     "load",
     "local_cluster",
+    "plan_deploy",
 ]

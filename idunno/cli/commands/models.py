@@ -34,6 +34,7 @@ NAMES_SHOWN: Final = 8
 @click.argument("name", type=MODEL)
 @click.argument("path", type=LOCAL)
 @project_options
+@click.option("--dry-run", is_flag=True, help="Only show what would be served, sent and left out. Needs no cluster.")
 @click.option(
     "--workers", type=Count(min=1), metavar="N", help="The number of workers that serve the model. [default: all]"
 )
@@ -135,6 +136,7 @@ def deploy(
     expect: tuple[str, ...],
     keep_owner: bool,
     yes: bool,
+    dry_run: bool,
     **project: Any,
 ) -> None:
     """Deploy the model in PATH as NAME, and wait until every assigned worker is ready.
@@ -164,6 +166,10 @@ def deploy(
     rule = None if rule == NO_RULE else rule
     if rule and not (canary or shadow):
         raise usage("a rule judges a canary or a shadow: add --canary PERCENT or --shadow")
+    if dry_run:
+        del project["secrets"], project["network"]  # they change no file
+        _show_plan(name, path, api=api, task=task or "", quantize=quantize or "", options=options, **project)
+        return
     if not (yes or keep_owner):
         owners.ask_before_taking(name)
     began = time.monotonic()
@@ -275,6 +281,20 @@ def deploy(
     for url in urls:
         note(f"it is served at {url}")
     show_deployed(info, began, replay=info.replay, source=info.source, **({"urls": urls} if urls else {}))
+
+
+def _show_plan(name: str, path: str, **arguments: Any) -> None:
+    from idunno.client.serving.plans import plan_deploy
+    from idunno.models.kinds import size_text
+    from idunno.models.projects.sending import summary
+
+    plan = plan_deploy(name, path, **arguments)
+    lines = [f"{name} would be of kind {plan.runtime}", *plan.notes, "sent:"]
+    lines += [f"  {file} ({size_text(size)})" for file, size in plan.files.items()]
+    left_out = [f"  {line}" for line in summary(plan.left_out, plan.files)]
+    lines += [*["left out:"] * bool(left_out), *left_out]
+    lines += [line for text in plan.warnings for line in f"warning: {text}".split("\n")]
+    result(plan, lambda: click.echo("\n".join(map(render.printable, lines))))
 
 
 def _untried(info: ModelInfo, signature: Signature) -> str:

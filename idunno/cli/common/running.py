@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 import click
 
-from idunno.base.errors import IdunnoError, InvalidArgument, Unavailable
+from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, Unavailable
 from idunno.base.garbage import lasting
 from idunno.base.os_errors import reason
 from idunno.cli.common import render
@@ -124,7 +124,7 @@ def _failed(error: Exception, arguments: list[str], where: str) -> int:
         for printed in getattr(error, "__notes__", ()):  # the traceback of a model
             note(printed)
         text, block = str(error) or type(error).__name__, ""
-        if isinstance(error, InvalidArgument):  # after an empty line, it may have something to paste
+        if isinstance(error, InvalidArgument | ModelFailed):  # after an empty line, it may have something to paste
             text, _, block = text.partition("\n\n")
         report(f"{text}; {CHECK_FIRST}" if code == UNKNOWN and "see `" not in text else text, where)
         if block:

@@ -157,27 +157,33 @@ def _settings_steps(cluster: Cluster, entry: ModelEntry, stored: StoredModel) ->
 async def _wanted(
     cluster: Cluster, entry: ModelEntry, choices: Choices, folder: Path, stored: StoredModel | None
 ) -> Wanted:
+    project = entry.project(folder)
+    if source_of(entry.path) is not None or upstream.is_source(entry.path):
+        project.refuse_for("a model of the hub, or a server")
     if (source := source_of(entry.path)) is not None:
         before = await origin_of_version(cluster, stored)
         if (before.source, before.choices) != (str(source), choices):  # else the hub is not needed
             source = await pin(source, choices, cluster._deadline(STALL_S).total_s, log.warning)
         fingerprint = fingerprint_of_identity(str(source), entry.api, choices)
         return Wanted(Resolved(str(source)), fingerprint, (before.source, before.choices) == (str(source), choices))
-    if await _is_serving_number(cluster, entry, choices, stored):
+    if not project.flags() and await _is_serving_number(cluster, entry, choices, stored):
         return Wanted(Resolved(entry.path), "", is_serving=True)
     is_beside = await asyncio.to_thread(os.path.exists, folder / entry.path)  # its name may have a colon
     resolved = await sources.resolve(cluster, Path(entry.path) if is_beside else entry.path)
+    resolved = sources.with_options(resolved, project)
     if resolved.identity:
         return Wanted(resolved, fingerprint_of_identity(resolved.identity, entry.api, choices))
     async with AsyncExitStack() as copies:
         if upstream.is_source(entry.path):
             found = servers(entry.path, entry.api, choices)
         elif sources.is_remote(resolved.path):
-            found = await copies.enter_async_context(sources.fetched(cluster, resolved, entry.api, choices, None))
+            found = await copies.enter_async_context(
+                sources.fetched(cluster, resolved, entry.api, choices, None, project)
+            )
         else:
             path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
             resolved = Resolved(path)
-            found = await asyncio.to_thread(find_project, path, entry.api, choices, entry.project(folder))
+            found = await asyncio.to_thread(find_project, path, entry.api, choices, project)
         fingerprint = await asyncio.to_thread(fingerprint_of_files, found)
         return Wanted(resolved, fingerprint, await _is_version(cluster, found, stored))
 

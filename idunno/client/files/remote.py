@@ -11,8 +11,11 @@ from pathlib import Path
 from idunno.base.errors import InvalidArgument
 from idunno.client.files.transfer import Progress
 from idunno.connectors.registry import connector_of
-from idunno.models.kinds import FoundModel, find_model
+from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
+from idunno.models.projects.find import find_project
+from idunno.models.projects.options import ProjectOptions
+from idunno.models.web import WEB
 
 
 @contextmanager
@@ -33,11 +36,22 @@ def is_in_bucket(path: object) -> bool:
 
 
 @asynccontextmanager
-async def fetched_model(url: str, api: str, choices: Choices, progress: Progress | None) -> AsyncIterator[FoundModel]:
+async def fetched_model(
+    url: str, api: str, choices: Choices, progress: Progress | None, project: ProjectOptions | None = None
+) -> AsyncIterator[FoundModel]:
     """The model in a bucket. Its files exist until the block ends."""
     connector, bucket = connector_of(url), "/".join(url.split("/")[:3])
     assert connector is not None
     with local_copy(bucket) as folder:
         path = await connector.load().fetch_model(url, folder, progress)
-        found = await asyncio.to_thread(find_model, path, api, choices)
-        yield replace(found, notes=[note.replace(str(folder), bucket) for note in found.notes])
+        found = await asyncio.to_thread(find_project, path, api, choices, project or ProjectOptions())
+        yield as_remote(found, path, folder, bucket)
+
+
+def as_remote(found: FoundModel, path: Path, folder: Path, shown: str) -> FoundModel:
+    """The model in `path`, whose messages say `shown` for the temporary `folder`. Raises
+    InvalidArgument."""
+    if found.runtime == WEB and path.is_file():  # its templates were not fetched
+        raise InvalidArgument(f"{path} is a web app: deploy its project's folder")
+    notes, warnings = ([text.replace(str(folder), shown) for text in texts] for texts in (found.notes, found.warnings))
+    return replace(found, notes=notes, warnings=warnings)

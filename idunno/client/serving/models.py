@@ -6,6 +6,7 @@ import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,7 +25,7 @@ from idunno.client import compat
 from idunno.client.connection.base import DEPLOY_S, POLL_PAUSE_S, Base, Deadline, new_request
 from idunno.client.hub.downloads import STALL_S, download
 from idunno.client.hub.sources import source_of, suggestion
-from idunno.client.serving import removals
+from idunno.client.serving import plans, removals
 from idunno.client.serving.applications import applications_calling
 from idunno.client.serving.conversions import convert
 from idunno.client.serving.failures import shortened
@@ -55,9 +56,12 @@ from idunno.features.streams.api import STREAMS
 from idunno.models.access import Access, checked_ports
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, upstream
+from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
+from idunno.models.projects.sending import summary
+from idunno.models.web import WEB
 from idunno.scheduler.api.applications import (
     CONFIGURE,
     PROMOTE,
@@ -242,6 +246,7 @@ class Models(Base):
         resolved, source, fingerprint = Resolved(""), "", ""
         async with AsyncExitStack() as copies:
             if not isinstance(path, str | os.PathLike | Resolved):
+                project.refuse_for("a fitted object")
                 found, check = await save_object(self, path, example, api, choices, copies, encoded, told or log.info)
                 checks.append(check)
             elif example is not None:
@@ -249,9 +254,12 @@ class Models(Base):
                     "`example` is for a fitted object: a saved model names one in its model.toml, or takes `expect`"
                 )
             else:
-                resolved = await sources.resolve(self, path)
+                resolved = sources.with_options(await sources.resolve(self, path), project)
+                project = replace(project, model=model, path=resolved.source or str(resolved.path), access=access)
                 if sources.is_remote(resolved.path):
-                    found = await copies.enter_async_context(sources.fetched(self, resolved, api, choices, downloaded))
+                    found = await copies.enter_async_context(
+                        sources.fetched(self, resolved, api, choices, downloaded, project)
+                    )
                 else:
                     found = await self._find(resolved.path, api, choices, project, report, downloaded)
                 if expectation is not None:
@@ -259,8 +267,9 @@ class Models(Base):
                 source, fingerprint = await sources.provenance(resolved, found, api, choices)
             if expectation is not None:
                 checks.append(expectation.check)
+            await plans.check_keeps_app(self, model, found)
             if found.machine_version:
-                await self._check_upgraded(found.machine_version, "this model's task")
+                await self._check_upgraded(found.machine_version, "a web app" if found.runtime == WEB else "this model")
             stated = await needs.of_model(
                 self, model, given, found, inherit=resolved.inherits_needs, is_remote=sources.is_remote(resolved.path)
             )
@@ -269,6 +278,8 @@ class Models(Base):
                 report(text)
             if len(found.local) > 1 and example is None:
                 (told or log.info)(f"{resolved.source or resolved.path} is sent as {found.listed()}")
+            if left_out := "; ".join(summary(found.left_out, [file.name for file in found.files])):
+                (told or log.info)(f"left out: {left_out}; {IGNORE} changes that")
             request = new_request()
             files = await put_model(self, model, request, found, deadline, sent)
         if found.conversion is not None:
@@ -315,7 +326,9 @@ class Models(Base):
             gate = Gate(self, model, info.version, deadline)
             try:
                 info = await (gate.during(deployed, checks) if checks else deployed)
-            except IdunnoError:
+            except IdunnoError as error:
+                if isinstance(error, ModelFailed):
+                    plans.explain_failure(error, found, project)
                 # A refused version stores no signature, but its warnings may name the cause.
                 for text in deploy_notices(model, gate.signature) if gate.signature is not None else ():
                     report(text)
@@ -348,6 +361,8 @@ class Models(Base):
                 )
         elif before:
             report(f"version {info.version} was not tried on real rows: that begins with `idunno upgrade`")
+        for text in found.warnings:
+            report(f"warning: {text}" + "\n" * ("\n" in text))
         if reference is not None:
             try:
                 await store_reference(self, model, reference, info.version, reference_exclude, report)
@@ -394,6 +409,8 @@ class Models(Base):
         report: Callable[[str], None],
         downloaded: Callable[[int, int], None] | None,
     ) -> FoundModel:
+        if upstream.is_source(path) or source_of(path) is not None:
+            project.refuse_for("a model of the hub, or a server")
         if upstream.is_source(path):
             return servers(str(path), api, choices)
         if (source := source_of(path)) is None:

@@ -16,14 +16,16 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base
-from idunno.client.files.remote import fetched_model, is_in_bucket, local_copy
+from idunno.client.files.remote import as_remote, fetched_model, is_in_bucket, local_copy
 from idunno.client.files.transfer import Progress
 from idunno.client.hub.sources import source_of
 from idunno.client.sources import mlflow
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity
 from idunno.connectors.registry import without_secrets
-from idunno.models.kinds import FoundModel, find_model
+from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
+from idunno.models.projects.find import find_project
+from idunno.models.projects.options import ProjectOptions
 
 _STORED: Final = re.compile(r"(?:sdfs:|idunno://)/*(.*)", re.DOTALL)
 _SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+_-]+:/{0,2}")
@@ -63,12 +65,12 @@ def _check_scheme(path: str) -> None:
 
 @asynccontextmanager
 async def fetched(
-    client: Base, resolved: Resolved, api: str, choices: Choices, progress: Progress | None
+    client: Base, resolved: Resolved, api: str, choices: Choices, progress: Progress | None, project: ProjectOptions
 ) -> AsyncIterator[FoundModel]:
     """A model that `is_remote`. Its files exist until the block ends."""
     url = str(resolved.path)
     if is_in_bucket(url):
-        async with fetched_model(url, api, choices, progress) as found:
+        async with fetched_model(url, api, choices, progress, project) as found:
             yield found
         return
     stored = _STORED.match(url)
@@ -80,8 +82,13 @@ async def fetched(
             path = await fetch_model(client, stored[1], folder, progress)
         else:
             path = await mlflow.download(url, folder, client._deadline(mlflow.STALL_S).total_s, progress)
-        found = await asyncio.to_thread(find_model, path, api, choices)
-        yield replace(found, notes=[note.replace(str(folder), shown) for note in found.notes])
+        found = await asyncio.to_thread(find_project, path, api, choices, project)
+        yield as_remote(found, path, folder, shown)
+
+
+def with_options(resolved: Resolved, project: ProjectOptions) -> Resolved:
+    """Options change a model's files, so its identity no longer stands for them."""
+    return replace(resolved, identity="") if project.flags() else resolved
 
 
 async def provenance(resolved: Resolved, found: FoundModel, api: str, choices: Choices) -> tuple[str, str]:

@@ -15,6 +15,7 @@ from idunno.client.files.transfer import Progress, Tally, several, sink_into
 from idunno.client.sources.side_files import OF_A_FOLDER, side_names
 from idunno.formats.archive_names import wanted
 from idunno.models.kinds.folders import LISTED_MAX
+from idunno.models.kinds.ignore_file import IGNORE
 from idunno.sdfs.core.api import ListRow
 
 
@@ -48,7 +49,7 @@ async def _file_or_below(client: Base, name: str) -> list[ListRow]:
         page = await client.file_client.ls_page(prefix, rows[-1].name if rows else "")
         rows += page.files
         if not page.more:
-            return [row for row in rows if wanted(row.name.removeprefix(prefix))]
+            return [row for row in rows if wanted(row.name.removeprefix(prefix)) or row.name == prefix + IGNORE]
     raise TooLarge(f"sdfs:{prefix} has more than {LISTED_MAX:,} files: give the folder of one model")
 
 

@@ -187,7 +187,7 @@ def _stamps(folder: Path) -> dict[str, Stamp]:
         if not path.name.startswith(".") and path.name != "__pycache__" and path.name.isprintable():
             try:
                 stamps[path.name] = _stamp(islice(walk(path), FILES_MAX + 1) if path.is_dir() else [path])
-            except OSError:  # a part of it has just gone, or cannot be read: `find_model` reports it
+            except (OSError, InvalidArgument):  # a part has just gone, or is unreadable: `find_model` reports it
                 stamps[path.name] = ()
     return stamps
 

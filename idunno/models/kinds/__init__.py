@@ -64,6 +64,12 @@ class FoundModel:
     """Warnings to show the user at deploy."""
     conversion: Conversion | None = None
     machine_version: int = 0
+    left_out: Mapping[str, str] = field(default_factory=dict)
+    """The reason for each file or folder of a project that is not sent."""
+    warnings: Sequence[str] = ()
+    """What of the project the version lacks. Shown last, and in the error of a failed deploy."""
+    app_commands: str = ""
+    """The commands that would serve an app which this model ignores."""
 
     @property
     def local(self) -> list[ModelFile]:
@@ -169,7 +175,7 @@ def _recognised(path: Path, api: str, notes: list[str]) -> FoundModel | None:
         files = {file.name: file for file in found.files}
         if (toml := files.get(model_toml.NAME)) is not None and toml.path is not None:
             toml_files(toml.path)  # report errors before anything is uploaded
-        if path.is_dir() and one.runs_code and (links := _links_out(path, found.files)):
+        if path.is_dir() and one.runs_code and (links := links_out(path, found.files)):
             notes.append(f"symbolic links point outside {path}, and their targets are uploaded: {listed(links)}")
         if one.name == "onnx" and (path / CONFIG).is_file() and (path / "tokenizer.json").is_file():
             notes.append(f"{path} is served as ONNX, which takes token ids: with `--task`, it takes texts")
@@ -285,7 +291,7 @@ def entry_of(folder: Path, of: Kind) -> tuple[Path, str]:
     return folder / found.entry, found.api
 
 
-def _links_out(folder: Path, files: Iterable[ModelFile]) -> list[str]:
+def links_out(folder: Path, files: Iterable[ModelFile]) -> list[str]:
     inside = folder.resolve()
     return [file.name for file in files if file.path is not None and not file.path.resolve().is_relative_to(inside)]
 

@@ -2,6 +2,7 @@
 #
 # Rule 1: a single dog.pkl takes along only files with its stem, and the files that those name.
 # Rule 2: a folder is taken whole, except for hidden files, caches and virtual environments.
+#         Its .idunnoignore changes that.
 from __future__ import annotations
 
 import os
@@ -15,6 +16,7 @@ from idunno.base.ids import check_file_name
 from idunno.models import model_toml
 from idunno.models.columns import listed
 from idunno.models.kinds.contents import true_suffix
+from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.kinds.interface import Found, ModelFile
 
 REQUIREMENTS: Final = "requirements.txt"
@@ -30,32 +32,40 @@ def made_file(name: str, content: bytes) -> ModelFile:
     return ModelFile(None, name, len(content), content)
 
 
-def files_in(folder: Path, below: str = "") -> list[ModelFile]:
-    """The files of a folder, with names prefixed by `below`. Raises InvalidArgument, OSError."""
-    paths = list(islice(walk(folder), FILES_MAX + 1))
-    if len(paths) > FILES_MAX:
+def files_in(folder: Path, below: str = "", *, generated: int = 0) -> list[ModelFile]:
+    """The files of a folder, with names prefixed by `below`. `generated`: how many of them
+    an earlier deploy has made. Raises InvalidArgument, OSError."""
+    paths = list(islice(walk(folder), FILES_MAX + generated + 1))
+    if len(paths) > FILES_MAX + generated:
         raise InvalidArgument(
-            f"{folder} has more than {FILES_MAX} files: move those that the model does not need, or archive them"
+            f"{folder} has more than {FILES_MAX} files: name those that the model does not need in {IGNORE}, or archive them"
         )
     return [model_file(path, below + path.relative_to(folder).as_posix()) for path in paths]
 
 
 def walk(folder: Path, *, strict: bool = True) -> Iterator[Path]:
-    """The files to deploy below a folder, including broken links. Raises OSError if `strict`."""
+    """The files to deploy below a folder, including broken links. Raises InvalidArgument, and
+    OSError if `strict`."""
 
     def fail(error: OSError) -> None:
         raise error
 
+    def is_sent(path: Path, slash: str = "") -> bool:
+        return is_included(path, ignore.sends(path.relative_to(folder).as_posix() + slash))
+
+    ignore = IgnoreFile(folder)
     for top, folders, names in os.walk(folder, onerror=fail if strict else None, followlinks=True):
         here = Path(top)
-        folders[:] = sorted(name for name in folders if _is_included(here / name))
+        folders[:] = sorted(name for name in folders if is_sent(here / name, "/"))
         for path in (here / name for name in sorted(names)):
-            if _is_included(path) and (path.is_file() or not path.exists()):
+            if is_sent(path) and (path.is_file() or not path.exists()):
                 yield path
 
 
-def _is_included(path: Path) -> bool:
-    if path.name.startswith(".") or path.name in ("__pycache__", "__MACOSX") or os.path.exists(path / "pyvenv.cfg"):
+def is_included(path: Path, wanted: bool | None) -> bool:
+    """`wanted`: what .idunnoignore says."""
+    is_hidden = path.name.startswith(".") or path.name in ("__pycache__", "__MACOSX")
+    if wanted is False or (not wanted and (is_hidden or os.path.exists(path / "pyvenv.cfg"))):
         return False
     return not (path.is_symlink() and path.parent.resolve().is_relative_to(path.resolve()))  # a cycle
 
@@ -93,6 +103,7 @@ def only_file(path: Path, fits: Callable[[Path], bool]) -> Path | None:
     if not path.is_dir():
         return path if fits(path) else None
     found = [one for one in sorted(path.iterdir()) if not one.name.startswith(".") and one.is_file() and fits(one)]
+    found = [one for one in found if IgnoreFile(path).sends(one.name) is not False]
     found = [one for one in found if one.stem == "model"] or found
     if len(found) > 1:
         raise InvalidArgument(

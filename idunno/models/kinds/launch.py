@@ -15,7 +15,7 @@ class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
 
     app: str = ""  # of a web app: "MODULE:NAME", or "MODULE:NAME(LITERALS)" for a factory
     route: str = ""  # the app's POST route that is declared free of effects
-    directory: str = ""  # the working directory, which is also first on sys.path
+    directory: str = ""  # the working directory, which is first on sys.path unless `path` has it
     path: tuple[str, ...] = ()  # more folders for sys.path, such as "src"
     env: dict[str, str] = {}  # environment variables; every user can read them
 

@@ -142,11 +142,11 @@ def _named_by_code(code: CodePaths, files: Collection[str]) -> Iterator[str]:
     # A name may reach a library in ways that are not followed.
     paths |= {word for word in code.words() if re.search(r".\.\w", word) and posixpath.basename(word) not in complete}
     for path in paths:
-        found = _matching(path, files)
-        yield from found or _matching(f"*/{path}", files)  # its start may be wrong, as after `chdir`
+        found = matching(path, files)
+        yield from found or matching(f"*/{path}", files)  # its start may be wrong, as after `chdir`
 
 
-def _matching(path: str, files: Collection[str]) -> list[str]:
+def matching(path: str, files: Collection[str]) -> list[str]:
     """The files that the pattern names, or that are in a folder that it names."""
     longest = max(re.split(r"[*?]|\[.*\]", path), key=len).strip("/")
     patterns = [start + end for start in (path, path.removeprefix("*/")) for end in ("", "/*")]

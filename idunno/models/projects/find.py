@@ -1,33 +1,242 @@
-"""Finds what to serve in a path, and applies the deployer's options."""
-
+# Finds what to serve in a path, and applies the deployer's options (decision 76).
+#
+# Rule 1: a path that a kind recognises keeps that kind and its files. Discovery only warns there.
+# Rule 2: elsewhere one app wins, or else one model. All else is refused, with a command for each.
+# Rule 3: the fetched files of a version are that version again.
 from __future__ import annotations
 
 import json
+import os
+import re
+import shlex
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
-from idunno.models.kinds import FoundModel, find_model
-from idunno.models.kinds.files import files_in, made_file
+from idunno.base.errors import InvalidArgument
+from idunno.base.ids import check_file_name
+from idunno.base.text import some_of
+from idunno.models.kinds import FoundModel, find_model, kind
+from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
 from idunno.models.kinds.folders import ENTRY
-from idunno.models.kinds.launch import Launch
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.launch import Launch, launch_of
 from idunno.models.kinds.repositories import Choices
+from idunno.models.projects import apps, saved_models, sending
+from idunno.models.projects.apps import App
+from idunno.models.projects.drafts import draft_advice
+from idunno.models.projects.folder import HIDDEN, Folder
 from idunno.models.projects.options import ProjectOptions
+from idunno.models.projects.packages import LISTS, cannot_install, packages_of
+from idunno.models.projects.web_app import web_version
+from idunno.models.web import WEB
 
 
 def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
-    """Raises InvalidArgument, OSError."""
-    found = FoundModel("web", files_in(path)) if options.web else find_model(path, api, choices)
-    return _with_launch(found, Launch(options.web, options.route, env=dict(options.env)))
+    """The version that a file or folder stands for. Raises InvalidArgument, OSError."""
+    path.stat()  # first, so that a missing file is reported as missing
+    options = replace(options, path=options.path or str(path))
+    options.check(api, choices)
+    if not (options.web or api or choices) and (exported := _exported(path)) is not None:
+        return _finished(path, exported, launch_of(path), options, is_discovered=False)
+    try:
+        return _in_folder(path, api, choices, options) if path.is_dir() else _of_file(path, api, choices, options)
+    except RecursionError:
+        raise InvalidArgument(f"{path} has code that is nested too deeply to be read: name it in {IGNORE}") from None
 
 
-def _with_launch(found: FoundModel, launch: Launch) -> FoundModel:
-    if launch == Launch():  # so the files stay those that earlier releases sent
+def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
+    folder = Folder(path)
+    every = [] if api or choices else apps.apps_in(folder)
+    likely = apps.likeliest(folder, apps.named(folder, every, options.web) if options.web else every)
+    if options.web or options.route:
+        return _of_app(folder, likely, every, options)
+    try:
+        found = find_model(path, api, choices)
+    except InvalidArgument as error:
+        if likely and not saved_models.is_meant_as_model(folder):
+            return _of_app(folder, likely, every, options)
+        if likely:
+            raise InvalidArgument(f"{error}; or serve its web app:\n\n{_commands(folder, likely, options)}") from None
+        found = saved_models.only_model(folder, error, api, choices, options)
+        return _finished(path, found, Launch(), options, folder, is_discovered=True)
+    if likely and _could_not_load(folder, found):
+        return _of_app(folder, likely, every, options)
+    if not likely and found.runtime in saved_models.BARE and (draft := draft_advice(path, folder.files)):
+        found = replace(found, warnings=[f"only the model file is served. {draft}"])
+    found = _with_ignored(folder, found, likely, options)
+    return _finished(path, found, Launch(), options, folder, is_discovered=False)
+
+
+def _of_file(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
+    if options.web and path.suffix != ".py":
+        raise InvalidArgument(f"{path} is no Python module: for --web, deploy the project's folder")
+    if path.suffix != ".py" or api or choices or not (options.web or apps.may_have_app(path)):
+        return _finished(path, find_model(path, api, choices), Launch(), options, is_discovered=False)
+    folder = Folder(_project_of(path))
+    every, name = apps.apps_in(folder), os.path.relpath(path, folder.root)
+    own = [app for app in every if app.file == name]
+    if options.web:
+        web = options.web if ":" in options.web else f"{name}:{options.web}"
+        own = [app for app in apps.named(folder, every, web) if app.file == name]
+    if not (options.web or options.route):
+        try:
+            found = find_model(path)
+        except InvalidArgument:
+            if not own:
+                raise
+        else:
+            if not (own and saved_models.lacks_predict(folder.tree(name))):
+                return _finished(
+                    path, _with_ignored(folder, found, own, options), Launch(), options, is_discovered=False
+                )
+    return _of_app(folder, own, own, options, only_named=True)  # its folder may be a home directory
+
+
+def _project_of(module: Path) -> Path:
+    """The nearest folder that lists packages, up to the current one; or else the module's own,
+    outside of its package."""
+    above = list(Path(os.path.relpath(module)).parents) if module.resolve().is_relative_to(Path.cwd()) else []
+    with_list = [one for one in above if any((one / name).is_file() for name in LISTS)]
+    return [*with_list, *(one for one in module.parents if not (one / "__init__.py").exists()), module.parent][0]
+
+
+def _of_app(
+    folder: Folder, likely: Sequence[App], every: Sequence[App], options: ProjectOptions, *, only_named: bool = False
+) -> FoundModel:
+    folder.check_complete()
+    if len(likely) != 1:
+        what = f"{len(likely)} web apps" if likely else f"no web app {options.web or 'for --route'}"
+        commands = _commands(folder, likely or every, options)
+        how = f"choose one\n\n{commands}" if commands else "name its module and variable with `--web MODULE:NAME`"
+        raise InvalidArgument(f"{options.path} has {what}: {how}")
+    found, launch = web_version(folder, app := likely[0], options, only_named=only_named)
+    modules = folder.imported(app.file)[0]
+    if not options.web and (others := [str(one) for one in every if one.file not in modules]):
+        found.notes.insert(1, f"not served: {some_of(others)}; `--web {shlex.quote(others[0])}` chooses another app")
+    found.files.append(made_file(ENTRY, json.dumps({"entry": app.file, "api": ""}).encode()))
+    return _finished(folder.root, found, launch, options, folder, is_discovered=True)
+
+
+def _with_ignored(folder: Folder, found: FoundModel, ignored: Sequence[App], options: ProjectOptions) -> FoundModel:
+    if not ignored:
         return found
-    files = {file.name: file for file in found.files}
-    entry = json.loads(files[ENTRY].content) if ENTRY in files else {"entry": "", "api": ""}
-    files[ENTRY] = made_file(
-        ENTRY, json.dumps(entry | {"launch": msgspec.to_builtins(launch, order="sorted")}).encode()
+    warning = (
+        f"the web app in {some_of([app.file for app in ignored])} is NOT served, only "
+        f"{_entry(found).get('entry') or 'the model'}, without the app's routes and preprocessing. To serve the app:"
     )
-    return replace(found, files=list(files.values()), machine_version=8)
+    commands = _commands(folder, ignored, options)
+    return replace(found, warnings=[f"{warning}\n\n{commands}"], app_commands=commands)
+
+
+def _commands(folder: Folder, candidates: Sequence[App], options: ProjectOptions) -> str:
+    found_there = [folder.root / ".env"] * (folder.skipped.get(".env") == HIDDEN)
+    options = replace(options, env_file=options.env_file or next(iter(found_there), None))
+    return "\n".join(replace(options, web=str(app)).command() for app in candidates[: saved_models.SHOWN_MAX])
+
+
+def _could_not_load(folder: Folder, found: FoundModel) -> bool:
+    """Whether it is certain that no release has served the folder as this model."""
+    if found.runtime == "python":
+        entry = _entry(found)["entry"]
+        return (
+            entry in folder.files
+            and "model.toml" not in folder.files
+            and saved_models.lacks_predict(folder.tree(entry))
+        )
+    is_listed = found.runtime in saved_models.BARE and kind(found.runtime).runs_code and REQUIREMENTS in folder.files
+    return is_listed and cannot_install(folder.files[REQUIREMENTS].read_bytes())
+
+
+class _Export(msgspec.Struct):
+    """What ENTRY records for rule 3."""
+
+    runtime: str = ""
+    hidden: list[str] = []
+    entry: str = ""
+
+
+def _exported(path: Path) -> FoundModel | None:
+    try:
+        export = msgspec.json.decode((path / ENTRY).read_bytes() if (path / ENTRY).is_file() else b"{}", type=_Export)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidArgument(f"{ENTRY} is damaged ({error}): delete it") from None
+    if not export.runtime:
+        return None
+    if not kind(export.runtime).runs_code:
+        raise InvalidArgument(f"{ENTRY} is damaged (the kind {export.runtime} runs no code): delete it")
+    hidden = [
+        made_file(name, b"") if Path(name).name == sending.PLACEHOLDER else model_file(path / name, name)
+        for name in map(check_file_name, export.hidden)
+    ]
+    return FoundModel(export.runtime, [*files_in(path, generated=2), *hidden], machine_version=8)
+
+
+def _entry(found: FoundModel) -> dict[str, Any]:
+    file = next((file for file in found.files if file.name == ENTRY), made_file(ENTRY, b"{}"))
+    return {"entry": "", "api": "", **json.loads(file.path.read_bytes() if file.path else file.content)}
+
+
+def _finished(
+    root: Path,
+    found: FoundModel,
+    launch: Launch,
+    options: ProjectOptions,
+    folder: Folder | None = None,
+    *,
+    is_discovered: bool,
+) -> FoundModel:
+    """The model with its packages and start settings, and without the file of its secrets."""
+    entry, runs_code = _entry(found), kind(found.runtime).runs_code
+    if not runs_code:
+        options.refuse_for(f"a model of kind {found.runtime}, which runs no code")
+    if options.route and found.runtime != WEB:
+        raise InvalidArgument(f"--route is for a web app, but {root} is a model of kind {found.runtime}: omit it")
+    if folder is not None and folder.skipped.get(entry["entry"]) == IGNORE:
+        raise InvalidArgument(f"{IGNORE} names {entry['entry']}, which is the model in {root}: deploy another file")
+    secret = options.env_file
+    private = {file.name: "--env-file" for file in found.files if secret and file.path and file.path.samefile(secret)}
+    files, notes = [file for file in found.files if file.name not in private], found.notes
+    if runs_code:
+        packages = packages_of(root, entry["entry"], files, options, is_discovered=is_discovered)
+        files, notes = packages.files, [*notes, *packages.notes]
+        more = (one for one in packages.path if one != launch.directory)
+        launch = msgspec.structs.replace(launch, path=tuple(dict.fromkeys([*launch.path, *more])))
+    launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})
+    named, version = {file.name: file for file in files}, found.machine_version
+    hidden = sorted(name for name in named if "/." in f"/{name}") if folder is not None else entry.get("hidden", [])
+    if launch != Launch() or (runs_code and (hidden or is_discovered)):
+        entry |= {"runtime": found.runtime, "hidden": hidden, "launch": msgspec.to_builtins(launch, order="sorted")}
+        named[ENTRY], version = made_file(ENTRY, json.dumps(entry).encode()), max(version, 8)
+    left_out = {**(folder.skipped if folder else {}), **found.left_out, **private}
+    left_out = {name: why for name, why in left_out.items() if name not in named}
+    if folder is not None and not is_discovered:  # a kind's own choice has the last word
+        left_out = {
+            name: why
+            for name, why in left_out.items()
+            if not any(one.startswith(name) for one in named if name[-1] == "/")
+        }
+    found = replace(found, files=list(named.values()), notes=notes, machine_version=version, left_out=left_out)
+    return _with_privacy_warnings(root, folder, found, options)
+
+
+def _with_privacy_warnings(root: Path, folder: Folder | None, found: FoundModel, options: ProjectOptions) -> FoundModel:
+    notes, warnings = list(found.notes), list(found.warnings)
+    if folder is not None and (exposed := sending.exposed(folder, found.local)):
+        notes.append(
+            f"warning: every user can read {some_of(exposed)}, which may hold credentials: name such files in {IGNORE}, "
+            "and see `idunno docs secrets-and-network`"
+        )
+    unused = [
+        root / name
+        for name, why in found.left_out.items()
+        if why != IGNORE and re.search(r"\.(flask)?env(\.prod\w*|\.local)?$", name)
+    ]
+    unused += [one] if root.suffix == ".py" and (one := root.with_name(".env")).is_file() else []
+    if unused and not options.env_file and any(file.name.endswith(".py") for file in found.files):
+        flag = shlex.join(["--env-file", str(unused[0])])
+        warnings.insert(0, f"{unused[0]} is left out, so its variables are not set: add `{flag}`")
+    return replace(found, notes=notes, warnings=warnings)

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.access import NO_ACCESS, Access
+from idunno.models.kinds.repositories import Choices
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,3 +25,43 @@ class ProjectOptions:
     env: Mapping[str, str] = field(default_factory=dict)
     env_file: Path | None = None
     """Its values are secrets, so the file is never uploaded."""
+    model: str = "NAME"
+    """This and the following only serve the commands in messages."""
+    path: str = ""
+    access: Access = NO_ACCESS
+
+    def flags(self) -> list[tuple[str, ...]]:
+        """The given options, as on the command line."""
+        named = {
+            "--web": self.web,
+            "--route": self.route,
+            "--requirements": self.requirements,
+            "--env-file": self.env_file,
+        }
+        flags = [*named.items(), *(("--env", f"{name}={value}") for name, value in sorted(self.env.items()))]
+        return [*((flag, str(value)) for flag, value in flags if value), *[("--relax",)] * self.relax]
+
+    def command(self) -> str:
+        """The whole command, as an indented line."""
+        flags = [*self.flags(), *(("--secret", name) for name in self.access.secrets)]
+        flags += [("--network", str(port)) for port in self.access.ports]
+        return "  " + shlex.join(["idunno", "deploy", self.model, self.path, *(word for one in flags for word in one)])
+
+    def relaxed(self, failure: str, commands: str) -> str:
+        """These commands, or else its own, with `--relax`; "" unless the failure advises that."""
+        lines = (
+            (commands or self.command()).splitlines() if "--relax" in failure and self.path and not self.relax else []
+        )
+        return "\n".join(f"{line} --relax" for line in lines)
+
+    def check(self, api: str, choices: Choices) -> None:
+        """Raises InvalidArgument."""
+        if (self.web or self.route) and (api or choices):
+            raise InvalidArgument(f"a web app takes no {'--api' if api else choices}: omit that")
+        if self.route and not (self.route.startswith("/") and self.route.isprintable() and " " not in self.route):
+            raise InvalidArgument(f"--route takes a path such as /predict, not {self.route[:80]!r}")
+
+    def refuse_for(self, what: str) -> None:
+        """Raises InvalidArgument if any option is given."""
+        if flags := self.flags():
+            raise InvalidArgument(f"{flags[0][0]} does not apply to {what}: omit it")

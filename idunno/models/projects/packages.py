@@ -67,7 +67,7 @@ def packages_of(
     source = chosen or (own if own in lists else "the model's files" if content else "")
     ignored = [one for one in lists if not mode and _is_ignored(one, chosen or own, app)]
     notes = [_choice(source or ("its imports" if is_searched else "the nodes' own Python"), ignored)]
-    if not (chosen or is_searched or (options.relax and content) or _cannot_install(content)):
+    if not (chosen or is_searched or (options.relax and content) or cannot_install(content)):
         return Packages(list(files), notes=notes if ignored or options.relax else [])
 
     draft = _Draft(folder, named, notes, relax=options.relax or mode == RELAX)
@@ -239,7 +239,7 @@ def _choice(source: Path | str, ignored: Sequence[Path]) -> str:
     )
 
 
-def _cannot_install(content: bytes) -> bool:
+def cannot_install(content: bytes) -> bool:
     try:
         lines = requirements.read_requirements(content)
     except InvalidArgument:

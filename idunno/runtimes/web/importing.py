@@ -29,6 +29,8 @@ def import_app(folder: Path, launch: Launch) -> Any:
     name, _, expression = launch.app.partition(":")
     sys.path[:0] = [str(folder / one) for one in launch.path]
     enter(folder / launch.directory)
+    if launch.directory in launch.path:  # it has its place there
+        del sys.path[0]
     sys.argv[:] = [str(folder / launch.directory / f"{name.replace('.', '/')}.py")]
     os.environ["FLASK_RUN_FROM_CLI"] = "true"  # an unguarded `app.run()` then does nothing
     # Only the main thread may set a handler, and this process gets none of these signals.

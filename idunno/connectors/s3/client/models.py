@@ -12,6 +12,7 @@ from idunno.connectors.s3.client.buckets import Bucket, open_bucket
 from idunno.connectors.s3.client.downloads import Download, Object, check_unchanged, find, object_or_below
 from idunno.formats.archive_names import wanted
 from idunno.models.kinds.folders import LISTED_MAX
+from idunno.models.kinds.ignore_file import IGNORE
 
 
 async def fetch_model(url: str, folder: Path, progress: Progress | None) -> Path:
@@ -32,7 +33,7 @@ async def fetch_model(url: str, folder: Path, progress: Progress | None) -> Path
 def _by_key(bucket: Bucket, objects: dict[str, Object]) -> dict[str, Object]:
     if len(objects) > LISTED_MAX:
         raise TooLarge(f"{bucket.url()} has more than {LISTED_MAX:,} objects: give the prefix of one model")
-    return {one.key: one for name, one in objects.items() if wanted(name)}
+    return {one.key: one for name, one in objects.items() if wanted(name) or name == IGNORE}
 
 
 async def _fetch_side_files(bucket: Bucket, download: Download, folder: Path) -> None:

@@ -1,0 +1,82 @@
+"""What a deploy would send, and what it tells its user about a project."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from idunno.base.errors import InvalidArgument, ModelFailed, NotFound
+from idunno.client.connection.base import Base
+from idunno.models.examples import example_or_path
+from idunno.models.kinds import FoundModel
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.repositories import Choices
+from idunno.models.projects.find import find_project
+from idunno.models.projects.options import ProjectOptions
+from idunno.models.web import WEB
+from idunno.scheduler.api.calls import GET_MODEL, GetModel
+
+
+@dataclass(frozen=True, slots=True)
+class DeployPlan:
+    """What a deploy of a file or folder would send."""
+
+    runtime: str  # its kind, such as "web" or "sklearn"
+    files: dict[str, int]  # the bytes of each file that is sent, including generated ones
+    left_out: dict[str, str]  # the reason for each file or folder that is not
+    notes: list[str]  # what was chosen
+    warnings: list[str]  # what the version would lack
+
+
+def plan_deploy(
+    model: str,
+    path: str | os.PathLike[str],
+    *,
+    api: str = "",
+    task: str = "",
+    quantize: str = "",
+    options: Mapping[str, object] | None = None,
+    web: str = "",
+    route: str = "",
+    requirements: str | os.PathLike[str] | None = None,
+    relax: bool = False,
+    env: Mapping[str, str] | None = None,
+    env_file: str | os.PathLike[str] | None = None,
+) -> DeployPlan:
+    """Return what `Cluster.deploy` would send for a local file or folder, with the same arguments.
+
+    It needs no cluster, and runs none of the project's code. Raises InvalidArgument, OSError.
+
+    >>> idunno.plan_deploy("iris", "example:iris").files
+    """
+    if ":" in str(local := example_or_path(path)) and not local.exists():
+        raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
+    listed, secret = (Path(one) if one else None for one in (requirements, env_file))
+    project = ProjectOptions(web, route, listed, relax, env or {}, secret, model=model)
+    found = find_project(local, api, Choices.of(task, quantize, options or {}), project)
+    files = {file.name: file.size for file in found.files}
+    return DeployPlan(found.runtime, files, dict(found.left_out), found.notes, list(found.warnings))
+
+
+async def check_keeps_app(client: Base, model: str, found: FoundModel) -> None:
+    """Raises InvalidArgument if a forgotten option would replace an app by its bare model."""
+    with suppress(NotFound):  # the model is new
+        if found.app_commands and (await client._call(GET_MODEL, GetModel(model))).runtime == WEB:
+            raise InvalidArgument(
+                f"{model} is a web app, and this would replace it by a model of kind {found.runtime}. If you want that, "
+                f"deploy the model's file, or name the app in {IGNORE}. To serve the app:\n\n{found.app_commands}"
+            )
+
+
+def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptions) -> None:
+    """Add what the version lacked to the error, and end it with the command to try next."""
+    lines = [f"warning: {text}" for text in found.warnings]
+    if commands := project.relaxed(str(error), found.app_commands):
+        lines = (
+            [line.replace(found.app_commands, commands) for line in lines] if found.app_commands else [*lines, commands]
+        )
+    if lines:
+        error.args = ("\n".join([str(error), "", *lines]),)

@@ -1,0 +1,134 @@
+"""The files of a project folder, and its parsed sources. Nothing is run."""
+
+from __future__ import annotations
+
+import ast
+import os
+import posixpath
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import document_text
+from idunno.models.kinds.code_paths import nodes
+from idunno.models.kinds.files import is_included
+from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
+
+SCANNED_MAX: Final = 200_000
+"""A project may hold the images that its model was trained on."""
+TEXT_BYTES_MAX: Final = 1024 * 1024
+PARSED_BYTES_MAX: Final = 8 * TEXT_BYTES_MAX
+"""Of all sources together. A syntax tree takes about 50 times the memory of its text."""
+TESTS: Final = re.compile(r"(?i)(^|/)((\w+[_-])?tests?/|(test_[^/]*|[^/]*_test|tests?|conftest)\.py$)")
+HIDDEN: Final = "hidden"
+_OF_AN_ENVIRONMENT: Final = ("pyvenv.cfg", "conda-meta", "bin/activate", "Scripts/activate")
+
+
+class Folder:
+    """A scanned project. Names are relative to `root`. Raises InvalidArgument, OSError."""
+
+    def __init__(self, root: Path) -> None:
+        self.root, self.ignore = root, IgnoreFile(root)
+        self.files: dict[str, Path] = {}
+        self.folders = {""}
+        self.skipped: dict[str, str] = {}
+        """Why a file is not in `files`, or a folder was not entered. Its name ends with "/"."""
+        self._trees: dict[str, ast.Module] = {}
+        self._parsed_bytes = self._scanned = 0
+        for top, folders, names in os.walk(root, followlinks=True):
+            self._scanned += len(folders) + len(names)
+            if self._scanned > SCANNED_MAX:
+                break
+            folders[:] = [name for name in sorted(folders) if self._add(Path(top, name), "/")]
+            for name in sorted(names):
+                self._add(Path(top, name), "")
+
+    def check_complete(self) -> None:
+        """Raises InvalidArgument if the scan was cut short. For warnings, a part is enough."""
+        if self._scanned > SCANNED_MAX:
+            raise InvalidArgument(f"{self.root} has more than {SCANNED_MAX:,} files: name its data folders in {IGNORE}")
+
+    def _add(self, path: Path, slash: str) -> bool:
+        name = path.relative_to(self.root).as_posix()
+        wanted = self.ignore.sends(name + slash)
+        if wanted is False:
+            why = IGNORE
+        elif not (os.access(path, os.R_OK) and (slash or path.is_file()) and name.isprintable()):
+            why = "unreadable"
+        elif not wanted and slash and _is_installed(path):
+            why = "installed packages"
+        else:
+            why = "" if is_included(path, wanted) else HIDDEN
+        if why:
+            self.skipped[name + slash] = why
+        elif slash:
+            self.folders.add(name)
+        else:
+            self.files[name] = path
+        return not why
+
+    def text(self, name: str) -> str:
+        """The beginning of a file, whatever its encoding is."""
+        with self.files[name].open("rb") as file:
+            content = file.read(TEXT_BYTES_MAX)
+        with suppress(UnicodeDecodeError):
+            return document_text(content).replace("\r\n", "\n")
+        return content.decode("latin-1").replace("\r\n", "\n")
+
+    def tree(self, name: str) -> ast.Module:
+        """Empty for a module that cannot be parsed: if the app imports it, its load says why."""
+        if name not in self._trees:
+            self._trees[name], size = ast.Module([], []), self.files[name].stat().st_size
+            if size <= min(TEXT_BYTES_MAX, PARSED_BYTES_MAX - self._parsed_bytes):
+                self._parsed_bytes += size
+                with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
+                    self._trees[name] = ast.parse(self.files[name].read_bytes())
+        return self._trees[name]
+
+    def module(self, path: str) -> str:
+        """The file of the module a/b; "" if there is none."""
+        return next((name for name in (joined(path, "__init__.py"), f"{path}.py") if name in self.files), "")
+
+    def imported(self, entry: str) -> tuple[list[str], list[tuple[str, str]]]:
+        """The modules that importing `entry` runs. And for each import among them, the folder that
+        must be on sys.path, with the name that is found there."""
+        modules, needs = [entry], []
+        roots = [*parents(entry), *(joined(one, "src") for one in parents(entry))]
+        for name in modules:  # grows during the loop
+            for level, module, members in _imports(self.tree(name)):
+                for root in parents(name)[level - 1 : level] if level else roots:
+                    path = joined(root, module)
+                    found = [self.module(one) for one in (path, *(joined(path, member) for member in members))]
+                    if set(found) - {"", name}:
+                        needs.append(posixpath.split(root) if level else (root, module.partition("/")[0]))
+                        found += [self.module(joined(root, package)) for package in parents(module)[:-1]]
+                        modules += [one for one in dict.fromkeys(found) if one and one not in modules]
+                        break
+        return modules, needs
+
+
+def joined(*parts: str) -> str:
+    """A normalised name, which is "" for the project's own folder."""
+    path = posixpath.normpath(posixpath.join(*parts))
+    return "" if path == "." else path
+
+
+def parents(name: str) -> list[str]:
+    """The folders above a file, from its own to the project's."""
+    return [joined(str(one)) for one in PurePosixPath(name).parents]
+
+
+def _is_installed(folder: Path) -> bool:
+    is_environment = any(os.path.exists(folder / sign) for sign in _OF_AN_ENVIRONMENT)
+    return is_environment or folder.name in ("node_modules", "site-packages")
+
+
+def _imports(tree: ast.Module) -> Iterator[tuple[int, str, list[str]]]:
+    for node in nodes(tree):
+        if isinstance(node, ast.Import):
+            yield from ((0, one.name.replace(".", "/"), []) for one in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            yield node.level, (node.module or "").replace(".", "/"), [one.name for one in node.names]

@@ -1,0 +1,143 @@
+"""Makes a version of a project's app: where it starts, its files, and what it will lack."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from idunno.base.errors import InvalidArgument
+from idunno.base.text import some_of
+from idunno.models import model_toml
+from idunno.models.kinds import FoundModel, links_out
+from idunno.models.kinds.code_paths import CodePaths
+from idunno.models.kinds.files import model_file, toml_files
+from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.launch import Launch
+from idunno.models.kinds.usage import used_files
+from idunno.models.projects import sending
+from idunno.models.projects.apps import App, json_routes
+from idunno.models.projects.folder import TESTS, Folder, joined, parents
+from idunno.models.projects.options import ProjectOptions
+from idunno.models.projects.packages import LISTS
+from idunno.models.web import WEB
+
+_MODEL: Final = re.compile(r"(?i)[^*]*\w\.(pkl|pickle|joblib|sav|bin|skops|onnx|pth?|h5|hdf5|keras|cbm|ubj|bst|tflite)")
+_OF_THE_IMAGE: Final = re.compile(
+    r"(PYTHON|PIP|POETRY|UV_|LC_|DEBIAN|FLASK_(APP|RUN)|VIRTUAL_ENV).*|PATH|LANG|PORT|HOST|(APP_)?HOME|APP_MODULE"
+)
+_BY_FILE: Final = "<project>"
+"""Marks the paths that begin with `__file__`, which do not depend on the working directory."""
+
+
+def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named: bool) -> tuple[FoundModel, Launch]:
+    """Raises InvalidArgument, OSError."""
+    modules, needs = folder.imported(app.file)
+    # This search also follows pickles, and imports that need the code's own changes of sys.path.
+    sources = {name: path for name, path in folder.files.items() if name.endswith(".py") or _MODEL.fullmatch(name)}
+    used = [name for name in used_files(sources, modules, set(sources)) if name.endswith(".py")]
+    used = [name for name in used if name in modules or not TESTS.search(name)]
+    code = CodePaths({name: folder.tree(name) for name in used})
+    marked = CodePaths({f"{_BY_FILE}/{name}": folder.tree(name) for name in modules})
+    launch = _launch(folder, app, needs, marked)
+    files, left_out = sending.choose_files(folder, sending.named_files(folder, used, code), only_named=only_named)
+    sent = {file.name: file for file in (*files, *toml_files(folder.root / model_toml.NAME))}
+
+    notes = [f"serving the web app {app}" + (f", as {app.command.source} does" if app.command else "")]
+    notes[0] += f", in the working directory {launch.directory}/" if launch.directory else ""
+    lacks = list(_unsent(folder.skipped | left_out, code))
+    for path, name in _absent(folder, marked, launch.directory):
+        if same := _meant(folder, app, name, list(sent)):
+            sent[name] = model_file(folder.files[same], name)
+            notes.append(f"{same} is also sent as {name}, where the app looks for it")
+        elif _MODEL.fullmatch(path):
+            lacks.append(_missing_model(folder, path, modules))
+    if app.command and (
+        names := [n for n in app.command.env if n not in options.env and not _OF_THE_IMAGE.fullmatch(n)]
+    ):
+        flags = " ".join(_flag(name, app.command.env[name]) for name in names)
+        lacks.append(f"the ENV lines of {app.command.source} are not applied: if the app needs them, add {flags}")
+    if links := links_out(folder.root, files):
+        notes.append(f"symbolic links point outside {folder.root}, and their targets are uploaded: {some_of(links)}")
+    if not options.route and (routes := json_routes(folder, modules)):
+        notes.append(f"if POST {routes[0]} has no side effects, add `--route {routes[0]}` for retries and batch jobs")
+    files = sorted(sent.values(), key=lambda file: (file.name != app.file, not _MODEL.fullmatch(file.name)))
+    files += sending.placeholders(folder, sent, code)
+    return FoundModel(WEB, files, notes, left_out=left_out, warnings=lacks), launch
+
+
+def _launch(folder: Folder, app: App, needs: Sequence[tuple[str, str]], code: CodePaths) -> Launch:
+    """The module's name follows from its imports, and the working directory from its paths."""
+    module = app.file.removesuffix(".py").removesuffix("/__init__")
+    if ("", "") in needs:
+        raise InvalidArgument(f"{folder.root} is a package with relative imports: deploy the folder above it")
+    packages = [root for root, name in needs if app.file.startswith(f"{joined(root, name)}/")]
+    base = min(packages, key=len, default=posixpath.dirname(module))
+    paths, words = code.certain() | code.passed(), code.words()
+
+    def evidence(directory: str) -> tuple[int, ...]:
+        opened, named = ({joined(directory, one) for one in some if one.strip("./")} for some in (paths, words))
+        files = len(opened & folder.files.keys())
+        is_declared = app.command is not None and directory == app.command.directory
+        has_list = any(joined(directory, name) in folder.files for name in LISTS)
+        others = len(opened & folder.folders) + len(named & folder.files.keys())
+        return files, is_declared, others, bool(files) and directory == base, has_list, directory == base
+
+    declared = [app.command.directory] if app.command and app.command.directory else []
+    directory = max([*parents(app.file), *declared], key=evidence)
+    # A relative import below another folder of the path needs no entry of its own.
+    roots = [root for root, _ in needs if joined(root, "__init__.py") not in folder.files or root in parents(app.file)]
+    path = tuple(dict.fromkeys([base, *roots, directory, ""]))
+    name = module.removeprefix(f"{base}/").replace("/", ".")
+    return Launch(f"{name}:{app.expression}", directory=directory, path=path[1:] if base == directory else path)
+
+
+def _absent(folder: Folder, code: CodePaths, directory: str) -> Iterator[tuple[str, str]]:
+    """The paths that lead to no file, as written and as names in the project. A file that the code
+    finds in one of several places is not absent."""
+    paths = [path for path in sorted(code.certain() | code.passed()) if "*" not in path and "://" not in path]
+    names = {
+        path: joined("." + path.partition(_BY_FILE)[2] if _BY_FILE in path else joined(directory, path))
+        for path in paths
+    }
+    seen = {posixpath.basename(name) for path, name in names.items() if {name, joined(path)} & folder.files.keys()}
+    for path, name in names.items():
+        if (base := posixpath.basename(name)) not in seen and "." in base and (" " not in base or "\\" in base):
+            seen.add(base)
+            yield name if _BY_FILE in path else path, name
+
+
+def _meant(folder: Folder, app: App, name: str, sent: Sequence[str]) -> str:
+    """The file that has this name on Windows or macOS, or that the Dockerfile copies there."""
+    same = [one for one in sent if one.lower() == joined(name.replace("\\", "/")).lower()]
+    if not same and app.command and not name.startswith(("/", "..")):
+        copied = set(map(joined, re.findall(r"[\w./-]+", folder.text(app.command.source))))
+        same = [one for one in sent if one in copied and posixpath.basename(one) == posixpath.basename(name)]
+    return same[0] if len(same) == 1 and same[0] in folder.files else ""
+
+
+def _missing_model(folder: Folder, path: str, modules: Sequence[str]) -> str:
+    base = re.split(r"[/\\]", path)[-1]
+    if there := [name for name in folder.files if posixpath.basename(name) == base]:
+        return f"the app names {path}, but the file is {there[0]}: a worker has only the project's own paths"
+    scripts = [name for name in folder.files if name.endswith((".py", ".ipynb")) and not TESTS.search(name)]
+    savers = [name for name in scripts if re.search(r"dump\(|save\w*\(|\.fit\(", folder.text(name))]
+    writers = [name for name in savers if base in folder.text(name)] or [name for name in savers if "train" in name]
+    writers.sort(key=lambda name: (name in modules, not name.endswith(".py")))
+    how = f"run {writers[0]} first, which seems to write it" if writers else "put it there first"
+    how = "run `dvc pull` first" if ".dvc/" in folder.skipped else how
+    return f"the app names {path}, which is not in {folder.root}: if it needs the file, {how}"
+
+
+def _unsent(left_out: Mapping[str, str], code: CodePaths) -> Iterator[str]:
+    parts = {part for word in code.words() for part in word.split("/") if "." in word}
+    for name, why in left_out.items():
+        if posixpath.basename(name.rstrip("/")) in parts and ".env" not in name and why != IGNORE:
+            yield f"the app names {name}, which is left out ({why}): `!{name}` in {IGNORE} sends it, for all users to read"
+
+
+def _flag(name: str, value: str) -> str:
+    is_secret = re.search("(?i)key|secret|token|pass|pwd|auth|cred", name) or "@" in value
+    return shlex.join(["--secret", name] if is_secret else ["--env", f"{name}={value}"])
