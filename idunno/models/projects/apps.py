@@ -144,13 +144,16 @@ class _Module:
             for one in ast.walk(call)
             if one is not getattr(call.func, "value", None)
         }
-        is_start = PurePosixPath(self._file).stem in _STARTS
+        stem = PurePosixPath(self._file).stem
         is_own = any(_FRAMEWORK.fullmatch(self._origins.get(name, name)) for name in called)
         found = [
             App(self._file, name, is_imported=is_imported)
             for name, is_imported in made.items()
             if name not in mounted
-            and (any(f"{name}.{how}" in called for how in _EXTENDS) or ((is_own or is_start) and not is_imported))
+            and (
+                any(f"{name}.{how}" in called for how in _EXTENDS)
+                or (stem in ("asgi", "wsgi") if is_imported else is_own or stem in _STARTS)
+            )
         ]
         return found or [App(self._file, call) for call in self._calls[-1:]]
 
@@ -211,7 +214,10 @@ def _dotted(node: ast.AST) -> str:
 
 def _behaviour(folder: Folder, app: App, modules: Sequence[str]) -> tuple[object, ...]:
     """What two starts of one app share: their folder, modules, functions and constants."""
-    own = ast.Module([one for one in _statements(folder.tree(app.file)) if isinstance(one, ast.stmt)], [])
+    tree = folder.tree(app.file)
+    own = ast.Module(
+        [one for one in _statements(tree) if isinstance(one, ast.stmt)][bool(ast.get_docstring(tree)) :], []
+    )
     constants = frozenset(one.value for one in ast.walk(own) if isinstance(one, ast.Constant))
     bodies = tuple(ast.dump(one) for function in _functions(own) for one in function.body)
     return PurePosixPath(app.file).parent, frozenset(modules[1:]), bodies, constants

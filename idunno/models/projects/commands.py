@@ -1,5 +1,5 @@
-"""How a Procfile or a Dockerfile starts a project. Its paths are only looked up among the
-project's files, so none leads outside."""
+"""How a Procfile, Dockerfile or the like starts a project. Its paths are only looked up among
+the project's files, so none leads outside."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ from idunno.models.projects.folder import TESTS, Folder, joined, parents
 
 LINE_LENGTH_MAX: Final = 2000
 LINES_MAX: Final = 500
-_FILE: Final = re.compile(r"(?i)(?!.*(dev|test|train))(procfile|(.*\.)?(docker|container)file([._-].*)?)")
+_FILE: Final = re.compile(
+    r"(?i)(?!.*(dev|test|train))(procfile|(.*\.)?(docker|container)file([._-].*)?|((docker-)?compose|render|app)\.ya?ml)"
+)
+_START: Final = re.compile(r"web\s*:\s*\S|(command|startCommand|entrypoint):.*(corn|flask|fastapi)")
 _SERVER: Final = re.compile(
     r"gunicorn3?|uvicorn|hypercorn|daphne|granian|waitress-serve|uwsgi|flask|fastapi|python[\d.]*"
 )
@@ -63,9 +66,9 @@ def commands_in(folder: Folder) -> Iterator[Command]:
     for name in folder.files:
         if _FILE.fullmatch(posixpath.basename(name)) and not TESTS.search(name):
             lines = _lines(folder, name)
-            web = [line.partition(":")[2] for line in lines if re.match(r"web\s*:", line)]
-            if command := _command(folder, name, _Image(_words(web[0])) if web else _image(lines)):
-                yield command
+            web = [line.partition(":")[2] for line in lines if _START.match(line)]
+            images = [_Image(_words(one)) for one in web] or [_image(lines)]
+            yield from filter(None, (_command(folder, name, image) for image in images))
 
 
 def _lines(folder: Folder, name: str) -> list[str]:
@@ -123,6 +126,8 @@ def _command(folder: Folder, source: str, image: _Image) -> Command | None:
         files = (one for end in ("/__init__.py", ".py") for one in image.origins(path + end, source))
         if file := next((one for one in files if one in folder.files), ""):
             is_factory = target[2] and "(" not in target[2] and ("--factory" in words or "--call" in words)
-            working = next((one for one in image.origins(directory, source) if one in folder.folders), None)
-            return Command(source, file, (target[2] or "") + "()" * bool(is_factory), working, image.env)
+            possible = folder.folders if directory else parents(file)
+            working = next((one for one in image.origins(directory, source) if one in possible), None)
+            env = {name: value.removeprefix(f"{image.workdir}/") for name, value in image.env.items()}
+            return Command(source, file, (target[2] or "") + "()" * bool(is_factory), working, env)
     return None

@@ -21,7 +21,7 @@ from idunno.base.ids import check_file_name
 from idunno.base.text import some_of
 from idunno.models.kinds import FoundModel, find_model, kind
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
-from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.folders import ENTRY, whole
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import Launch, launch_of
 from idunno.models.kinds.repositories import Choices
@@ -65,8 +65,11 @@ def _in_folder(path: Path, api: str, choices: Choices, options: ProjectOptions) 
         return _finished(path, found, Launch(), options, folder, is_discovered=True)
     if likely and _could_not_load(folder, found):
         return _of_app(folder, likely, every, options)
-    if not likely and found.runtime in saved_models.BARE and (draft := draft_advice(path, folder.files)):
-        found = replace(found, warnings=[f"only the model file is served. {draft}"])
+    if found.runtime in saved_models.BARE:
+        whole(path / _entry(found)["entry"])
+    if not (likely or api) and found.runtime in saved_models.BARE:
+        others = filter(None, [*saved_models.unusable_apps(folder), draft_advice(path, folder.files)])
+        found = replace(found, warnings=[f"only the model file is served; {text}" for text in others])
     found = _with_ignored(folder, found, likely, options)
     return _finished(path, found, Launch(), options, folder, is_discovered=False)
 
@@ -233,10 +236,13 @@ def _with_privacy_warnings(root: Path, folder: Folder | None, found: FoundModel,
     unused = [
         root / name
         for name, why in found.left_out.items()
-        if why != IGNORE and re.search(r"\.(flask)?env(\.prod\w*|\.local)?$", name)
+        if why != IGNORE and re.search(r"\.(flask)?env(\.\w+)?$", name)
     ]
     unused += [one] if root.suffix == ".py" and (one := root.with_name(".env")).is_file() else []
+    unused.sort(key=lambda one: (one.name != ".env", "prod" not in one.name))
     if unused and not options.env_file and any(file.name.endswith(".py") for file in found.files):
         flag = shlex.join(["--env-file", str(unused[0])])
-        warnings.insert(0, f"{unused[0]} is left out, so its variables are not set: add `{flag}`")
+        warnings.insert(
+            0, f"{unused[0]} is left out, so its variables are not set: if the code needs them, add `{flag}`"
+        )
     return replace(found, notes=notes, warnings=warnings)

@@ -8,6 +8,7 @@ import posixpath
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -27,6 +28,15 @@ HIDDEN: Final = "hidden"
 _OF_AN_ENVIRONMENT: Final = ("pyvenv.cfg", "conda-meta", "bin/activate", "Scripts/activate")
 
 
+@dataclass(frozen=True, slots=True)
+class Import:
+    """The folder in which an import finds its first name. For a relative one, that is a package."""
+
+    root: str
+    name: str
+    is_relative: bool
+
+
 class Folder:
     """A scanned project. Names are relative to `root`. Raises InvalidArgument, OSError."""
 
@@ -36,6 +46,8 @@ class Folder:
         self.folders = {""}
         self.skipped: dict[str, str] = {}
         """Why a file is not in `files`, or a folder was not entered. Its name ends with "/"."""
+        self.invalid: dict[str, str] = {}
+        """Why `tree` could not parse a module."""
         self._trees: dict[str, ast.Module] = {}
         self._parsed_bytes = self._scanned = 0
         for top, folders, names in os.walk(root, followlinks=True):
@@ -84,17 +96,18 @@ class Folder:
             self._trees[name], size = ast.Module([], []), self.files[name].stat().st_size
             if size <= min(TEXT_BYTES_MAX, PARSED_BYTES_MAX - self._parsed_bytes):
                 self._parsed_bytes += size
-                with suppress(SyntaxError, ValueError, RecursionError, MemoryError):
-                    self._trees[name] = ast.parse(self.files[name].read_bytes())
+                try:
+                    self._trees[name] = ast.parse(self.files[name].read_bytes(), name)
+                except (SyntaxError, ValueError, RecursionError, MemoryError) as error:
+                    self.invalid[name] = str(error)
         return self._trees[name]
 
     def module(self, path: str) -> str:
         """The file of the module a/b; "" if there is none."""
         return next((name for name in (joined(path, "__init__.py"), f"{path}.py") if name in self.files), "")
 
-    def imported(self, entry: str) -> tuple[list[str], list[tuple[str, str]]]:
-        """The modules that importing `entry` runs. And for each import among them, the folder that
-        must be on sys.path, with the name that is found there."""
+    def imported(self, entry: str) -> tuple[list[str], list[Import]]:
+        """The modules that importing `entry` runs, and the imports among them."""
         modules, needs = [entry], []
         roots = [*parents(entry), *(joined(one, "src") for one in parents(entry))]
         for name in modules:  # grows during the loop
@@ -103,7 +116,8 @@ class Folder:
                     path = joined(root, module)
                     found = [self.module(one) for one in (path, *(joined(path, member) for member in members))]
                     if set(found) - {"", name}:
-                        needs.append(posixpath.split(root) if level else (root, module.partition("/")[0]))
+                        top = root if level else joined(root, module.partition("/")[0])
+                        needs.append(Import(*posixpath.split(top), is_relative=level > 0))
                         found += [self.module(joined(root, package)) for package in parents(module)[:-1]]
                         modules += [one for one in dict.fromkeys(found) if one and one not in modules]
                         break

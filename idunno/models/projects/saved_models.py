@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import platform
 import posixpath
 import re
 from dataclasses import replace
@@ -37,6 +38,8 @@ def only_model(
     if "" in models or is_meant_as_model(folder) or not (is_unknown or str(error).endswith("one of these files")):
         raise error
     folder.check_complete()
+    if not (api or choices) and (why := unusable_apps(folder)):
+        raise InvalidArgument(f"{root} cannot be served as it is: {why[0]}")
     draft = draft_advice(root, folder.files)
     if len(models) > 1:
         commands = "\n".join(
@@ -47,7 +50,7 @@ def only_model(
             f"\n\n{commands}\n\n{draft}".rstrip()
         )
     if draft or not models:
-        why = [*([] if models else _why_none(folder)), *filter(None, [draft])]
+        why = [*([] if models else _why_none(folder, has_draft=bool(draft))), *filter(None, [draft])]
         raise InvalidArgument(f"{root} cannot be served as it is: {'; '.join(why)}") if why else error
     found = find_model(root / models[0], api, choices)
     files = {file.name: file for file in (*toml_files(root / model_toml.NAME), *found.files)}
@@ -72,14 +75,30 @@ def _models(folder: Folder) -> list[str]:
     return sorted({*whole, *(name for name in files if whole.isdisjoint(parents(name)))})
 
 
-def _why_none(folder: Folder) -> list[str]:
+def _why_none(folder: Folder, *, has_draft: bool) -> list[str]:
+    """What a folder with sources lacks."""
     texts = {name: folder.text(name) for name in folder.files if name.endswith(".py") and not TESTS.search(name)}
-    why = [f"{name} uses {m[1]}, and has no ASGI or WSGI app" for name in texts if (m := _NO_API.search(texts[name]))][
+    why = ["it has no ASGI or WSGI app, no model file, and no model.py with a function predict(batch)"]
+    why += [f"{name} uses {used[1]}, which is not served" for name in texts if (used := _NO_API.search(texts[name]))][
         :1
     ]
-    if trainers := [name for name, text in texts.items() if re.search(r"\.(dump|save_model|save)\(", text)]:
-        why.append(f"it has no model file, so first run the script that saves one ({some_of(trainers, 3)})")
+    why = why if texts and not has_draft else []
+    if trainers := [name for name, text in texts.items() if re.search(r"(?<!json)\.(dump|save_model|save)\(", text)]:
+        why.append(f"to get a model file, first run the script that saves one ({some_of(trainers, 3)})")
     return why
+
+
+def unusable_apps(folder: Folder) -> list[str]:
+    """For a project in which no app was found: why a module that seems to have one does not."""
+    names = [name for name in folder.files if name.endswith(".py") and not TESTS.search(name)]
+    return [
+        f"its web app {name} is not valid Python {platform.python_version()}: {folder.invalid[name]}"
+        if name in folder.invalid
+        else f"{name} makes its web app only as a script, or from arguments: make it a global variable, or name its "
+        "factory's call, as in `--web 'MODULE:create_app(\"production\")'`"
+        for name in names
+        if re.search(r"(?m)^[ \t]*[\w.]+ *= *[\w.]*(Flask|FastAPI)\(", folder.text(name))
+    ][:1]
 
 
 def is_meant_as_model(folder: Folder) -> bool:

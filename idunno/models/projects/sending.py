@@ -13,6 +13,7 @@ from typing import Final
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
+from idunno.models import model_toml
 from idunno.models.kinds.code_paths import CodePaths
 from idunno.models.kinds.files import FILES_MAX, made_file, model_file
 from idunno.models.kinds.folders import ENTRY, whole
@@ -33,6 +34,8 @@ _PRIVATE_KEY: Final = re.compile(r"-----BEGIN [A-Z ]{0,20}PRIVATE KEY")
 _PASSWORD: Final = re.compile(r"://[\w.%-]{0,99}:[^\s/@{}$<%]{1,200}@")
 _CONFIGURATION: Final = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf")
 _PAGES: Final = re.compile(r"(?i)(^|/)(static|templates?|public|assets)/")
+_WRITTEN: Final = re.compile(r"^(?!.*static/)(.*/)?(uploads?|logs?)/|\.log$")
+"""An app names these by a pattern because it writes them."""
 _UNLESS_NAMED: Final = {
     "tests": TESTS,
     "notebooks": re.compile(r"\.ipynb$"),
@@ -48,26 +51,31 @@ _UNLESS_NAMED: Final = {
 }
 
 
-def named_files(folder: Folder, modules: Sequence[str], code: CodePaths) -> set[str]:
-    """The app's modules, and the files that they or their configuration name."""
+def named_files(folder: Folder, modules: Sequence[str], code: CodePaths, variables: Sequence[str]) -> set[str]:
+    """The app's modules, and the files that they, their configuration or `variables` name."""
     own = {one for name in modules for one in parents(name)}
     certain, passed, words = code.certain(), code.passed(), code.words()
     patterns = {path for path in certain | passed if "*" in path or (path in certain and path in passed)}
     patterns |= {"nltk_data", *(("mlruns", "mlartifacts") if re.search("(runs|models):/", " ".join(words)) else ())}
-    words |= certain | passed
-    found, read = set(modules), set[str]()
+    patterns |= (given := _words(variables)) & folder.folders
+    words |= certain | passed | given
+    found, read = {*modules, *{model_toml.NAME} & folder.files.keys()}, set[str]()
     while True:
         ends = {re.split(r"[/\\]", word)[-1].lower() for word in words}
         found |= {name for name in folder.files if posixpath.basename(name).lower() in ends}
         for pattern in {re.sub(r"^([.*]*/)+", "", joined(one)) for one in patterns} - own:
             if re.search(r"^[^\[]*\w", pattern) and pattern.removesuffix("/*") not in own:
-                found.update(matching(f"*/{pattern}", folder.files))
+                found.update(name for name in matching(f"*/{pattern}", folder.files) if not _WRITTEN.search(name))
         if not (new := {name for name in found - read if name.endswith(_CONFIGURATION)}):
             return found
         read |= new
-        texts = [folder.text(name) for name in new]
-        words = {word.strip() for text in texts for word in re.findall(r"[\w./ ()-]+", text) + text.split()}
-        patterns = {joined(word) for word in words if "/" in word} & folder.folders
+        words = _words([folder.text(name) for name in new])
+        patterns = {word for word in words if "/" in word} & folder.folders
+
+
+def _words(texts: Sequence[str]) -> set[str]:
+    """What may be paths in settings of any format."""
+    return {joined(word.strip()) for text in texts for word in re.findall(r"[\w./ ()-]+", text) + text.split()}
 
 
 def choose_files(folder: Folder, named: set[str], *, only_named: bool) -> tuple[list[ModelFile], dict[str, str]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 import shlex
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -19,7 +20,8 @@ from idunno.models.kinds.launch import Launch
 from idunno.models.kinds.usage import used_files
 from idunno.models.projects import sending
 from idunno.models.projects.apps import App, json_routes
-from idunno.models.projects.folder import TESTS, Folder, joined, parents
+from idunno.models.projects.folder import TESTS, Folder, Import, joined, parents
+from idunno.models.projects.known_packages import IMPORTS
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.projects.packages import LISTS
 from idunno.models.web import WEB
@@ -42,7 +44,13 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     code = CodePaths({name: folder.tree(name) for name in used})
     marked = CodePaths({f"{_BY_FILE}/{name}": folder.tree(name) for name in modules})
     launch = _launch(folder, app, needs, marked)
-    files, left_out = sending.choose_files(folder, sending.named_files(folder, used, code), only_named=only_named)
+    secrets = (
+        options.env_file.read_text(errors="ignore").replace("\0", "")
+        if options.env_file and options.env_file.is_file()
+        else ""
+    )
+    named = sending.named_files(folder, used, code, [*options.env.values(), secrets])
+    files, left_out = sending.choose_files(folder, named, only_named=only_named)
     sent = {file.name: file for file in (*files, *toml_files(folder.root / model_toml.NAME))}
 
     notes = [f"serving the web app {app}" + (f", as {app.command.source} does" if app.command else "")]
@@ -68,27 +76,34 @@ def web_version(folder: Folder, app: App, options: ProjectOptions, *, only_named
     return FoundModel(WEB, files, notes, left_out=left_out, warnings=lacks), launch
 
 
-def _launch(folder: Folder, app: App, needs: Sequence[tuple[str, str]], code: CodePaths) -> Launch:
+def _launch(folder: Folder, app: App, needs: Sequence[Import], code: CodePaths) -> Launch:
     """The module's name follows from its imports, and the working directory from its paths."""
     module = app.file.removesuffix(".py").removesuffix("/__init__")
-    if ("", "") in needs:
+    if any(not one.name for one in needs):
         raise InvalidArgument(f"{folder.root} is a package with relative imports: deploy the folder above it")
-    packages = [root for root, name in needs if app.file.startswith(f"{joined(root, name)}/")]
+    packages = [one.root for one in needs if app.file.startswith(f"{joined(one.root, one.name)}/")]
     base = min(packages, key=len, default=posixpath.dirname(module))
-    paths, words = code.certain() | code.passed(), code.words()
+    paths = code.certain(), code.passed()
 
     def evidence(directory: str) -> tuple[int, ...]:
-        opened, named = ({joined(directory, one) for one in some if one.strip("./")} for some in (paths, words))
-        files = len(opened & folder.files.keys())
+        certain, passed = ({joined(directory, one) for one in some if one.strip("./")} for some in paths)
+        files = len((certain | passed) & folder.files.keys())
         is_declared = app.command is not None and directory == app.command.directory
         has_list = any(joined(directory, name) in folder.files for name in LISTS)
-        others = len(opened & folder.folders) + len(named & folder.files.keys())
-        return files, is_declared, others, bool(files) and directory == base, has_list, directory == base
+        return (
+            files,
+            is_declared,
+            len(certain & folder.folders),
+            bool(files) and directory == base,
+            has_list,
+            directory == base,
+        )
 
     declared = [app.command.directory] if app.command and app.command.directory else []
     directory = max([*parents(app.file), *declared], key=evidence)
-    # A relative import below another folder of the path needs no entry of its own.
-    roots = [root for root, _ in needs if joined(root, "__init__.py") not in folder.files or root in parents(app.file)]
+    # `import logging` does not mean a package's own logging.py.
+    libraries = {*sys.stdlib_module_names, *IMPORTS, "celery", "redis"}
+    roots = [one.root for one in needs if not one.is_relative and one.name not in libraries]
     path = tuple(dict.fromkeys([base, *roots, directory, ""]))
     name = module.removeprefix(f"{base}/").replace("/", ".")
     return Launch(f"{name}:{app.expression}", directory=directory, path=path[1:] if base == directory else path)
@@ -103,6 +118,9 @@ def _absent(folder: Folder, code: CodePaths, directory: str) -> Iterator[tuple[s
         for path in paths
     }
     seen = {posixpath.basename(name) for path, name in names.items() if {name, joined(path)} & folder.files.keys()}
+    # CodePaths takes each of `__file__`'s `parents` for the project's folder.
+    starts = [path[1:] for path in paths if path.startswith("./") and "/" in path[2:]]
+    seen |= {posixpath.basename(name) for name in folder.files if name.endswith(tuple(starts))}
     for path, name in names.items():
         if (base := posixpath.basename(name)) not in seen and "." in base and (" " not in base or "\\" in base):
             seen.add(base)
@@ -124,8 +142,8 @@ def _missing_model(folder: Folder, path: str, modules: Sequence[str]) -> str:
         return f"the app names {path}, but the file is {there[0]}: a worker has only the project's own paths"
     scripts = [name for name in folder.files if name.endswith((".py", ".ipynb")) and not TESTS.search(name)]
     savers = [name for name in scripts if re.search(r"dump\(|save\w*\(|\.fit\(", folder.text(name))]
-    writers = [name for name in savers if base in folder.text(name)] or [name for name in savers if "train" in name]
-    writers.sort(key=lambda name: (name in modules, not name.endswith(".py")))
+    writers = [name for name in savers if "train" in name or (base in folder.text(name) and name not in modules)]
+    writers.sort(key=lambda name: (name in modules, base not in folder.text(name), not name.endswith(".py")))
     how = f"run {writers[0]} first, which seems to write it" if writers else "put it there first"
     how = "run `dvc pull` first" if ".dvc/" in folder.skipped else how
     return f"the app names {path}, which is not in {folder.root}: if it needs the file, {how}"
