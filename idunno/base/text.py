@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 import codecs
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 NOTE_CHARACTERS_MAX: Final = 300
@@ -19,12 +19,24 @@ def escaped(text: str) -> str:
     )
 
 
+MASKS: Final[list[Callable[[str], str]]] = []
+"""Only the process of a model with secrets has one."""
+
+
+def masked(text: str) -> str:
+    """`text` without this process's secrets. Call it before a text is cut."""
+    for mask in MASKS:
+        text = mask(text)
+    return text
+
+
 def one_line(text: str, *, characters_max: int = 500) -> str:
     """`text` as one printable line of bounded length, for errors that quote text from elsewhere.
 
     A long text is cut in the middle: an error says what failed at its beginning, and why at its
     end.
     """
+    text = masked(text)
     if len(text) > 8 * characters_max:
         text = f"{text[: 4 * characters_max]} {text[-4 * characters_max :]}"
     line = " ".join("".join(c if c.isprintable() else " " for c in text).split())

@@ -37,6 +37,7 @@ from idunno.features.locations import cli as locations
 from idunno.features.network import cli as network
 from idunno.features.owners import cli as owners
 from idunno.features.schedules import cli as schedules
+from idunno.features.secrets import cli as secrets
 from idunno.features.streams import cli as streams
 from idunno.features.tracing import cli as trace
 from idunno.features.training import cli as trainings
@@ -79,6 +80,7 @@ for _module in (
     chat,
     jobs,
     locations,
+    secrets,
     schedules,
     trainings,
     applications,

@@ -39,6 +39,7 @@ from idunno.features.model_logs.client import ModelLogs
 from idunno.features.network.client import Network
 from idunno.features.owners.client import Owners
 from idunno.features.schedules.client import Schedules
+from idunno.features.secrets.client.methods import Secrets
 from idunno.features.streams.client import Streams
 from idunno.features.tracing.client import Tracing
 from idunno.features.training.client import Trainings
@@ -66,6 +67,7 @@ class Cluster(
     Trainings,
     Streams,
     Locations,
+    Secrets,
     Schedules,
     Owners,
     Network,

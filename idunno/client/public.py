@@ -78,6 +78,7 @@ from idunno.features.network.api import NetworkGrant
 from idunno.features.owners.api import OwnerChange, Ownership
 from idunno.features.replay.api import Replay
 from idunno.features.schedules.api import ScheduleInfo
+from idunno.features.secrets.api import SecretInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.features.tracing.api import Span, Trace
 from idunno.features.training.api import TrainingInfo
@@ -270,6 +271,7 @@ __all__ = [
     "ScheduleInfo",
     "ScrubAnswer",
     "ScrubResponse",
+    "SecretInfo",
     "Snapshot",
     "Span",
     "Stage",

@@ -2,6 +2,7 @@
 #
 # Rule 1: Without a passphrase the file holds no secrets: no key, token or certificate. It names the
 #         users and the valid HTTP keys, so that a restore can reserve the names and list them.
+#         The secrets of users stay encrypted, and their key is among the keys.
 # Rule 2: Each record's checksum covers all bytes before it, and the end holds a digest of
 #         everything. So a file that was cut, damaged or extended is refused as a whole, before
 #         anything is made of it. A reader knows the limit of what it allocates before it reads.
@@ -65,13 +66,14 @@ class Small(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     content: bytes
 
 
-class Keys(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Keys(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The users and tokens that had access to the cluster, and the CA that signed for them."""
 
     ca_pem: bytes
     ca_key_pem: bytes
     users: list[UserRecord]
     tokens: list[TokenRecord]
+    secrets_key: bytes = b""  # the content of that file, if the cluster has secrets
 
 
 class _Sealed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -54,6 +54,7 @@ class Load(msgspec.Struct, frozen=True, tag="load"):
     prove: bool = True  # check batch invariance of a new signature on synthetic rows
     gpu: Gpu | None = None  # the one for which the process was sandboxed
     has_effects: bool = False  # as in Setup
+    secrets: dict[str, str] = {}  # environment variables
 
 
 class Settle(msgspec.Struct, frozen=True, tag="settle"):

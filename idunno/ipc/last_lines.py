@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from idunno.base.text import one_line
+from idunno.features.secrets.core.masking import MaskedOutput
 
 READ_BYTES: Final = 64 * 1024
 LINES_MAX: Final = 20
@@ -23,7 +24,7 @@ class LastLines:
         self.is_frozen = False
         """Further lines do not replace those that are kept."""
 
-    async def read(self, output: asyncio.StreamReader) -> None:
+    async def read(self, output: asyncio.StreamReader | MaskedOutput) -> None:
         """Read to the end. Only the last lines are kept, because a model may print without end."""
         rest = b""
         while piece := await output.read(READ_BYTES):

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import IdunnoError
+from idunno.features.secrets.runner import set_variables
 from idunno.local.in_process import InProcess
 from idunno.local.messages import Failed, Load, Loaded, Ran, Run, Working, receive, send
 
@@ -55,6 +56,7 @@ class _Server:
             try:
                 if isinstance(message, Load):
                     folder = Path(message.folder)
+                    set_variables(folder, {})
                     model = InProcess(message.kind, folder, message.threads, message.signature, self._report)
                     send(self._connection, Loaded(model.signature, model.execution))
                 else:

@@ -19,6 +19,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.base.toml_writer import toml_value
 from idunno.features.machines.api import CPU, GPU, StatedNeeds
+from idunno.features.secrets.core.variables import checked_variables
 from idunno.models.batching import Mode
 from idunno.models.parts import Parts, TensorSpecParts
 from idunno.models.signature import (
@@ -74,6 +75,7 @@ EXPECTED: Final = {
     "processes": "an integer from 0: the most processes on a worker; 0 allows as many as fill its cores",
     "require": 'a list of strings: the labels that its nodes must have, as in require = ["ssd", "rack=a"]',
     "device": "what it runs on; a GPU is experimental, and only for admins",
+    "env": 'environment variables, which every user can read: a line [env], and below it THRESHOLD = "0.2"',
     "labels": 'a list of strings, or the name of a text file in the model\'s folder, such as "labels.txt"',
     "example": 'an input file in the model\'s folder, such as "rows.csv", on which a new version must succeed',
     "top_k": "an integer from 0: return only this many labels; 0 returns all values",
@@ -134,6 +136,7 @@ SYNONYMS: Final = {
     "node_labels": "require",
     "node_selector": "require",
     "gpu": "device",
+    "environment": "env",
     "parse_dates": "dates",
     "categorical_feature": "categories",
     "base_margin": "offset",
@@ -161,6 +164,7 @@ _TOP_KEYS: Final = (
     "processes",
     "require",
     "device",
+    "env",
     "labels",
     "top_k",
     "example",
@@ -228,6 +232,7 @@ def read(content: bytes) -> Parts:
         categories=_read_value(table, "categories", tuple[str, ...], "") or (),
         accelerate=_read_value(table, "accelerate", bool, "") is not False,
         needs=_read_needs(table),
+        env=_read_env(table),
     )
 
 
@@ -312,6 +317,16 @@ def write(signature: Signature) -> str:
 
 
 # -- reading ---------------------------------------------------------------------------------------
+
+
+def _read_env(table: Mapping[str, Any]) -> dict[str, str]:
+    env = _read_value(table, "env", dict[str, Any], "") or {}
+    try:
+        if misplaced := [name for name in env if name in _TOP_KEYS]:
+            raise InvalidArgument(f"put {misplaced[0]} above the line [env]")
+        return checked_variables(env)
+    except InvalidArgument as error:
+        raise InvalidArgument(f"{NAME}: env: {error}") from None
 
 
 def _read_needs(table: Mapping[str, Any]) -> StatedNeeds:

@@ -44,4 +44,5 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     integers: tuple[str, ...] = ()  # the inputs of a Spark ML pipeline that were integer columns
     accelerate: bool = True
     categories: tuple[str, ...] = ()  # the columns of a LightGBM model that were pandas categoricals
+    env: dict[str, str] = {}  # environment variables
     needs: StatedNeeds = StatedNeeds()  # read at deploy; workers obey only the version's record

@@ -135,6 +135,8 @@ class Node(Parts):
         self._to_stop.add("locations", self.locations.stop)
         self._to_stop.add("datasets", self.datasets.stop)
         self._to_stop.add("directors", self.directors.stop)
+        self.secret_keys.start()
+        self._to_stop.add("keys of secrets", self.secret_keys.stop)
         await self.agent.start()
         self.schedules.start()
         self._to_stop.add("schedules", self.schedules.stop)

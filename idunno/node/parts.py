@@ -49,6 +49,8 @@ from idunno.features.pipelines.service.stages import Directors
 from idunno.features.pipelines.service.tasks import new_task
 from idunno.features.replay.service import ReplayService
 from idunno.features.schedules.service.service import ScheduleService
+from idunno.features.secrets.service.handlers import SecretService
+from idunno.features.secrets.service.key_ring import KeyRing
 from idunno.features.streams.service.handlers import StreamService
 from idunno.features.tracing.service.traces import TraceService
 from idunno.gateway.control.node_api import STOP_NODE
@@ -272,7 +274,11 @@ class Parts:
             self.coordinator, platform.channels, self.peers, self.server, self.membership.view, platform.now_ms
         )
         self._make_datasets(stored)
-        self.agent = Agent(
+        self.secret_keys = KeyRing(me, self.machine, self.disk, self.peers, self.server, platform.random_bytes)
+        secrets = SecretService(
+            me, self.coordinator, applier, self.peers, self.server, self.secret_keys, lambda *key: self.agent.host(*key)
+        )
+        self.agent: Agent = Agent(
             me,
             self.boot,
             self._call_scheduler,
@@ -302,6 +308,7 @@ class Parts:
             available_memory=lambda: platform.available_memory() - reserve_of(platform.memory_bytes),
             code=self.user_code.of_models,
             prepare_replay=replays.prepare,
+            secrets=secrets,
             new_task=self._new_task,
         )
 
@@ -421,6 +428,7 @@ class Parts:
             self.small,
             self.small_copies.fetch,
             ca_pem=platform.secrets.ca_pem,
+            secrets_key=self.secret_keys.for_backup,
             ca_key_pem=lambda: self.keys.ca_key_pem,
         )
         statuses = StatusService(

@@ -3,8 +3,8 @@
 # Rule 1: the process dies with the agent. A signal kills it when the agent's process ends, and it
 #         also ends when its stdin does.
 # Rule 2: stdin and stdout belong to the protocol. Whatever a model prints goes to stderr.
-# Rule 3: the process runs at a lower priority than the node, leaves no core file, and has no
-#         secrets in its environment.
+# Rule 3: the process runs at a lower priority than the node, leaves no core file, and has none
+#         of the node's secrets in its environment.
 # Rule 4: a request that fails gets one error, and the child lives on. If a failure kills the child,
 #         the agent reports how it ended.
 # Rule 5: the process reports to nobody but the agent: the telemetry of runtimes is off.
@@ -36,6 +36,7 @@ from idunno.features.datasets.core.pieces import Scoring
 from idunno.features.drift.runner import Sampler
 from idunno.features.gpus.runner.sessions import GpuLoad
 from idunno.features.replay.runner import Outputs, Recorder, replay
+from idunno.features.secrets.runner import published, set_variables
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc import control
 from idunno.ipc.activity import Activity
@@ -217,6 +218,8 @@ class ModelRunner:
             on_mismatch=self.on_mismatch,
             to_gpu=None if on_gpu is None else on_gpu.move,
         )
+        if is_new and kind(request.runtime).runs_code:
+            model = BatchedModel(model.inner, published(model.signature, Path(request.folder), request.secrets))
         device = None if on_gpu is None else on_gpu.verify(model, Path(request.folder))
         model.inner.on_error = Tracebacks().show  # only now: synthetic rows are expected to fail
         self._tasks.sources.close()
@@ -249,6 +252,8 @@ def _where_it_recurs(error: IdunnoError) -> str:
 def _prepare(request: Prepare | Load) -> None:
     if kind(request.runtime).runs_code:
         os.environ.update(dict.fromkeys(THREAD_VARIABLES, str(request.threads)))
+        if isinstance(request, Load):
+            set_variables(Path(request.folder), request.secrets)
     import_libraries(kind(request.runtime))
 
 

@@ -66,6 +66,7 @@ from idunno.worker.hosting.keeper import Keeper
 from idunno.worker.hosting.loads import ROOM_S, ModelLoader
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.replays import PrepareReplay
+from idunno.worker.hosting.restarts import SecretSource
 from idunno.worker.hosting.runner import RunnerFactory
 from idunno.worker.hosting.unloader import Unloader
 from idunno.worker.hosting.warm_runners import WarmRunners
@@ -159,9 +160,10 @@ class Agent:
         may_end: Callable[[tuple[str, int]], bool] = lambda key: True,
         on_call: Callable[[], Container[str]] = frozenset,
         prepare_replay: PrepareReplay | None = None,
+        secrets: SecretSource | None = None,
         new_task: Callable[[Lease, TaskContext, int], LeasedTask] = RunningTask,
     ) -> None:
-        self._new_task = new_task
+        self._new_task, self._secrets = new_task, secrets
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
         self._config, self._prepare_replay = config or WorkerConfig(), prepare_replay
         self._files, self._code, self._mismatched = files, code or ModelCode(), mismatched
@@ -490,6 +492,7 @@ class Agent:
             store=self._files,
             code=self._code,
             prepare_replay=self._prepare_replay,
+            secrets=self._secrets,
         )
         self._hosts[host.key] = host
         host.start()

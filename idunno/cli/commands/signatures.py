@@ -98,6 +98,12 @@ def _owners_and_deployers(found: ModelSignature) -> Iterator[str]:
         yield f"  version {deployment.version} by {deployment.deployer} at {deployment.time[:19]}Z{source}{requires}"
 
 
+def _provisions(found: ModelSignature) -> Iterator[str]:
+    for one in (one for one in found.deployments if one.version == found.version):
+        for what, names in (("variables", found.variables), ("secrets", one.secrets), ("TCP ports", one.network)):
+            yield from (what, f"  {', '.join(map(str, names))}") if names else ()
+
+
 def _devices(found: ModelSignature) -> Iterator[str]:
     from idunno.features.gpus.core.findings import described
     from idunno.features.machines.api import CPU
@@ -131,6 +137,7 @@ def _page(
     if others := [str(version) for version in found.versions if version != found.version]:
         yield f"  versions to which `idunno rollback` can go: {', '.join(others)}"
     yield from _owners_and_deployers(found)
+    yield from _provisions(found)
     for what, text in (("source", found.source), ("task", found.task)):
         yield from (what, f"  {text}") if text else ()
     if urls:

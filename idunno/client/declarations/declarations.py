@@ -31,6 +31,7 @@ from idunno.client.declarations.models import (
     model_steps,
     origin_of_version,
     stored_bytes,
+    stored_variables,
     with_needs,
 )
 from idunno.client.declarations.steps import Change, Step, differences
@@ -103,10 +104,12 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
             origin = await origin_of_version(cluster, stored)
             source = info.source or origin.source
             if source.startswith((PREFIX, "models:")) or (source.startswith("runs:") and info.runtime == "mlflow"):
-                entries[info.model] = replace(entries[info.model], path=source, **asdict(origin.choices))
+                env = await stored_variables(cluster, stored)
+                entries[info.model] = replace(entries[info.model], path=source, env=env, **asdict(origin.choices))
         if entries[info.model].path:
             secrets, ports = list(stored.access.secrets), list(stored.access.ports)
-            entries[info.model] = replace(entries[info.model], secrets=secrets, network=ports)
+            env_file = f"{info.model}.env" if stored.access.env_file else ""  # or `apply` would drop its values
+            entries[info.model] = replace(entries[info.model], secrets=secrets, network=ports, env_file=env_file)
         if info.source not in ("", entries[info.model].path):
             omitted.append(f"model {info.model}: its source, {one_line(info.source)}")
         if stored.settings.version == 1:

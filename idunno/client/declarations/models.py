@@ -30,10 +30,12 @@ from idunno.client.sources import models as sources
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity, fingerprint_with
 from idunno.features.machines import client as machines
 from idunno.features.machines.api import StatedNeeds
+from idunno.features.secrets.client.deploying import Provisions, provisions_of
 from idunno.models import model_toml
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, Origin, origin_of, upstream
 from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.launch import launch_in
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.find import find_project
 from idunno.scheduler.api.applications import (
@@ -79,9 +81,11 @@ async def model_steps(
     choices = Choices.of(entry.task, entry.quantize, entry.options)
     if (source := source_of(entry.path)) is not None:
         choices = source.added_to(choices)
-    resolved, fingerprint, is_serving = await _wanted(cluster, entry, choices, folder, stored)
-    fingerprint = fingerprint_with(fingerprint, entry.needs, entry.access)
+    provisions = await provisions_of(cluster, name, entry.project(folder), entry.secrets, entry.network)
+    resolved, fingerprint, is_serving = await _wanted(cluster, entry, choices, provisions, folder, stored)
+    fingerprint = fingerprint_with(provisions.fingerprint(fingerprint), entry.needs, provisions.access)
     alias = resolved.followed
+    provisions.check_source(resolved.source, alias)
     shown = f"{alias} ({resolved.source})" if alias else entry.path
     path = dataclasses.replace(resolved, followed=rollouts.FILE + alias, inherits_needs=False)
     deploy = partial(
@@ -102,7 +106,10 @@ async def model_steps(
         await machines.check(cluster, name, entry.needs)
         return [Step(Change("add", "model", name, shown), deploy)]
     needs, history = entry.needs.before(await _needs_in_files(cluster, stored)).resolved(), stored.history
-    if needs != stored.needs or entry.access != stored.access:  # then the files do not matter
+    is_provided = provisions.access == stored.access and provisions.env_file.is_serving
+    if source is not None or entry.path.startswith(mlflow.PREFIXES):  # their files were not compared
+        is_provided &= entry.env == await stored_variables(cluster, stored)
+    if needs != stored.needs or not is_provided:  # then the files do not matter
         is_serving = False
         history = replace(history, deploys=[past for past in history.deploys if past.version != history.serving])
     if entry.canary or entry.strict or entry.path.startswith(mlflow.PREFIXES):
@@ -155,7 +162,12 @@ def _settings_steps(cluster: Cluster, entry: ModelEntry, stored: StoredModel) ->
 
 
 async def _wanted(
-    cluster: Cluster, entry: ModelEntry, choices: Choices, folder: Path, stored: StoredModel | None
+    cluster: Cluster,
+    entry: ModelEntry,
+    choices: Choices,
+    provisions: Provisions,
+    folder: Path,
+    stored: StoredModel | None,
 ) -> Wanted:
     project = entry.project(folder)
     if source_of(entry.path) is not None or upstream.is_source(entry.path):
@@ -184,6 +196,7 @@ async def _wanted(
             path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
             resolved = Resolved(path)
             found = await asyncio.to_thread(find_project, path, entry.api, choices, project)
+        found = await asyncio.to_thread(provisions.added_to, found)
         fingerprint = await asyncio.to_thread(fingerprint_of_files, found)
         return Wanted(resolved, fingerprint, await _is_version(cluster, found, stored))
 
@@ -205,6 +218,10 @@ async def _is_version(cluster: Cluster, found: FoundModel, stored: StoredModel |
 async def origin_of_version(cluster: Cluster, stored: StoredModel | None) -> Origin:
     content = await stored_bytes(cluster, stored, ENTRY) if stored is not None else b""
     return origin_of(content) if content else Origin()
+
+
+async def stored_variables(cluster: Cluster, stored: StoredModel) -> dict[str, str]:
+    return launch_in(await stored_bytes(cluster, stored, ENTRY) or b"{}").env
 
 
 async def stored_bytes(cluster: Cluster, stored: StoredModel, path: str) -> bytes:

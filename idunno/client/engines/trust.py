@@ -12,6 +12,7 @@ import msgspec
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.base.ids import check_file_name
+from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.engines.requests import Plan
 from idunno.client.files.files import read_file
@@ -58,11 +59,16 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
     pinned = PinnedModel(stored.runtime or plan.signature.kind, tuple(files))
     if pinned.kind == upstream.KIND:
         raise InvalidArgument(f"{plan.model} stands for servers that only the cluster may call: omit local=True")
+    if names := stored.access.secret_names:
+        raise InvalidArgument(
+            f"{plan.model} has secrets ({some_of(names)}), which stay in the cluster: omit local=True"
+        )
     trusted = {trust} if isinstance(trust, str) else set(() if isinstance(trust, bool) else trust)
     others = None if stored.other_authors is None else sorted(set(stored.other_authors) - trusted)
     if trust is True or others == []:
         return pinned
-    if why := why_code(pinned, await _entry_of(client, pinned)):
+    why = why_code(pinned, await _entry_of(client, pinned))
+    if why := why or ("it sets environment variables" if plan.signature.variables else ""):
         whose = f"it comes from {', '.join(others)}" if others else "the cluster does not report who has deployed it"
         how = f"trust={sorted({*trusted, *others})} for these users, or trust=True for any" if others else "trust=True"
         raise PermissionDenied(

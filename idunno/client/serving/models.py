@@ -52,8 +52,8 @@ from idunno.features.model_logs.client import last_output
 from idunno.features.notebook.client import save_object
 from idunno.features.notebook.client.gate import Check, Gate
 from idunno.features.replay.core import fails_all, in_words
+from idunno.features.secrets.client.deploying import provisions_of
 from idunno.features.streams.api import STREAMS
-from idunno.models.access import Access, checked_ports
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.ignore_file import IGNORE
@@ -228,14 +228,13 @@ class Models(Base):
             env or {},
             Path(env_file) if env_file else None,
         )
-        access = Access(tuple(sorted(set(secrets))), checked_ports(network))
         if network and shadow and not route:
             raise InvalidArgument(
                 "a shadow would repeat the effects of a version with a network: deploy a canary, or declare a web "
                 "app's route free of effects"
             )
-        if access:
-            await self._check_upgraded(8, "a version with secrets or a network")
+        provisions = await provisions_of(self, model, project, secrets, network)
+        access = provisions.access
         if keep_owner:
             await self._check_upgraded(7, "keeping a model's owner")
         given = StatedNeeds.of(require, device)
@@ -248,6 +247,7 @@ class Models(Base):
             if not isinstance(path, str | os.PathLike | Resolved):
                 project.refuse_for("a fitted object")
                 found, check = await save_object(self, path, example, api, choices, copies, encoded, told or log.info)
+                found = await asyncio.to_thread(provisions.added_to, found)
                 checks.append(check)
             elif example is not None:
                 raise InvalidArgument(
@@ -256,6 +256,7 @@ class Models(Base):
             else:
                 resolved = sources.with_options(await sources.resolve(self, path), project)
                 project = replace(project, model=model, path=resolved.source or str(resolved.path), access=access)
+                provisions.check_source(resolved.source)
                 if sources.is_remote(resolved.path):
                     found = await copies.enter_async_context(
                         sources.fetched(self, resolved, api, choices, downloaded, project)
@@ -264,6 +265,7 @@ class Models(Base):
                     found = await self._find(resolved.path, api, choices, project, report, downloaded)
                 if expectation is not None:
                     found = await asyncio.to_thread(expectation.table.withheld_from, found)
+                found = await asyncio.to_thread(provisions.added_to, found)
                 source, fingerprint = await sources.provenance(resolved, found, api, choices)
             if expectation is not None:
                 checks.append(expectation.check)
@@ -304,11 +306,12 @@ class Models(Base):
                     rule=rule,
                     keep_owner=keep_owner,
                     source=source,
-                    fingerprint=fingerprint_with(fingerprint, given, access),
+                    fingerprint=fingerprint_with(provisions.fingerprint(fingerprint), given, access),
                     followed=resolved.followed,
                     has_example=bool(checks),
                     must_answer=must_answer,
                     access=access,
+                    sealed_env=provisions.env_file.sealed,
                     needs=stated,
                     is_unattended=resolved.is_unattended,
                 ),

@@ -42,6 +42,10 @@ def of_model(stored: StoredModel, rollout: Application | None, *, may_see_tracki
         yield f"model {name}: its tracking, which only {stored.owner} and admins can export"
     if serving in stored.with_reference:
         yield f"model {name}: its drift reference; give it again with `idunno drift {name} --reference FILE`"
+    if stored.access.secrets:
+        yield f"model {name}: the values of {some_of(stored.access.secrets)}; give them with `idunno secret set`"
+    if stored.access.env_file:
+        yield f"model {name}: the values of {some_of(stored.access.env_file)}; put them into its env_file"
     if stored.has_description:
         yield f"model {name}: its description"
     if stored.unloaded_by:

@@ -50,6 +50,8 @@ def try_(path: str, data: tuple[str, ...], params: dict[str, Any], **options: An
         raise usage(f"a temporary node has no secrets: set the environment variable {unset[0]}")
 
     async def answer(cluster: Cluster) -> list[Any]:
+        for name in options["secrets"]:
+            await cluster.set_secret(name, os.environ[name])
         await cluster.deploy(NAME, path, told=lambda text: note(_as_try(text)), **options)
         if not data:
             return []

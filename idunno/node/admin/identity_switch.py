@@ -41,7 +41,7 @@ REPLACED: Final = (
     "node.toml",
 )
 """The files that belong to an identity, except `identity.json` itself. Blocks, small contents, the
-node's own logs and the boot number stay where they are."""
+key for secrets, the node's own logs and the boot number stay where they are."""
 KEPT: Final = ("node.toml", "recovered.json")
 """The files that stay when there is no new one to replace them."""
 

@@ -74,6 +74,7 @@ class Authority:
     ca_key_pem: bytes
     users: tuple[UserRecord, ...] = ()
     tokens: tuple[TokenRecord, ...] = ()
+    secrets_key: bytes = b""  # as in a backup
 
 
 @dataclass(slots=True)

@@ -29,6 +29,7 @@ from idunno.coordinator.owners import left_out_access
 from idunno.coordinator.refounding import what_is_there
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.features.secrets.core.sealing import KEY_FILE
 from idunno.node.admin import identity_switch, new_cluster
 from idunno.node.admin.init_and_join import new_record
 from idunno.node.admin.new_cluster import Authority, Founder
@@ -37,6 +38,7 @@ from idunno.node.admin.restore_blocks import BlockSource, fill
 from idunno.node.admin.survivors import add_smalls, blocks_of, small_missing, small_wanted
 from idunno.node.directory.config import NodeConfig, load_config
 from idunno.node.directory.identity import FOLDERS, IDENTITY_FILE, UP_FILE
+from idunno.node.system.disk import replace_file
 from idunno.sdfs.core.block_id import check_block_id
 
 
@@ -72,7 +74,9 @@ def read_backup(path: Path, passphrase: str | None, what: str = "") -> Backup:
                     smalls.update(small.block for small in b.decode_smalls(payload, what))
                 elif passphrase is not None and head is not None:
                     keys = b.open_keys(payload, passphrase, head, what)
-                    authority = Authority(keys.ca_pem, keys.ca_key_pem, tuple(keys.users), tuple(keys.tokens))
+                    authority = Authority(
+                        keys.ca_pem, keys.ca_key_pem, tuple(keys.users), tuple(keys.tokens), keys.secrets_key
+                    )
         machine = ClusterStateMachine.restored(reader)
         _check_names(machine)
     except (DecodeError, LookupError, ValueError) as error:
@@ -235,6 +239,8 @@ def _carry_out(
     for directory in directories:
         with open(path, "rb") as file:
             asyncio.run(add_smalls(directory, smalls_in(file, str(path))))
+        if new.authority.secrets_key:  # an empty cluster has no use for its own
+            replace_file(str(directory / KEY_FILE), new.authority.secrets_key)
     plans = new_cluster.prepare(founders, new, machine, term + 1, step)
     new_cluster.carry_out(directories, step)
     return {

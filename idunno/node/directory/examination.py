@@ -150,7 +150,7 @@ def _key_faults(directory: Path) -> Iterator[tuple[str, str]]:
             own.verify_directly_issued_by(authority)
         except (ValueError, TypeError, InvalidSignature):
             yield f"{directory / 'node.pem'} was not signed by the CA of ca.pem", restore
-    keys = [directory / name for name in ("node.key", "cluster.key", "ca.key")]
+    keys = [directory / name for name in ("node.key", "cluster.key", "ca.key", "secrets.key")]
     if open_keys := [str(key) for key in keys if key.exists() and key.stat().st_mode & 0o077]:
         yield "its keys are not private to their owner", f"run `chmod 600 {shlex.join(open_keys)}`"
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -45,9 +45,10 @@ class BackupService:
         *,
         ca_pem: bytes,
         ca_key_pem: Callable[[], bytes | None],
+        secrets_key: Callable[[], Awaitable[bytes]],
     ) -> None:
         self._coordinator, self._peers, self._small, self._fetch_small = coordinator, peers, small, fetch
-        self._ca_pem, self._ca_key_pem = ca_pem, ca_key_pem
+        self._ca_pem, self._ca_key_pem, self._secrets_key = ca_pem, ca_key_pem, secrets_key
         self._running = 0
         registrar.register(TAKE_BACKUP, self._take)
 
@@ -75,6 +76,7 @@ class BackupService:
 
     async def _stream(self, call: Call[TakeBackup]) -> BackupTaken:
         machine, missing = await self._coordinator.read(min(READ_S, call.remaining_s())), 0
+        secrets_key = await self._secrets_key() if call.request.keys else b""
         roster = machine.roster
         head = b.Head(
             b.FORMAT,
@@ -86,9 +88,9 @@ class BackupService:
             call.request.keys,
         )
         files = machine.namespace.files
-        keys = self._keys(machine) if call.request.keys else b""
+        keys = self._keys(machine, secrets_key) if call.request.keys else b""
         mentioned: list[BlockId] = []
-        pages = _pages(machine, mentioned)  # captured here, with no await since the read
+        pages = _pages(machine, mentioned)  # captured here, with no await since the head
         await call.send(msgspec.msgpack.encode(head), b.HEAD)
         for piece in pages:
             for at in range(0, len(piece), b.BYTES_MAX[b.MACHINE]):
@@ -99,10 +101,10 @@ class BackupService:
             await call.send(keys[at : at + b.BYTES_MAX[b.MACHINE]], b.KEYS)
         return BackupTaken(head.cluster, head.index, files, missing)
 
-    def _keys(self, machine: ClusterStateMachine) -> bytes:
+    def _keys(self, machine: ClusterStateMachine, secrets_key: bytes) -> bytes:
         ca_key_pem = self._ca_key_pem()
         assert ca_key_pem is not None
-        keys = b.Keys(self._ca_pem, ca_key_pem, machine.roster.users(), machine.roster.tokens())
+        keys = b.Keys(self._ca_pem, ca_key_pem, machine.roster.users(), machine.roster.tokens(), secrets_key)
         return msgspec.msgpack.encode(keys)
 
     async def _send_smalls(self, call: Call[TakeBackup], mentioned: list[BlockId]) -> int:

@@ -16,6 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from idunno.base.text import masked
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.access import PORTS_VARIABLE
 from idunno.models.kinds.requirements import excluded_by_python
@@ -50,8 +51,8 @@ def reason(error: BaseException, folder: Path) -> str:
     if isinstance(error, MemoryError):
         return "out of memory"
     if isinstance(error, InvalidOutput):
-        return str(error)
-    message = _NATIVE_DETAILS.sub("", str(error))
+        return masked(str(error))
+    message = _NATIVE_DETAILS.sub("", masked(str(error)))
     text = f"{type(error).__name__}: {message}".removesuffix(": ").replace(f"{folder}/", "")
     frames = [(Path(frame.f_code.co_filename), line) for frame, line in traceback.walk_tb(error.__traceback__)]
     locations = [f" ({path.relative_to(folder)} line {line})" for path, line in frames if path.is_relative_to(folder)]
@@ -62,7 +63,7 @@ def reason(error: BaseException, folder: Path) -> str:
     hints = [*getattr(error, "__notes__", ()), *filter(None, [excluded or usual, network_hint(error), hint_for(error)])]
     if ".dt accessor" in text:
         hints.append('CSV and JSON have no dates: name such columns in model.toml, as in dates = ["signup"]')
-    return f"{text}{locations[-1] if locations else ''}{''.join(f': {hint}' for hint in hints)}"
+    return f"{text}{locations[-1] if locations else ''}{''.join(f': {masked(hint)}' for hint in hints)}"
 
 
 def _first_cause(error: BaseException) -> BaseException:

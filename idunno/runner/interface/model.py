@@ -17,6 +17,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from idunno.base.errors import DeadlineExceeded, InvalidArgument, ModelFailed
+from idunno.base.text import masked
 from idunno.inputs.common.rows import Bad
 from idunno.inputs.common.values import type_of
 from idunno.inputs.tensors.feeds import Group
@@ -185,9 +186,10 @@ class BatchRejected(ModelFailed):
     ) -> None:
         """`columns`: its outputs, if only their number is wrong. `rows`: the reasons by position,
         if the model names the rows."""
+        reason, rows = masked(reason), {at: masked(why) for at, why in (rows or {}).items()}
         super().__init__(f"the model rejected a batch of {count}: {reason}")
         self.count, self.reason = count, reason
-        self.columns, self.rows = columns, rows or {}
+        self.columns, self.rows = columns, rows
         self.outputs = 0 if columns is None else len(next(iter(columns.values())))
 
 
@@ -196,7 +198,7 @@ class OutputRejected(BatchRejected):
 
     def __init__(self, count: int, reason: str) -> None:
         super().__init__(count, reason)
-        self.args = (reason,)
+        self.args = (self.reason,)
 
 
 class Resized(Exception):

@@ -151,6 +151,8 @@ class Deployment(msgspec.Struct, AsDataclass, frozen=True):
     source: str = ""  # in a registry or the file store
     require: list[str] = []  # these two as in ModelInfo
     device: str = CPU
+    secrets: list[str] = []  # their names, with those of its .env file
+    network: list[int] = []  # TCP ports
 
 
 class Versions(msgspec.Struct, frozen=True):

@@ -288,6 +288,8 @@ class ModelCalls:
                 record.source,
                 list(record.needs.labels),
                 record.needs.device,
+                list(record.access.secret_names),
+                list(record.access.ports),
             )
             for record in sorted(machine.registry.versions(model), key=lambda record: record.version)
         ]

@@ -20,6 +20,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import Any, Final
 
 from idunno.base.errors import Exhausted, IdunnoError, NotReady
@@ -38,6 +39,7 @@ from idunno.worker.hosting.model_processes import MEASURE_MS, ModelProcesses
 from idunno.worker.hosting.process_queue import ProcessQueue
 from idunno.worker.hosting.query_cost import QueryCost
 from idunno.worker.hosting.replays import PendingReplay, PrepareReplay, VersionRefused
+from idunno.worker.hosting.restarts import Restarts, SecretSource
 from idunno.worker.hosting.runner import CodeFailed, Runner
 from idunno.worker.hosting.states import SERVING_STATES, TRANSITIONS
 from idunno.worker.hosting.warm_runners import WarmRunners
@@ -74,6 +76,7 @@ class ModelHost:
         store: Store,
         code: ModelCode,
         prepare_replay: PrepareReplay | None = None,
+        secrets: SecretSource | None = None,
     ) -> None:
         self.assignment, self.state, self.error = assignment, "fetching", ""
         self.cost = QueryCost()
@@ -86,6 +89,8 @@ class ModelHost:
         self._files = ModelFiles(cache)
         self._processes = ModelProcesses(assignment, runners, cores, self._on_process_exit)
         self._queue = ProcessQueue(self.key, self._processes, loads, lambda: self.state == "ready", self._load_extra)
+        source = secrets if secrets is not None and assignment.access.secret_names else SecretSource()
+        self.restarts = Restarts(self.key, source, self._replace)
         self._has_spares = runners.is_on
         self._local_path, self._files_of, self._on_change = local_path, files_of, on_change
         self._store, self._loader = store, loads
@@ -225,6 +230,7 @@ class ModelHost:
         process to release."""
         await dead.close()
         self._processes.forget(dead)
+        self.restarts.forget(dead)
         try:
             if self.state != "ready":
                 raise NotReady(f"model {self.assignment.model} is {self.state} here")
@@ -272,7 +278,7 @@ class ModelHost:
 
     async def end_idle_process(self) -> bool:
         """End an idle process, unless it is the only one. Returns whether one was ended."""
-        if self._processes.count < 2 or not self._processes.idle:
+        if self._processes.count < 2 or not self._processes.idle or self.restarts.is_replacing:
             return False
         runner = self._processes.pop_least_needed()
         await asyncio.shield(self._start_reaper(self._reap(runner, crashed=False)))
@@ -285,6 +291,7 @@ class ModelHost:
         tasks = [task for task in own if task]
         for task in tasks:
             task.cancel()
+        await self.restarts.close()
         await self._queue.close()
         if tasks:
             await asyncio.wait(tasks)
@@ -351,6 +358,7 @@ class ModelHost:
         of_kind, files = kind(self.assignment.runtime), await self._files_of(self.assignment)
         if (on_gpu := self.assignment.needs.gpu) and (refusal := why_not_on_gpu(of_kind.name)):
             raise Unresolvable(refusal)
+        await self.restarts.prepare()
         network = await self._code.network(self.assignment, files)
         if self.assignment.access.ports:
             network = self._exit_stack.enter_context(self._code.granted_network(self.assignment))
@@ -522,10 +530,26 @@ class ModelHost:
         self._loader.idle_changed.set()
         self._step("loaded")
 
-    async def _load_extra(self) -> None:
+    async def _replace(self, old: Runner) -> None:
+        """Without memory for a second process, requests wait while the new one loads."""
+        while self.state in ("loading", "restarting"):
+            await self._loader.wait_for_change()
+        async with self.awake():
+            if not old.alive:
+                return
+            if await self._loader.evict_idle_for(self.key) and self._loader.try_reserve(self.key):
+                await self._load_extra(replaces=old)
+                self._loader.notify()
+                if await self._queue.withdraw(old):
+                    await asyncio.shield(self._start_reaper(self._reap(old, crashed=False)))
+            elif not self.restarts.error and await self._queue.withdraw(old):
+                await asyncio.shield(self._start_reaper(old.close()))
+                await self.release(await self.renew(old), done=False)
+
+    async def _load_extra(self, replaces: Runner | None = None) -> None:
         """Load one more process, for which memory is reserved."""
         try:
-            runner = await self._load()
+            runner = await self._load(replaces=replaces)
         except BaseException:
             self._on_process_lost()
             raise
@@ -539,12 +563,13 @@ class ModelHost:
         self._loader.release(self.key, self)
         self._files.release()
 
-    async def _load(self, *, is_private: bool = False) -> Runner:
+    async def _load(self, *, is_private: bool = False, replaces: Runner | None = None) -> Runner:
         assert self._signature_file is not None
         folder = self._local_path(self._files.folder)
         async with self._loader.gpu_for_load(self.key) as gpu:
-            runner = await self._processes.load(
-                folder, self.signature, self._signature_file, gpu, is_private=is_private
+            load = partial(self._processes.load, folder, self.signature, self._signature_file, gpu)
+            runner = await self.restarts.load(
+                partial(load, is_private=is_private, replaces=replaces), may_fall_back=replaces is None
             )
         if self._processes.device is not None:
             self.device = self._loader.memory.record_gpu_use(self.key, self._processes.device)
@@ -586,6 +611,7 @@ class ModelHost:
 
     async def _reap(self, runner: Runner, *, crashed: bool) -> None:
         self._processes.forget(runner)
+        self.restarts.forget(runner)
         self._crashes += crashed
         self._on_process_lost()
         await runner.close()

@@ -5,7 +5,7 @@
 #         served the version, a failed load is repeated in the read-only folder, which has none.
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -88,13 +88,29 @@ class ModelProcesses:
         self.signatures.pop(runner, None)
 
     async def load(
-        self, folder: str, signature: Signature | None, stored: StoredSignature, gpu: Gpu | None, *, is_private: bool
+        self,
+        folder: str,
+        signature: Signature | None,
+        stored: StoredSignature,
+        gpu: Gpu | None,
+        secrets: Mapping[str, str] | None = None,
+        *,
+        is_private: bool,
+        replaces: Runner | None = None,
     ) -> Runner:
-        """One more process with the model. It is not added to `idle`."""
+        """One more process with the model. It is not added to `idle`. It gets the threads of the
+        one that it `replaces`."""
         self.count += 1
         runner: Runner | None = None
+        is_heir = replaces is not None and replaces is self._main
         load_into = partial(
-            self._load_into, folder=folder, signature=signature, is_private=is_private, is_writable=self._is_writable
+            self._load_into,
+            folder=folder,
+            signature=signature,
+            is_private=is_private,
+            is_writable=self._is_writable,
+            secrets=secrets,
+            is_heir=is_heir,
         )
         try:
             runner = await self._take(gpu)
@@ -122,6 +138,8 @@ class ModelProcesses:
             if runner is not None:
                 await runner.close()
             raise
+        if is_heir:
+            self._main = runner
         self.load_ms = loaded.took_ms
         self.device = loaded.device
         if loaded.signature is not None:
@@ -154,12 +172,14 @@ class ModelProcesses:
         check_batching: bool,
         is_private: bool,
         is_writable: bool,
+        secrets: Mapping[str, str] | None,
+        is_heir: bool,
     ) -> Loaded:
         return await runner.load(
             self._assignment.model,
             folder,
             self._assignment.runtime,
-            threads=self._cores.threads_of_next(self._cores_used, is_first=runner is self._main),
+            threads=self._cores.threads_of_next(self._cores_used, is_first=is_heir or runner is self._main),
             timeout_s=LOAD_S,
             signature=signature,
             check_batching=check_batching,
@@ -168,4 +188,5 @@ class ModelProcesses:
             is_private=is_private,
             is_writable=is_writable,
             has_effects=bool(self._assignment.access.ports),
+            secrets=secrets,
         )

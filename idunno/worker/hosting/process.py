@@ -15,7 +15,7 @@ import asyncio
 import logging
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NoReturn, TypeVar
@@ -28,6 +28,7 @@ from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.base.text import one_line
 from idunno.features.datasets.core.pieces import Scoring
 from idunno.features.gpus.core.devices import Gpu
+from idunno.features.secrets.core.masking import Mask, MaskedOutput
 from idunno.ipc import control
 from idunno.ipc.control import (
     SOURCES_MAX,
@@ -170,7 +171,7 @@ class ChildRunner:
         self._channel = channel  # None once the process has ended
         if pipes.stdin is None or pipes.stdout is None or pipes.stderr is None:
             raise AssertionError("a model's process has three pipes")
-        self._stdin, self._stdout, self._stderr = pipes.stdin, pipes.stdout, pipes.stderr
+        self._stdin, self._stdout, self._stderr = pipes.stdin, pipes.stdout, MaskedOutput(pipes.stderr.read)
         self._died_in_request = False  # in an online request, that is
         self._state = "starting"
         self._model = ""
@@ -238,6 +239,7 @@ class ChildRunner:
         is_private: bool = False,
         is_writable: bool = False,
         has_effects: bool = False,
+        secrets: Mapping[str, str] | None = None,
     ) -> Loaded:
         self._model, self._on_exit = model, on_exit
         timeout_s = (signature.load_timeout_s if signature else await _load_timeout_s(folder)) or timeout_s
@@ -245,7 +247,8 @@ class ChildRunner:
             folder = await self._files.share_model(folder, runs_code=kind(runtime).runs_code, is_writable=is_writable)
         self._begin_log(version, folder)
         self._sandbox.slows_prints = runtime == WEB
-        request = Load(folder, runtime, threads, signature, check_batching, self._gpu, has_effects)
+        request = Load(folder, runtime, threads, signature, check_batching, self._gpu, has_effects, dict(secrets or {}))
+        self._stderr.mask = Mask(request.secrets.values())
         loaded = await self._call(request, Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._fail_protocol("it reported another device than it was given")

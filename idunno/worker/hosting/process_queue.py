@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 from idunno.base.errors import IdunnoError
@@ -18,6 +20,8 @@ log = logging.getLogger("idunno.worker")
 
 RETRY_MS: Final = 30_000
 """After an extra process has failed to load. The others serve the model meanwhile."""
+EXIT_CHECK_S: Final = 1.0
+"""The loader does not announce the exit of a process that it has already released."""
 
 
 class ProcessQueue:
@@ -38,6 +42,7 @@ class ProcessQueue:
         self._tasks = Tasks()
         self._loading = 0
         self._retry_at_ms = 0
+        self._withdrawn: Runner | None = None
 
     @property
     def may_grow(self) -> bool:
@@ -57,8 +62,10 @@ class ProcessQueue:
         self._turns.append(turn)
         try:
             while self._is_ready():
-                if self._processes.idle and self._turns[0] is turn:
-                    return self._processes.idle.pop()
+                free = [runner for runner in self._processes.idle if runner is not self._withdrawn]
+                if free and self._turns[0] is turn:
+                    self._processes.idle.remove(free[-1])
+                    return free[-1]
                 if self.may_grow:
                     self._tasks.begin(self._grow_if_needed(), f"grow model {self._key[0]}")
                 await self._loader.wait_for_change()  # a task or a load ends
@@ -67,6 +74,21 @@ class ProcessQueue:
             self._turns.remove(turn)
             if self._turns:
                 self._loader.notify()
+
+    async def withdraw(self, runner: Runner) -> bool:
+        """Take this process once its task has ended, before any other task does. False: it has
+        exited."""
+        self._withdrawn = runner
+        try:
+            while runner.alive:
+                if runner in self._processes.idle:
+                    self._processes.idle.remove(runner)
+                    return True
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._loader.wait_for_change(), EXIT_CHECK_S)
+            return False
+        finally:
+            self._withdrawn = None
 
     async def grow(self) -> None:
         """Start one more process, if it fits the cores and the free memory."""

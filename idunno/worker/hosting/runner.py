@@ -87,6 +87,7 @@ class Runner(Protocol):
         is_private: bool = False,
         is_writable: bool = False,
         has_effects: bool = False,
+        secrets: Mapping[str, str] | None = None,
     ) -> Loaded:
         """Load the model from the absolute `folder`. Without a signature the process derives one;
         `check_batching` adds the batch-invariance check on synthetic rows. model.toml may override

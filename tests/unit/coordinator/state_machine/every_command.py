@@ -8,6 +8,7 @@ from idunno.coordinator.state_machine.schema.applications import ApplicationReco
 from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
 from idunno.coordinator.state_machine.schema.records import ModelFile, Receipt
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
+from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.support.state_machine import (
     N1,
@@ -87,6 +88,8 @@ COMMANDS: list[c.Command] = [
     team.Transfer((("model", "digits"),), "alice", "root@local"),
     team.Share((("model", "digits"),), "alice", "root@local"),
     team.RecordChange("stream.add", "clicks", "digits", "alice"),
+    SetSecret("TOKEN", b"sealed"),
+    RemoveSecret("TOKEN"),
     NoteKeyUse((("k1", 1),)),
 ]
 

@@ -1,0 +1,68 @@
+"""The commands for secrets."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from idunno.base.text import document_text
+from idunno.cli.common import render
+from idunno.cli.common.options import TEXT, Section, group
+from idunno.cli.common.running import note, result, usage, work
+from idunno.features.secrets.core.variables import BYTES_MAX, check_name
+
+
+@group("secret", section=Section.MODELS, brief="passwords for your models", example="idunno secret ls")
+def secret() -> None:
+    """Manage your secrets, which `deploy --secret NAME` passes as environment variables."""
+
+
+@secret.command("set", example="idunno secret set DATABASE_URL", context_settings={"allow_extra_args": True})
+@click.argument("name", type=TEXT)
+def set_secret(name: str) -> None:
+    """Set the secret NAME, from a prompt or from standard input.
+
+    One line break at the end is dropped. The processes that use the secret restart in turn, and
+    the command waits for that.
+    """
+    if "=" in name or click.get_current_context().args:
+        raise usage("give only the name, and the value at the prompt or on standard input: others can see arguments")
+    value = _value(check_name(name))
+    work(lambda cluster: cluster.set_secret(name, value, told=note))
+    result({"name": name}, lambda: click.echo(f"{name} is set"))
+
+
+def _value(name: str) -> str:
+    if sys.stdin.isatty():
+        return str(click.prompt(f"value of {name}", hide_input=True, err=True))
+    content = sys.stdin.buffer.read(BYTES_MAX + 1)
+    if len(content) > BYTES_MAX:
+        raise usage(f"standard input is too long: a secret has at most {BYTES_MAX:,} bytes")
+    try:
+        value = document_text(content).removesuffix("\n").removesuffix("\r")
+    except UnicodeDecodeError:
+        raise usage("standard input is not text: encode it, for example with `base64`") from None
+    if not value:  # the command before the pipe has probably failed
+        raise usage(f"standard input is empty: give the value, as in `idunno secret set {name} < FILE`")
+    return value
+
+
+@secret.command("ls", example="idunno secret ls")
+def ls() -> None:
+    """List your secrets and the models that use them. No command shows a value."""
+    secrets = work(lambda cluster: cluster.secrets())
+    rows = [(one.name, f"{one.updated[:19]}Z", one.models or None) for one in secrets]
+    result(secrets, lambda: render.table(["name", "updated", "models"], rows))
+
+
+@secret.command("rm", example="idunno secret rm DATABASE_URL")
+@click.argument("name", type=TEXT)
+@click.option("--force", is_flag=True, help="Also if a running version uses it. That fails until it is set again.")
+def rm(name: str, force: bool) -> None:
+    """Remove the secret NAME."""
+    work(lambda cluster: cluster.remove_secret(name, force=force))
+    result({"name": name}, lambda: click.echo(f"{name} removed"))
+
+
+COMMANDS = (secret,)

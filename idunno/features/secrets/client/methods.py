@@ -1,0 +1,66 @@
+"""Client methods for secrets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from idunno.base.errors import DeadlineExceeded, ModelFailed
+from idunno.base.text import some_of
+from idunno.client.connection.base import DEPLOY_S, Base, log, new_request
+from idunno.features.secrets import api
+from idunno.features.secrets.api import SecretInfo
+from idunno.features.secrets.core.variables import check_name, checked_variables
+from idunno.wire.calls import Empty
+
+POLL_S: Final = 0.25
+
+
+class Secrets(Base):
+    async def set_secret(self, name: str, value: str, *, told: Callable[[str], None] | None = None) -> None:
+        """Store a secret of yours, and wait until the processes that use it have restarted.
+
+        `deploy(..., secrets=[name])` passes it as an environment variable. `told` gets notices.
+        Raises InvalidArgument, and ModelFailed if a model does not load with the new value: that
+        is stored all the same, and the model serves with the earlier one.
+
+        >>> await cluster.set_secret("API_TOKEN", "correct horse")
+        """
+        checked_variables({name: value})
+        await self._check_upgraded(api.SINCE, "a secret")
+        await self._call(api.SET_SECRET, api.PutSecret(name, value, new_request()))
+        deadline = self._deadline(DEPLOY_S)
+        restarts = await self._call(api.RESTARTS, api.AskRestarts(name))
+        if restarts.pending:
+            (told or log.info)(f"restarting {some_of(restarts.pending)}")
+        while restarts.pending and not restarts.failed:
+            if deadline.remaining_s <= POLL_S:
+                raise DeadlineExceeded(f"{name} is set, and the restart of {some_of(restarts.pending)} continues")
+            await asyncio.sleep(POLL_S)
+            restarts = await self._call(api.RESTARTS, api.AskRestarts(name))
+        if restarts.failed:
+            raise ModelFailed(
+                f"{name} is set, but {restarts.failed[0]}; set a value that works, because a node that restarts "
+                "has only the new one"
+            )
+
+    async def secrets(self) -> list[SecretInfo]:
+        """List your secrets, without their values.
+
+        >>> [secret.name for secret in await cluster.secrets()]
+        """
+        await self._check_upgraded(api.SINCE, "a secret")
+        return (await self._call(api.SECRETS, Empty())).secrets
+
+    async def remove_secret(self, name: str, *, force: bool = False) -> None:
+        """Remove a secret of yours.
+
+        Raises NotFound, and Conflict if a running version uses it. With `force`, that version
+        fails until the secret is set again.
+
+        >>> await cluster.set_secret("API_TOKEN", "correct horse")
+        >>> await cluster.remove_secret("API_TOKEN")
+        """
+        await self._check_upgraded(api.SINCE, "a secret")
+        await self._call(api.REMOVE_SECRET, api.DropSecret(check_name(name), new_request(), force))

@@ -1,0 +1,44 @@
+"""Gives a model's process its variables and secrets."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base import text
+from idunno.features.secrets.core.masking import Mask
+from idunno.features.secrets.core.variables import checked_variables
+from idunno.models import model_toml
+from idunno.models.kinds.launch import launch_of
+from idunno.models.signature import Signature
+
+_ONLY_SHOWN: Final = ("description", "warnings", "samples", "example", "why_no_contributions")
+"""Fields of a signature. A mask in the others, such as column names, would change the outputs."""
+
+
+def variables_of(folder: Path) -> dict[str, str]:
+    """The plain variables of a model. Raises InvalidArgument."""
+    return checked_variables(model_toml.of_folder(folder).env | launch_of(folder).env)
+
+
+def set_variables(folder: Path, secrets: Mapping[str, str]) -> None:
+    """Call this only in a process of the model's own, before its code is imported."""
+    os.environ.update({**variables_of(folder), **secrets})
+    time.tzset()
+    text.MASKS[:] = [Mask(secrets.values()).text] if secrets else []
+
+
+def published(signature: Signature, folder: Path, secrets: Mapping[str, str]) -> Signature:
+    """A new signature as every user may read it, with the names of its variables."""
+    signature = replace(signature, variables=tuple(name for name in variables_of(folder) if name not in secrets))
+    if not secrets:
+        return signature
+    mask = Mask(secrets.values())
+    parameters = tuple(replace(one, default=mask.value(one.default)) for one in signature.parameters)
+    shown = {field: mask.value(getattr(signature, field)) for field in _ONLY_SHOWN}
+    return replace(signature, parameters=parameters, **shown)
