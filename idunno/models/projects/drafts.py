@@ -193,7 +193,11 @@ def _cog(script: _Script) -> _Draft | None:
             "output = [path.read_bytes() for path in paths]",
         ]
     if used := ["*files.values()"] * bool(files) + ["*paths"] * ("Path" in returns):
-        steps += [f"for path in {{{', '.join(used)}}}:", "    path.unlink()"]
+        steps += [
+            f"for path in {{{', '.join(used)}}}:",
+            "    if not path.resolve().is_relative_to(os.getcwd()):  # a temporary file",
+            "        path.unlink()",
+        ]
     setup = [_call("predictor", methods["setup"], "")] if "setup" in methods else []
     return _Draft(
         f"{script.path} is a Cog predictor",
