@@ -30,7 +30,7 @@ from idunno.client.sources import models as sources
 from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fingerprint_of_identity, fingerprint_with
 from idunno.features.machines import client as machines
 from idunno.features.machines.api import StatedNeeds
-from idunno.features.secrets.client.deploying import Provisions, provisions_of
+from idunno.features.secrets.client.deploying import provisions_of
 from idunno.models import model_toml
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel, Origin, origin_of, upstream
@@ -82,7 +82,7 @@ async def model_steps(
     if (source := source_of(entry.path)) is not None:
         choices = source.added_to(choices)
     provisions = await provisions_of(cluster, name, entry.project(folder), entry.secrets, entry.network)
-    resolved, fingerprint, is_serving = await _wanted(cluster, entry, choices, provisions, folder, stored)
+    resolved, fingerprint, is_serving = await _wanted(cluster, entry, choices, folder, stored)
     fingerprint = fingerprint_with(provisions.fingerprint(fingerprint), entry.needs, provisions.access)
     alias = resolved.followed
     provisions.check_source(resolved.source, alias)
@@ -107,7 +107,7 @@ async def model_steps(
         return [Step(Change("add", "model", name, shown), deploy)]
     needs, history = entry.needs.before(await _needs_in_files(cluster, stored)).resolved(), stored.history
     is_provided = provisions.access == stored.access and provisions.env_file.is_serving
-    if source is not None or entry.path.startswith(mlflow.PREFIXES):  # their files were not compared
+    if entry.path.startswith(mlflow.PREFIXES):  # its files may not have been compared
         is_provided &= entry.env == await stored_variables(cluster, stored)
     if needs != stored.needs or not is_provided:  # then the files do not matter
         is_serving = False
@@ -162,12 +162,7 @@ def _settings_steps(cluster: Cluster, entry: ModelEntry, stored: StoredModel) ->
 
 
 async def _wanted(
-    cluster: Cluster,
-    entry: ModelEntry,
-    choices: Choices,
-    provisions: Provisions,
-    folder: Path,
-    stored: StoredModel | None,
+    cluster: Cluster, entry: ModelEntry, choices: Choices, folder: Path, stored: StoredModel | None
 ) -> Wanted:
     project = entry.project(folder)
     if source_of(entry.path) is not None or upstream.is_source(entry.path):
@@ -196,7 +191,6 @@ async def _wanted(
             path = folder / await asyncio.to_thread(example_or_path, os.path.expanduser(entry.path))  # noqa: ASYNC240
             resolved = Resolved(path)
             found = await asyncio.to_thread(find_project, path, entry.api, choices, project)
-        found = await asyncio.to_thread(provisions.added_to, found)
         fingerprint = await asyncio.to_thread(fingerprint_of_files, found)
         return Wanted(resolved, fingerprint, await _is_version(cluster, found, stored))
 

@@ -247,7 +247,6 @@ class Models(Base):
             if not isinstance(path, str | os.PathLike | Resolved):
                 project.refuse_for("a fitted object")
                 found, check = await save_object(self, path, example, api, choices, copies, encoded, told or log.info)
-                found = await asyncio.to_thread(provisions.added_to, found)
                 checks.append(check)
             elif example is not None:
                 raise InvalidArgument(
@@ -265,11 +264,11 @@ class Models(Base):
                     found = await self._find(resolved.path, api, choices, project, report, downloaded)
                 if expectation is not None:
                     found = await asyncio.to_thread(expectation.table.withheld_from, found)
-                found = await asyncio.to_thread(provisions.added_to, found)
                 source, fingerprint = await sources.provenance(resolved, found, api, choices)
             if expectation is not None:
                 checks.append(expectation.check)
             await plans.check_keeps_app(self, model, found)
+            found = await asyncio.to_thread(provisions.checked, found)
             if found.machine_version:
                 await self._check_upgraded(found.machine_version, "a web app" if found.runtime == WEB else "this model")
             stated = await needs.of_model(

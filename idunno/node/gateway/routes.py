@@ -131,6 +131,7 @@ class GatewayRoutes:
             signature_pending=signature is None and version.read_task is not None and not version.was_tried,
             is_tracked=self._machine.namespace.find(tracking_name(record.model)) is not None,
             has_network=bool(record.access.ports),
+            has_secrets=bool(record.access.secrets),
             holders=tuple(ready),
         )
 

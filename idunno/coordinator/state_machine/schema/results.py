@@ -16,6 +16,7 @@ from idunno.coordinator.state_machine.schema import (
     dataset_commands,
     key_commands,
     retention_commands,
+    secret_commands,
     team_commands,
 )
 from idunno.coordinator.state_machine.schema.records import NodeRecord, UserRecord, VersionRecord
@@ -167,6 +168,8 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     team_commands.Share: Done,
     team_commands.RecordChange: Done,
     key_commands.NoteKeyUse: Done,
+    secret_commands.SetSecret: Done,
+    secret_commands.RemoveSecret: Done,
 }
 """The result type of every command."""
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import json
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -19,10 +18,6 @@ from idunno.features.secrets.core.variables import READ_AT_START, check_name, ch
 from idunno.models import model_toml
 from idunno.models.access import Access, checked_ports
 from idunno.models.kinds import FoundModel, kind
-from idunno.models.kinds.files import made_file
-from idunno.models.kinds.folders import ENTRY
-from idunno.models.kinds.interface import ModelFile
-from idunno.models.kinds.launch import launch_in
 from idunno.models.projects.options import ProjectOptions
 from idunno.wire.calls import Empty
 
@@ -36,11 +31,10 @@ class Provisions:
     env_file: api.SealedEnv
 
     def fingerprint(self, of_model: str) -> str:
-        """The same model with other values is another deploy. Every user can read the result."""
-        if not of_model or not (self.project.env or self.env_file.sealed):
+        """The same model with another .env file is another deploy. Every user can read the result."""
+        if not of_model or not self.env_file.sealed:
             return of_model
-        plain = json.dumps([of_model, sorted(self.project.env.items())])
-        return blake3(plain.encode() + self.env_file.sealed).hexdigest(16)
+        return blake3(of_model.encode() + self.env_file.sealed).hexdigest(16)
 
     def check_source(self, source: str, followed: str = "") -> None:
         """A client stores what it fetches as its user's files, whoever has written it. `followed`:
@@ -49,35 +43,22 @@ class Provisions:
             way = f"name its version, {source}" if followed else "fetch it with `idunno get`, and deploy your copy"
             raise PermissionDenied(f"others may change {followed or source}, so it gets no secrets or ports: {way}")
 
-    def added_to(self, found: FoundModel) -> FoundModel:
-        """The model with the plain variables, and without the .env file. Raises InvalidArgument,
-        OSError."""
-        files = {file.name: file for file in found.files if not self._is_env_file(file)}
-        in_toml = model_toml.read(_content(files[model_toml.NAME])).env if model_toml.NAME in files else {}
-        names = [*checked_variables({**in_toml, **self.project.env}), *self.access.secret_names]
-        if not names and len(files) == len(found.files):
+    def checked(self, found: FoundModel) -> FoundModel:
+        """The model, with notes on its variables. Raises InvalidArgument, OSError."""
+        variables = dict(self.project.env)
+        for file in found.files:
+            if file.name == model_toml.NAME:
+                variables = model_toml.read(file.path.read_bytes() if file.path else file.content).env | variables
+        if not (names := [*checked_variables(variables), *self.access.secret_names]):
             return found
         if found.conversion is not None or not kind(found.runtime).runs_code:
             raise InvalidArgument(
                 f"a model of kind {found.runtime} runs no code of yours: deploy it without variables and secrets"
             )
-        content = _content(files[ENTRY]) if ENTRY in files else b'{"entry": "", "api": ""}'
-        if not self.project.env.items() <= launch_in(content).env.items():
-            entry = json.loads(content)
-            entry.setdefault("launch", {}).setdefault("env", {}).update(sorted(self.project.env.items()))
-            files[ENTRY] = made_file(ENTRY, json.dumps(entry).encode())
         notes = list(found.notes)
         if late := [name for name in names if READ_AT_START.fullmatch(name)]:
             notes.append(f"{some_of(late)} may have no effect: variables are set after Python and NumPy have started")
-        version = max(found.machine_version, api.SINCE)
-        return dataclasses.replace(found, files=list(files.values()), notes=notes, machine_version=version)
-
-    def _is_env_file(self, file: ModelFile) -> bool:
-        return file.path is not None and self.project.env_file is not None and file.path.samefile(self.project.env_file)
-
-
-def _content(file: ModelFile) -> bytes:
-    return file.content if file.path is None else file.path.read_bytes()
+        return dataclasses.replace(found, notes=notes, machine_version=max(found.machine_version, api.SINCE))
 
 
 async def provisions_of(

@@ -63,7 +63,8 @@ class Cache:
     def submit(self, request: InferenceRequest, version: int, max_age_s: float) -> None:
         """`version`: the one that serves."""
         route = self._backend.routes.get(request.model)
-        if route is not None and (route.of(version) or route).has_network:
+        route = route and (route.of(version) or route)
+        if route is not None and (route.has_network or route.has_secrets):
             self._backend.submit(request)
             return
         key, now = digest(request, version), self._clock()
