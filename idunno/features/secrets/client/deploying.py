@@ -31,7 +31,7 @@ class Provisions:
     env_file: api.SealedEnv
 
     def fingerprint(self, of_model: str) -> str:
-        """The same model with another .env file is another deploy. Every user can read the result."""
+        """The same model with another .env file is another deploy. The result is public."""
         if not of_model or not self.env_file.sealed:
             return of_model
         return blake3(of_model.encode() + self.env_file.sealed).hexdigest(16)
