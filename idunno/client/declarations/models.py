@@ -98,7 +98,7 @@ async def model_steps(
         device=entry.device,
         secrets=entry.secrets,
         network=entry.network,
-        **asdict(entry.project(folder)),
+        **{key: value for key, value in asdict(provisions.project).items() if key not in ("model", "path", "access")},
         **asdict(choices),
         **_settings(entry),
     )

@@ -239,6 +239,8 @@ class ModelRoute(msgspec.Struct, frozen=True, kw_only=True):
     """Its responses are kept, to be compared with labels (features/accuracy/)."""
     has_network: bool = False
     """Its answers may change, and its rows may have effects."""
+    has_secrets: bool = False
+    """Its answers may change with their values."""
 
     def of(self, version: int) -> ModelRoute | None:
         """The route of `version` (0: the serving version), or None if it is not served."""
