@@ -187,6 +187,7 @@ EMPTY = [
 ]
 
 FILL = [
+    Step("deploy echo example:echo --dry-run", "(?s)kind python.*sent:"),
     Step("deploy echo example:echo", "echo version 1 is deployed"),
     Step("deploy iris-classifier example:iris --workers 1", "iris-classifier version 1 is deployed"),
     fails("deploy broken broken.py --workers 1", "the weights are missing"),

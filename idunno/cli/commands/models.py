@@ -146,6 +146,9 @@ def deploy(
     MLServer or TorchServe. A .toml file of the same name adds settings. example:echo, example:iris
     and example:diabetes are built in.
 
+    In a project's folder, its FastAPI or Flask app or its model is found: see
+    `idunno docs projects`.
+
     PATH may also be s3://BUCKET/KEY, hf:ORG/NAME[@REVISION] for a model on the Hugging Face Hub, or
     a folder that save_pretrained has written. With openai:URL[,URL...], an admin deploys
     OpenAI-compatible servers that already run, such as vLLM or Ollama.

@@ -72,7 +72,7 @@ def likeliest(folder: Folder, apps: Sequence[App]) -> list[App]:
     """The apps between which nothing decides (rule 1)."""
     modules = {app.file: folder.imported(app.file)[0] for app in apps}
     signs: list[Callable[[App], object]] = [
-        lambda app: app.command and "/" not in app.command.source,
+        lambda app: app.command and not re.search("/|compose", app.command.source),
         lambda app: not _ASIDE.search(app.file),
         lambda app: app.command or not any(set(modules[app.file]) < set(modules[other.file]) for other in apps),
         lambda app: any(_PREDICTS.search(folder.text(name)) for name in modules[app.file]),

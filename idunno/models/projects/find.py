@@ -159,7 +159,7 @@ class _Export(msgspec.Struct):
 
     runtime: str = ""
     hidden: list[str] = []
-    entry: str = ""
+    entry: str = ""  # only to check its type
 
 
 def _exported(path: Path) -> FoundModel | None:
@@ -210,7 +210,8 @@ def _finished(
         launch = msgspec.structs.replace(launch, path=tuple(dict.fromkeys([*launch.path, *more])))
     launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})
     named, version = {file.name: file for file in files}, found.machine_version
-    hidden = sorted(name for name in named if "/." in f"/{name}") if folder is not None else entry.get("hidden", [])
+    chosen = [name for name in named if is_discovered or (folder is not None and name in folder.files)]
+    hidden = sorted(name for name in chosen if "/." in f"/{name}") or entry.get("hidden", [])
     if launch != Launch() or (runs_code and (hidden or is_discovered)):
         entry |= {"runtime": found.runtime, "hidden": hidden, "launch": msgspec.to_builtins(launch, order="sorted")}
         named[ENTRY], version = made_file(ENTRY, json.dumps(entry).encode()), max(version, 8)

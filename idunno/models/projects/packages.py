@@ -74,6 +74,7 @@ def packages_of(
     draft.add(_read(chosen, app) if chosen else package_lists.pip_lines(lines_of(content), own, set()), chosen or own)
     models, outdated = used_models(paths, [entry] if entry in paths else paths), list[list[str]]()
     if is_discovered:
+        models = models or used_models(paths, paths)  # a variable may name the model
         draft.add_to_path(chosen.parent if chosen else folder)
     if chosen is None or lines_of(chosen.read_bytes()):  # an empty file selects the nodes' packages
         if stored.path is None and own not in lists:  # what its kind needs
