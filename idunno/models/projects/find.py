@@ -206,6 +206,7 @@ def _finished(
     if runs_code:
         packages = packages_of(root, entry["entry"], files, options, is_discovered=is_discovered)
         files, notes = packages.files, [*notes, *packages.notes]
+        found = replace(found, machine_version=max(found.machine_version, packages.machine_version))
         more = (one for one in packages.path if one != launch.directory)
         launch = msgspec.structs.replace(launch, path=tuple(dict.fromkeys([*launch.path, *more])))
     launch = msgspec.structs.replace(launch, route=options.route or launch.route, env={**launch.env, **options.env})

@@ -17,6 +17,8 @@ from idunno.models.kinds.requirements import lines_of, name_of
 from idunno.models.projects.known_packages import NAMES
 from idunno.models.requirements import CONSTRAINT, NO_DEPS, split_hashes, wheel_of
 
+INCLUDES: Final = {"-r": "", "--requirement": "", "-c": CONSTRAINT, "--constraint": CONSTRAINT}
+"""The options that include a file, each with the prefix that its lines get."""
 _PUBLIC: Final = ("pypi.org", "pypi.python.org", "files.pythonhosted.org", "download.pytorch.org")
 _CONDA_BUILD: Final = re.compile(r"file:.*_\d{10,13}/work\b(?:.*/\w+-(\d[\w.]*)-.*\.whl)?")
 """Where `pip freeze` says that a package of conda came from, with its version if that shows."""
@@ -29,7 +31,7 @@ class Listed:
     """A package in a list."""
 
     requirement: str
-    """Its name, extras and versions. A path or URL may have no name."""
+    """Its name, extras and versions, or one of INCLUDES. A path or URL may have no name."""
     markers: Sequence[str] = ()
     """All of them must hold."""
     hashes: Sequence[str] = ()
@@ -51,23 +53,16 @@ def extras_of(requirement: str) -> list[str]:
 
 
 def requirements_txt(file: Path) -> Iterator[Listed]:
-    return pip_lines(lines_of(file.read_bytes()), file, set())
+    return pip_lines(lines_of(file.read_bytes()), file)
 
 
-def pip_lines(lines: Sequence[str], file: Path, seen: set[tuple[Path, str]], prefix: str = "") -> Iterator[Listed]:
-    """From lines of `file`, and the files that they include. `prefix`: CONSTRAINT or ""."""
-    if (file.resolve(), prefix) in seen:
-        return
-    seen.add((file.resolve(), prefix))
+def pip_lines(lines: Sequence[str], file: Path) -> Iterator[Listed]:
     for line in lines:
         option, value = re.findall(r"^(--[\w-]+|-\w|)[\s=]*(.*)", line)[0]
-        if option in ("-r", "--requirement", "-c", "--constraint"):
-            if not (included := file.parent / value.strip("'\"").replace("\\", "/")).is_file():
-                raise InvalidArgument(f"{file} includes {included.name}, which is not a file here: add it")
-            yield from pip_lines(lines_of(included.read_bytes()), included, seen, CONSTRAINT if "-c" in option else "")
+        if option in INCLUDES:
+            yield Listed(option, source=file.parent / value.strip("'\"").replace("\\", "/"))
         elif option in ("", "-e", "--editable", NO_DEPS):
-            one = listed_in(value or option, file.parent)
-            yield replace(one, requirement=prefix + one.requirement)
+            yield listed_in(value or option, file.parent)
         elif option in _INDEXES:
             _check_index(file, "" if value.strip("./") == "wheels" else value)
         elif option not in _WITHOUT_EFFECT:
@@ -78,7 +73,7 @@ def listed_in(line: str, folder: Path) -> Listed:
     """From a line as pip reads it."""
     bare, hashes = split_hashes(line)
     requirement, _, marker = map(str.strip, bare.partition(";"))
-    if wheel_of(requirement) or not re.search(r"[@/\\]|^\.|\.whl$", requirement):
+    if len(bare) > 1000 or wheel_of(requirement) or not re.search(r"[@/\\]|^\.|\.whl$", requirement):
         return Listed(requirement, [marker], hashes)
     name, place, extras = re.findall(r"^(?:([\w.-]+(?:\[.*?\])?)\s*@\s*)?(.*?)(\[.*\])?$", requirement)[0]
     if name and (built := _CONDA_BUILD.match(place)):
@@ -116,7 +111,7 @@ def pyproject(file: Path, extras: Sequence[str] = (), *, is_locked: bool = False
                 yield from_table(name, table, file, indexes)
     dynamic = tools.get("setuptools", {}).get("dynamic", {}).get("dependencies", {}).get("file", ())
     for name in [dynamic] if isinstance(dynamic, str) else dynamic:
-        yield from requirements_txt(file.parent / name)
+        yield Listed("-r", source=file.parent / name)
 
 
 def pipfile(file: Path) -> Iterator[Listed]:
@@ -143,7 +138,7 @@ def conda_environment(file: Path) -> Iterator[Listed]:
     for indent, item in re.findall(r"(?m)^( *)- +(.*?)(?:\s+#.*|\s*)$", document_text(file.read_bytes())):
         item = item[1:-1] if item.startswith(("'", '"')) else item
         if pip_indent is not None and len(indent) > pip_indent:
-            yield from pip_lines([item], file, set())
+            yield from pip_lines([item], file)
             continue
         pip_indent = len(indent) if item == "pip:" else None
         name, version, other = re.findall(r"^(?:.*::)?([\w.-]*)\s*(?:=*(\d+(?:\.\d+)*).*|(.*))", item)[0]

@@ -3,6 +3,8 @@
 # Rule 1: a folder that needs no discovery keeps its packages, unless an option says otherwise or
 #         no worker could install them.
 # Rule 2: a package from a URL, a path or a private index never becomes a bare name.
+# Rule 3: a list leads to no file outside the folder, unless the deployer has chosen that list. A
+#         gateway runs this on uploads, outside any sandbox.
 from __future__ import annotations
 
 import ast
@@ -11,7 +13,7 @@ import re
 import shlex
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -27,10 +29,10 @@ from idunno.models.kinds.usage import modules_of, used_models
 from idunno.models.projects import locks, package_lists
 from idunno.models.projects.known_packages import IMPORTS, OUTDATED, PLATFORMS
 from idunno.models.projects.options import ProjectOptions
-from idunno.models.projects.package_lists import Listed
+from idunno.models.projects.package_lists import INCLUDES, Listed
 from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, RELAX, WHEELS
 
-LOCKS: Final = ("uv.lock", "pylock.toml", "poetry.lock", "Pipfile.lock")
+LOCKS: Final = ("uv.lock", "pylock.toml", "poetry.lock", "Pipfile.lock", "requirements.lock")
 LISTS: Final = (REQUIREMENTS, *LOCKS, "pyproject.toml", "Pipfile", "environment.yml", "environment.yaml", "setup.py")
 """In a folder, the first that names a package counts."""
 _OTHER_LIST: Final = re.compile(r"(?i)(?!.*(dev|test|docs?\b|lint|train)).*requir\w*ments?.*\.txt")
@@ -46,6 +48,8 @@ class Packages:
     path: tuple[str, ...] = ()
     """More folders for sys.path, relative to the project's."""
     notes: list[str] = field(default_factory=list)
+    machine_version: int = 0
+    """A worker of 0.4 would ignore FIT and RELAX, and store other releases for good."""
 
 
 def packages_of(
@@ -68,10 +72,10 @@ def packages_of(
     ignored = [one for one in lists if not mode and _is_ignored(one, chosen or own, app)]
     notes = [_choice(source or ("its imports" if is_searched else "the nodes' own Python"), ignored)]
     if not (chosen or is_searched or (options.relax and content) or cannot_install(content)):
-        return Packages(list(files), notes=notes if ignored or options.relax else [])
+        return Packages(list(files), (), notes if ignored or options.relax else [], 8 if mode else 0)
 
-    draft = _Draft(folder, named, notes, relax=options.relax or mode == RELAX)
-    draft.add(_read(chosen, app) if chosen else package_lists.pip_lines(lines_of(content), own, set()), chosen or own)
+    draft = _Draft(folder, named, notes, options.relax or mode == RELAX, is_confined=options.requirements is None)
+    draft.add(_read(chosen, app) if chosen else package_lists.pip_lines(lines_of(content), own), chosen or own)
     models, outdated = used_models(paths, [entry] if entry in paths else paths), list[list[str]]()
     if is_discovered:
         models = models or used_models(paths, paths)  # a variable may name the model
@@ -85,7 +89,7 @@ def packages_of(
     text = "".join(f"{line}\n" for line in dict.fromkeys([*head, *draft.lines])).encode()
     preferences = requirements.read_preferences(content) if mode else [*preferences_for(models), *outdated]
     named[REQUIREMENTS] = made_file(REQUIREMENTS, requirements.with_preferences(text, preferences))
-    return Packages(list(named.values()), tuple(dict.fromkeys(draft.path)), list(dict.fromkeys(map(one_line, notes))))
+    return Packages(list(named.values()), tuple(dict.fromkeys(draft.path)), [*dict.fromkeys(map(one_line, notes))], 8)
 
 
 @dataclass(slots=True)
@@ -96,12 +100,16 @@ class _Draft:
     files: dict[str, ModelFile]
     notes: list[str]
     relax: bool
+    is_confined: bool
     lines: list[str] = field(default_factory=list)
     path: list[str] = field(default_factory=list)
-    projects: set[tuple[Path, str]] = field(default_factory=set)
+    included: set[tuple[Path, str]] = field(default_factory=set)
 
     def add(self, listed: Iterable[Listed], file: Path) -> None:
         for one in listed:
+            if one.requirement in INCLUDES:
+                self._include(Path(one.source), file, INCLUDES[one.requirement])
+                continue
             name, line = name_of(one.requirement), self._located(one, file) if one.source else one.requirement
             markers, hashes = list(filter(None, one.markers)), one.hashes if line == one.requirement else ()
             if one.source:
@@ -149,11 +157,25 @@ class _Draft:
         self.path += [one.as_posix() for one in found if one.parts]
         return bool(found)
 
+    def _include(self, file: Path, by: Path, prefix: str = "", extras: Sequence[str] = ()) -> None:
+        if not self._may_read(file):
+            flag = f"--requirements {shlex.quote(str(by))}"
+            raise InvalidArgument(
+                one_line(f"{by} includes {file}, which is not in {self.root}: if it exists, add {flag}")
+            )
+        if (key := (file.resolve(), prefix + ",".join(extras))) not in self.included:
+            self.included.add(key)
+            for one in _read(file, file.parent, extras):
+                self.add([one if one.source else replace(one, requirement=prefix + one.requirement)], file)
+
+    def _may_read(self, file: Path) -> bool:
+        return file.is_file() and (not self.is_confined or file.resolve().is_relative_to(self.root.resolve()))
+
     def _located(self, one: Listed, file: Path) -> str:
         """The line for a package that no public index may supply (rule 2)."""
         name, source = name_of(one.requirement.removeprefix(CONSTRAINT)), one.source
         never = name and CONSTRAINT + name + NEVER
-        if isinstance(source, Path) and source.suffix == ".whl" and source.is_file():
+        if isinstance(source, Path) and source.suffix == ".whl" and self._may_read(source):
             self.files[WHEELS + source.name] = model_file(source, WHEELS + source.name)
         if wheels := [each for each in self.files if requirements.wheel_of(each) and name_of(each) == name]:
             return max(wheels, key=lambda each: f"-{one.requirement.partition('==')[2]}-" in each)
@@ -161,10 +183,9 @@ class _Draft:
             self.notes.append(f"{file} uses a private index: the workers' index must have the same files")
             return one.requirement
         if isinstance(source, Path) and (self.add_to_path(source) or source.resolve() == file.parent.resolve()):
-            if "lock" not in file.name and (source.resolve(), one.requirement) not in self.projects:
-                self.projects.add((source.resolve(), one.requirement))
-                for its in filter(Path.is_file, (source / "pyproject.toml", source / "setup.py")):
-                    self.add(_read(its, source, package_lists.extras_of(one.requirement)), its)
+            for its in filter(self._may_read, (source / "pyproject.toml", source / "setup.py")):
+                if "lock" not in file.name:  # which has their packages already
+                    self._include(its, file, extras=package_lists.extras_of(one.requirement))
             return never
         place = re.sub(r"(?<=//)[^/]*@|[?#].*", "", str(source))  # without passwords and tokens
         why = one_line(f"{file} takes {name or 'a package'} from {place}, which workers do not use")
@@ -221,7 +242,7 @@ def _read(file: Path, app: Path, extras: Sequence[str] = ()) -> list[Listed]:
 def _names_packages(file: Path, app: Path) -> bool:
     """A pyproject.toml often has only the settings of tools."""
     try:
-        return any(not isinstance(one.source, Path) for one in _read(file, app))
+        return any(one.requirement in INCLUDES or not isinstance(one.source, Path) for one in _read(file, app))
     except (InvalidArgument, OSError):  # reported if the file is used
         return True
 

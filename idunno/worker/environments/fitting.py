@@ -84,7 +84,7 @@ class Fitting:
         return {name: f"{name}{self._written[name]}" for name in names if not self._options(name)}
 
     def is_left_out(self, name: str) -> bool:
-        return name in self._left_out or (self._may_move(name) and not self._wheels(name))
+        return name in self._left_out or (self._may_move(name) and not self.releases(name))
 
     def lines(self) -> list[str]:
         """The requirements and constraints for pip's next turn."""

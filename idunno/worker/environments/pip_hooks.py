@@ -24,7 +24,7 @@ from idunno.worker.environments.fitting import Demand, Fitting
 from idunno.worker.environments.preferences import REFUSAL, Wanted
 
 TURNS_MAX: Final = 200
-"""A freeze of Anaconda, with 250 packages, takes about 30."""
+"""Each turn settles one conflict, or passes over one release."""
 LISTED_CHARACTERS_MAX: Final = 700
 """An error in the log has at most 1,000."""
 PYTHON: Final = f"Python {sys.version_info.major}.{sys.version_info.minor}"
