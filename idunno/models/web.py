@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import zlib
+from collections.abc import Mapping
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, Final, TypeAlias
 from urllib.parse import quote
@@ -54,13 +57,23 @@ def is_row(request: WebRequest, body: bytes, route: str) -> bool:
     return is_declared(request, route) and request.query == path_and_query(route)[1] and len(body) <= ROW_BYTES_MAX
 
 
-def output_of(headers: Headers, body: bytes) -> list[Any]:
-    """A response as a row's output: JSON, or else text. Empty if it is neither, or too large."""
-    encoding = next((value for name, value in headers if name.lower() == b"content-encoding"), b"")
+def value_of(headers: Mapping[bytes, bytes], body: bytes | bytearray) -> Any:
+    """A response as JSON, text or bytes. Flask calls the result of `json.dumps` HTML."""
+    if b"json" in headers.get(b"content-type", b"") or body.startswith((b"{", b"[")):
+        with suppress(ValueError):
+            return json.loads(body)
     try:
-        text = (zlib.decompressobj(wbits=47).decompress(body, ROW_BYTES_MAX + 1) if encoding else body).decode()
-        return [msgspec.json.decode(text)] if len(text.encode()) <= ROW_BYTES_MAX else []
-    except (zlib.error, UnicodeDecodeError, RecursionError):
+        return body.decode()
+    except UnicodeDecodeError:
+        return body
+
+
+def output_of(headers: Headers, body: bytes) -> list[bytes]:
+    """A client's response as the JSON of a row's output. Empty if it is unreadable or too large."""
+    named = {name.lower(): value for name, value in headers}
+    try:
+        if b"content-encoding" in named:
+            body = zlib.decompressobj(wbits=47).decompress(body, ROW_BYTES_MAX + 1)  # gzip or deflate
+        return [msgspec.json.encode(value_of(named, body))] if len(body) <= ROW_BYTES_MAX else []
+    except (zlib.error, UnicodeEncodeError, RecursionError):
         return []
-    except msgspec.MsgspecError:
-        return [text]

@@ -54,7 +54,7 @@ class WebClientRequest(ClientRequest):
             return
         row, output = self._row_for(outputs.version) if isinstance(outputs, WebResponse) else None, None
         if row is not None and isinstance(outputs, WebResponse) and status < 300:
-            values = tuple(map(msgspec.json.encode, output_of(outputs.headers, outputs.body)))
+            values = tuple(output_of(outputs.headers, outputs.body))
             row, output = (row, Outputs(outputs.version, values)) if values else (None, None)
         if output is not None and endpoint.route.is_tracked:
             self.keep(self.model, output, False)

@@ -10,6 +10,7 @@ Rule 3: batches of rows wait for the loop, so they are passed on to the main thr
 from __future__ import annotations
 
 import asyncio
+import json
 import math
 import os
 import sys
@@ -30,7 +31,7 @@ from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets
 from idunno.models.signature import call_timeout_s
 from idunno.models.timeouts import how_to_raise
-from idunno.models.web import REQUESTS_MAX, is_declared, is_row, output_of
+from idunno.models.web import REQUESTS_MAX, Headers, is_declared, is_row, output_of
 from idunno.runner.interface.model import CallContext
 from idunno.runner.interface.web import WebApp
 from idunno.runner.web.call import AppCall
@@ -175,9 +176,7 @@ class WebServer:
             except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # a form or a file
                 return
             group = Group(range(1), {context.signature.inputs[0].name: rows}, {})
-            context.observer(
-                context, group, lambda _: dict(zip(["output"], output_of(call.headers, response), strict=False))
-            )
+            context.observer(context, group, lambda _: _outputs(call.headers, response))
 
     def _tick(self) -> None:
         """Enforce deadlines, and report the load and that the loop runs."""
@@ -207,6 +206,11 @@ class WebServer:
             sys.stderr.write(_stacks(call.task))
         call.task.cancel()
         self._answer_if_ready(call)
+
+
+def _outputs(headers: Headers, response: bytes) -> dict[str, Any]:
+    found = output_of(headers, response)
+    return {"output": json.loads(found[0])} if found else {}
 
 
 def _stacks(task: asyncio.Task[None]) -> str:

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import time
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -14,7 +12,7 @@ import msgspec
 from idunno.base.errors import ModelFailed
 from idunno.base.text import one_line
 from idunno.models.kinds.interface import RowsRejected
-from idunno.models.web import BODY_BYTES_MAX, WebRequest, path_and_query
+from idunno.models.web import BODY_BYTES_MAX, WebRequest, path_and_query, value_of
 from idunno.runner.interface.web import Message
 from idunno.runtimes.web.host import Host
 
@@ -31,14 +29,7 @@ class Response:
     body: bytearray = field(default_factory=bytearray)
 
     def value(self) -> Any:
-        """The body as JSON, text or bytes. Flask calls the result of `json.dumps` HTML."""
-        if b"json" in self.headers.get(b"content-type", b"") or self.body.startswith((b"{", b"[")):
-            with suppress(ValueError):
-                return json.loads(self.body)
-        try:
-            return self.body.decode()
-        except UnicodeDecodeError:
-            return self.body
+        return value_of(self.headers, self.body)
 
 
 async def fetch(host: Host, method: str, target: str, body: bytes = b"") -> Response:

@@ -1,0 +1,285 @@
+"""Web requests from the inference service to real processes: here, over a link, and relayed."""
+
+import asyncio
+import json
+import os
+import shutil
+import signal
+import time
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from idunno.base.errors import ConnectionLost, DeadlineExceeded, Exhausted, ModelFailed, NotReady
+from idunno.gateway.channels import outbound
+from idunno.gateway.control.messages import ChannelFree, Demands, Predict, Predicted, encode, from_gateway
+from idunno.gateway.inference.core.request import Body, ModelRoute, Stopping
+from idunno.gateway.inference.core.web_calls import AppLost
+from idunno.gateway.inference.service import InferenceService
+from idunno.gateway.inference.web import WebClientRequest, WebResponse
+from idunno.ipc.outbox import Outbox
+from idunno.ipc.packets import Packets
+from idunno.models.kinds.folders import ENTRY
+from idunno.models.kinds.launch import Launch
+from idunno.models.web import BODY_BYTES_MAX, REQUESTS_MAX, WebRequest
+from idunno.runner.web.server import HUNG_MAX
+from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.worker.hosting.channels import ProcessChannels
+from idunno.worker.hosting.process import ChildFactory
+from tests.support.worker import until
+from tests.unit.gateway.channels.test_links import has_replica, invite
+from tests.unit.gateway.fake_replicas import Request, world
+
+pytestmark = pytest.mark.slow
+every_way = pytest.mark.parametrize("way", ["local", "link", "relay"])
+WAIT = b'{"wait":1}'
+
+
+class Client(WebClientRequest):
+    status, error, has_room = 0, None, True
+
+    def __init__(self, service, body):
+        super().__init__(service, service.endpoint("m"), Body(body), object(), "ann", 0.0, "")
+        self.body = bytearray()
+
+    def send_head(self, status, headers):
+        self.status = status
+
+    def send_chunk(self, value):
+        self.body += value
+        return self.has_room
+
+    def respond(self, outputs):
+        if isinstance(outputs, WebResponse):
+            self.status, self.body = outputs.status, outputs.body
+
+    def refuse(self, error):
+        self.error = error
+
+    def __await__(self):
+        yield from until(lambda: self.finished).__await__()
+        return self
+
+
+class Site:
+    """Clients call the gateway `here`, and the processes are `there`. It plays their nodes."""
+
+    def __init__(self, folder, stack, here, there):
+        self.folder, self.stack, self.here, self.there = folder, stack, here, there
+        self.service = InferenceService(here.dispatcher, time.monotonic)
+        self.channels, self.printed, self.to_node, self.faults, self.routes = ProcessChannels(), [], [], [], {}
+        self.channels.log_of = lambda *_: self.printed.extend
+        for one, other in {here: there, there: here}.items():
+            asyncio.get_running_loop().add_reader(one.node.fileno(), self._relay, one, Outbox(other.node.try_send))
+            stack.callback(asyncio.get_running_loop().remove_reader, one.node.fileno())
+
+    def _relay(self, source, outbox):
+        packet = source.node.receive()
+        match message := from_gateway(packet.head):
+            case Predict() if self.faults:
+                source.tell(replace(self.faults.pop(), id=message.id))
+            case Predict():
+                outbox.put(packet.head, [bytes(packet.data)])
+            case Predicted():
+                outbox.put(encode(replace(message, worker="n2")), [bytes(packet.data)])
+            case _:
+                self.to_node.append(message)
+
+    async def start(self, version=1, route="/predict", toml="", **fields):
+        folder = self.folder / f"v{version}"
+        folder.mkdir(exist_ok=True)
+        shutil.copy(Path(__file__).with_name("served_app.py"), folder)
+        (folder / "model.toml").write_text(toml)
+        entry = {"entry": "served_app.py", "api": "", "launch": Launch("served_app:app", route)}
+        (folder / ENTRY).write_bytes(msgspec.json.encode(entry))
+        self.runner = await ChildFactory(Sandboxes(str(self.folder / str(time.time_ns()))), channels=self.channels)()
+        self.stack.push_async_callback(self.runner.close)
+        loaded = await self.runner.load("m", str(folder), "web", threads=1, timeout_s=30, version=version)
+        *_, self.channel = self.channels
+        self.routes[version] = ModelRoute(
+            model="m", version=version, state="deployed", signature=loaded.signature, holders=("n2",)
+        )
+        first, *others = self.routes.values()
+        for gateway in (self.here, self.there):
+            gateway.dispatcher.change_routes([replace(first, others=tuple(others), **fields)], [])
+        self.there.dispatcher.open(self.channel.number, ("m", version), Packets(self.channel.gateways.dup()))
+
+    def post(self, path, body=b"", headers=()):
+        client = Client(self.service, body)
+        client.submit(WebRequest("POST", path.encode(), headers=list(headers)))
+        return client
+
+    async def notes(self, once=lambda notes: True):
+        async with asyncio.timeout(20):
+            while not once(notes := json.loads((await self.post("/notes")).body)):
+                pass
+        return notes
+
+
+@asynccontextmanager
+async def served(folder, way="local", **settings):
+    async with world() as here, world() as there, AsyncExitStack() as stack:
+        site = Site(folder, stack, here, here if way == "local" else there)
+        await site.start(**settings)
+        if way == "link":
+            await invite(here, there)
+            await until(lambda: has_replica(here))
+        yield site
+
+
+@every_way
+async def test_requests_overlap_with_each_other_and_with_rows(tmp_path, way):
+    async with served(tmp_path, way) as site:
+        row = Request()
+        row.content = Body(b"[%b]" % WAIT, "json")
+        site.here.dispatcher.submit(row)
+        slow = [site.post("/", WAIT) for _ in range(300)]
+        await site.notes(lambda notes: notes.count("/") == 300 and "/predict" in notes)
+        fast = await site.post("/", bytes(range(256)))
+        assert (fast.status, fast.body, fast.has_streamed) == (200, bytes(range(256)), False)
+        assert not any(one.finished for one in (row, *slow))
+        site.post("/open")
+        assert [(await one).body for one in slow] == [WAIT] * 300
+        await row.ended()
+        assert row.answer.values == (WAIT,)
+        large = os.urandom(1024) * (BODY_BYTES_MAX // 1024)
+        assert (await site.post("/", large)).body == large
+        assert not site.service.calls.open
+
+
+@every_way
+async def test_a_stream_follows_its_client(tmp_path, way):
+    async with served(tmp_path, way) as site:
+        stream = site.post("/chunks", b"100")
+        stream.has_room = False
+        await until(lambda: stream.body)
+        assert max([len(await site.notes()) for _ in range(20)]) < 10
+        stream.has_room = True
+        stream.resume()
+        site.here.dispatcher.outbound.retain_nodes(())  # a poll is lost with its link
+        assert (await stream).body == b"".join(bytes([number]) * 100_000 for number in range(100))
+        assert stream.error is None
+
+        broken = await site.post("/broken", b"2")
+        assert (len(broken.body), type(broken.error)) == (200_000, ModelFailed)
+
+        site.post("/listen", b"")
+        quiet = site.post("/listen", b"with a head")
+        await until(lambda: quiet.status)
+        for call in list(site.service.calls.open):
+            call.request.cancel()
+        await site.notes(lambda notes: notes.count("http.disconnect") == 2)
+        await until(lambda: not site.there.dispatcher.is_busy)
+
+
+@every_way
+async def test_after_a_death_only_the_declared_route_and_unread_requests_are_sent_again(tmp_path, way):
+    async with served(tmp_path, way) as site:
+        declared, other = site.post("/predict", WAIT), site.post("/insert", WAIT)
+        await site.notes(lambda notes: "/insert" in notes)
+        blocking, doomed = site.post("/block"), site.runner
+        await until(lambda: "blocked" in site.printed)
+        unread = site.post("/unread")
+        await site.start()
+        os.kill(doomed.pid, signal.SIGKILL)
+        assert [type((await one).error) for one in (other, blocking)] == [AppLost] * 2
+        site.post("/open")
+        assert [(await one).status for one in (declared, unread)] == [200, 200]
+        assert set(await site.notes()) == {"/predict", "/unread", "/open"}
+
+
+async def test_a_lost_link_repeats_only_the_declared_route_and_a_silent_one_fails_nothing(tmp_path):
+    async with served(tmp_path, "link") as site:
+        declared, other = site.post("/predict"), site.post("/insert")
+        await asyncio.sleep(0)
+        site.here.dispatcher.outbound.retain_nodes(())
+        assert ((await declared).status, type((await other).error)) == (200, AppLost)
+
+        await invite(site.here, site.there)
+        await until(lambda: has_replica(site.here))
+        patient, link = site.post("/patient"), site.here.dispatcher.outbound.link_to("n2")
+        await asyncio.sleep(0)
+        for _ in range(2 * outbound.PINGS_MAX):
+            link._ping()
+        assert not has_replica(site.here)
+        assert (await patient).status == 200
+        assert (await site.notes()).count("/patient") == 1
+        await until(lambda: link.is_closed)
+
+
+async def test_a_refusal_counts_only_if_it_says_that_the_request_was_not_sent(tmp_path):
+    async with served(tmp_path, "relay") as site:
+        for error in (NotReady, Exhausted, ConnectionLost, Stopping):
+            for path, is_unsent, status in (("/insert", False, 0), ("/insert", True, 200), ("/predict", False, 200)):
+                site.faults.append(Predicted(0, code=error.code, is_unsent=is_unsent))
+                assert (await site.post(path)).status == status
+        cut = site.post("/cut", WAIT)
+        await site.notes(lambda notes: "/cut" in notes)
+        site.service.calls.fail_all(Stopping("a proxy would repeat this"))
+        assert type(cut.error) is AppLost
+
+
+async def test_a_hung_request_ends_alone_and_a_blocked_loop_with_its_process(tmp_path):
+    async with served(tmp_path, toml="timeout = 1") as site:
+        quiet = site.post("/listen", b"with a head")
+        assert type((await site.post("/", WAIT)).error) is DeadlineExceeded
+        await until(lambda: any("gate.wait()" in line for line in site.printed))
+        assert (await site.post("/")).status == 200
+        assert not quiet.finished
+        assert "within 1 s" in str((await site.post("/block")).error)
+        assert (await quiet).error
+
+        await site.start(toml="timeout = 1")
+        for _ in range(HUNG_MAX):
+            site.post("/", WAIT)
+        await until(lambda: not site.runner.alive)
+
+
+async def test_open_requests_are_bounded_and_waiting_is_no_load(tmp_path):
+    async with served(tmp_path) as site:
+        waiting = [site.post("/listen", b"with a head") for _ in range(REQUESTS_MAX)]
+        assert type((await site.post("/")).error) is Exhausted
+        await until(lambda: all(one.status for one in waiting))
+        assert type((await site.post("/")).error) is Exhausted
+        site.to_node.clear()
+        await until(lambda: sum(type(one) is Demands for one in site.to_node) >= 2)
+        assert site.to_node[-1].demands[0].calls_us < 300_000
+
+
+async def test_a_draining_process_finishes_its_background_tasks_and_its_lifespan(tmp_path):
+    async with served(tmp_path) as site:
+        assert (await site.post("/background")).status == 200
+        site.here.dispatcher.drain_channel(site.channel.number)
+        await until(lambda: ChannelFree(site.channel.number) in site.to_node)
+        await site.runner.close()
+        assert site.printed[-2:] == ["background", "lifespan.shutdown"]
+
+
+async def test_the_errors_of_an_app_are_passed_on_and_lock_nobody_out(tmp_path):
+    async with served(tmp_path) as site:
+        for status in [500] * 20 + [422, 200]:
+            assert (await site.post("/predict", b"%d" % status)).status == status
+        stats = site.service.endpoint("m").stats
+        assert (stats.failed, stats.answered) == (20, 2)
+
+
+@pytest.mark.parametrize(("percent", "route", "compared"), [(0, "/predict", 4), (50, "/predict", 2), (0, "", 0)])
+async def test_only_rows_of_the_declared_route_are_sampled_tracked_and_shadowed(tmp_path, percent, route, compared):
+    async with served(tmp_path) as site:
+        stable, kept = site.channel, []
+        await site.start(2, route, rollout=(2, percent), has_rule=True, is_tracked=True)
+        site.service.kept.add = lambda model, entries, *_: kept.extend(entries)
+        for path, body in [("/insert", b'"private"')] * 4 + [("/predict", b'{"x":\n [1.5]}')] * 4:
+            assert (await site.post(path, body, [(b"authorization", b"private")])).body == body
+        plan = site.service.endpoint("m").plan
+        new = [*plan.stages[0].serving, *plan.stages[0].shadows][-1].stats
+        await until(lambda: not site.here.dispatcher.is_busy)
+        assert (new.compared, new.different, new.failed) == (compared, 0, 0)
+        assert plan.pairs.take().total >= compared
+        assert [entry[3] for entry in kept if not entry[2]] == [(b'{"x":[1.5]}',)] * 4
+        recorded = bytes(stable.replay._page)
+        assert b'[{"x": [1.5]}]' in recorded
+        assert b"private" not in recorded
