@@ -12,7 +12,7 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -28,11 +28,13 @@ from idunno.models.kinds.repositories import Choices
 from idunno.models.projects import apps, saved_models, sending
 from idunno.models.projects.apps import App
 from idunno.models.projects.drafts import draft_advice
-from idunno.models.projects.folder import HIDDEN, Folder
+from idunno.models.projects.folder import HIDDEN, Folder, parents
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.projects.packages import LISTS, cannot_install, packages_of
 from idunno.models.projects.web_app import web_version
 from idunno.models.web import WEB
+
+_ENV_FILE: Final = re.compile(r"\.(flask)?env(\.\w+)?$")
 
 
 def find_project(path: Path, api: str, choices: Choices, options: ProjectOptions) -> FoundModel:
@@ -217,34 +219,22 @@ def _finished(
         entry |= {"runtime": found.runtime, "hidden": hidden, "launch": msgspec.to_builtins(launch, order="sorted")}
         named[ENTRY], version = made_file(ENTRY, json.dumps(entry).encode()), max(version, 8)
     left_out = {**(folder.skipped if folder else {}), **found.left_out, **private}
-    left_out = {name: why for name, why in left_out.items() if name not in named}
-    if folder is not None and not is_discovered:  # a kind's own choice has the last word
-        left_out = {
-            name: why
-            for name, why in left_out.items()
-            if not any(one.startswith(name) for one in named if name[-1] == "/")
-        }
+    kept = {*named, *(f"{one}/" for name in named if not is_discovered for one in parents(name))}
+    left_out = {name: why for name, why in left_out.items() if name not in kept}  # a kind may send more
+    if folder is not None and (exposed := some_of(sending.exposed(folder, files))):
+        notes = [
+            *notes,
+            f"warning: every user can read {exposed}, which may hold credentials: see `idunno docs projects`",
+        ]
     found = replace(found, files=list(named.values()), notes=notes, machine_version=version, left_out=left_out)
-    return _with_privacy_warnings(root, folder, found, options)
+    return found if secret or not any(name.endswith(".py") for name in named) else _with_env_warning(root, found)
 
 
-def _with_privacy_warnings(root: Path, folder: Folder | None, found: FoundModel, options: ProjectOptions) -> FoundModel:
-    notes, warnings = list(found.notes), list(found.warnings)
-    if folder is not None and (exposed := sending.exposed(folder, found.local)):
-        notes.append(
-            f"warning: every user can read {some_of(exposed)}, which may hold credentials: name such files in {IGNORE}, "
-            "and see `idunno docs secrets-and-network`"
-        )
-    unused = [
-        root / name
-        for name, why in found.left_out.items()
-        if why != IGNORE and re.search(r"\.(flask)?env(\.\w+)?$", name)
-    ]
+def _with_env_warning(root: Path, found: FoundModel) -> FoundModel:
+    unused = [root / name for name, why in found.left_out.items() if why != IGNORE and _ENV_FILE.search(name)]
     unused += [one] if root.suffix == ".py" and (one := root.with_name(".env")).is_file() else []
-    unused.sort(key=lambda one: (one.name != ".env", "prod" not in one.name))
-    if unused and not options.env_file and any(file.name.endswith(".py") for file in found.files):
-        flag = shlex.join(["--env-file", str(unused[0])])
-        warnings.insert(
-            0, f"{unused[0]} is left out, so its variables are not set: if the code needs them, add `{flag}`"
-        )
-    return replace(found, notes=notes, warnings=warnings)
+    if not unused:
+        return found
+    file = shlex.quote(str(min(unused, key=lambda one: (one.name != ".env", "prod" not in one.name))))
+    warning = f"{file} is left out, so its variables are not set: if the code needs them, add `--env-file {file}`"
+    return replace(found, warnings=[warning, *found.warnings])

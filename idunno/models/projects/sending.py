@@ -108,7 +108,9 @@ def placeholders(folder: Folder, sent: Collection[str], code: CodePaths) -> list
 
 def exposed(folder: Folder, sent: Sequence[ModelFile]) -> list[str]:
     """The sent files that seem to hold credentials, unless .idunnoignore asks for them."""
-    names = [file.name for file in sent if file.name in folder.files and not folder.ignore.sends(file.name)]
+    names = [
+        file.name for file in sent if file.path and file.name in folder.files and not folder.ignore.sends(file.name)
+    ]
     return [name for name in names if _is_credential(folder, name) or _has_password(folder, name)]
 
 
