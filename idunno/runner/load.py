@@ -18,7 +18,7 @@ from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.models.kinds.releases import mismatches
 from idunno.models.kinds.usage import files_below
 from idunno.models.signature import Signature
-from idunno.runner import relaxed
+from idunno.runner import old_pickles, relaxed
 from idunno.runner.adapters.code_errors import reason
 from idunno.runner.adapters.plugin import PluginModel
 from idunno.runner.adapters.predictor import PredictorModel
@@ -69,6 +69,8 @@ def load_model(
 def _load(model_kind: Kind, setup: Setup) -> tuple[PredictorModel | SelfDescribing, Signature]:
     path, signature = setup.folder, setup.signature
     with _running_code(path) if model_kind.runs_code else nullcontext():
+        if model_kind.runs_code and relaxed.mode(path):
+            old_pickles.enable()
         loaded: Model | Predictor = import_object(model_kind.load)(setup)
         if model_kind.runs_code and getattr(loaded, "form", "") == "frame":
             import pandas  # noqa: F401 - a deploy fails without it, not the first row

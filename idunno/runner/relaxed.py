@@ -8,12 +8,17 @@ from pathlib import Path
 
 from idunno.base.text import some_of
 from idunno.models import requirements
+from idunno.models.kinds.requirements import name_of
 from idunno.models.requirements import CONSTRAINT, FIT, NEVER, NO_DEPS, RELAX, WHEELS
+
+
+def mode(folder: Path) -> str:
+    return requirements.read_mode(_content(folder))
 
 
 def changes(folder: Path) -> Iterator[str]:
     """Warnings that name each requirement that is not installed as it is written."""
-    unmet = _unmet(_content(folder))
+    unmet = _unmet(folder)
     if moved := [f"{wanted} to {installed}" for wanted, installed in unmet.items() if installed]:
         yield f"--relax has changed {', '.join(moved)}"
     if absent := [wanted for wanted, installed in unmet.items() if not installed]:
@@ -25,12 +30,11 @@ def changes(folder: Path) -> Iterator[str]:
 
 def hints(folder: Path, error: str) -> Iterator[str]:
     """What the choice of packages may have to do with a failed load."""
-    content = _content(folder)
     is_clash = "ImportError" in error or "binary incompatibility" in error
-    if is_clash and requirements.read_mode(content) == FIT:
+    if is_clash and mode(folder) == FIT:
         yield "if its pins do not work together, deploy it with --relax"
     is_missing = "ModuleNotFoundError" in error
-    if unmet := [wanted for wanted, installed in _unmet(content).items() if is_missing != bool(installed)]:
+    if unmet := [wanted for wanted, installed in _unmet(folder).items() if is_missing != bool(installed)]:
         how = "left out" if is_missing else "changed"
         yield f"--relax has {how} {some_of(unmet)}, which `pip wheel -w wheels NAME==VERSION` may build"
 
@@ -39,16 +43,19 @@ def _content(folder: Path) -> bytes:
     return file.read_bytes() if (file := folder / requirements.NAME).is_file() else b""
 
 
-def _unmet(content: bytes) -> dict[str, str]:
+def _unmet(folder: Path) -> dict[str, str]:
     """The relaxed requirements, each with the installed release, or ""."""
-    if requirements.read_mode(content) != RELAX:
+    if mode(folder) != RELAX:
         return {}
     from importlib.metadata import distributions
 
     from packaging.requirements import Requirement
 
-    found = {}
-    for line in requirements.applying(requirements.read_requirements(content), RELAX):
+    found, lines = {}, requirements.applying(requirements.read_requirements(_content(folder)), RELAX)
+    if lines and NO_DEPS not in lines:  # a dependency may be left out too
+        needed = {name_of(line) for one in distributions() for line in requirements.applying(one.requires or ())}
+        lines += sorted(needed - {name_of(line.removeprefix(CONSTRAINT)) for line in lines} - {"idunno"})
+    for line in lines:
         if not line.startswith((WHEELS, NO_DEPS)) and not line.endswith(NEVER):
             wanted = Requirement(requirements.split_hashes(line.removeprefix(CONSTRAINT))[0])
             installed = next((one.version for one in distributions(name=wanted.name)), "")

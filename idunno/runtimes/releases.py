@@ -60,7 +60,9 @@ def _native_versions(path: Path) -> dict[str, str]:
 
 def _beside(package: str, version: str) -> tuple[str, ...]:
     lines = [line for line in pickle_requirements(package, version) if not line.startswith(package)]
-    if numbers_of(version) < NUMPY_2_SINCE.get(package, []):
+    if package == "scikit-learn" and version.startswith("0."):
+        lines.append("numpy<1.24")  # code of its time uses np.float
+    elif numbers_of(version) < NUMPY_2_SINCE.get(package, []):
         lines.append("numpy<2")
     if package == "xgboost" and XGBOOST_RECENT <= numbers_of(version) < [3, 2]:
         lines.append("scikit-learn<1.8")  # its `load_model` reads `_estimator_type`, which 1.8 has removed

@@ -70,11 +70,11 @@ def packages_of(
         chosen = next((one for one in lists if one.name == REQUIREMENTS or _names_packages(one, app)), None)
     source = chosen or (own if own in lists else "the model's files" if content else "")
     ignored = [one for one in lists if not mode and _is_ignored(one, chosen or own, app)]
-    notes = [_choice(source or ("its imports" if is_searched else "the nodes' own Python"), ignored)]
+    origin = source or ("its imports" if is_searched else "the nodes' own Python")
     if not (chosen or is_searched or (options.relax and content) or cannot_install(content)):
-        return Packages(list(files), (), notes if ignored or options.relax else [], 8 if mode else 0)
+        return Packages(list(files), (), [_choice(origin, ignored)] * bool(ignored or options.relax), 8 if mode else 0)
 
-    draft = _Draft(folder, named, notes, options.relax or mode == RELAX, is_confined=options.requirements is None)
+    draft = _Draft(folder, named, [], options.relax or mode == RELAX, is_confined=options.requirements is None)
     draft.add(_read(chosen, app) if chosen else package_lists.pip_lines(lines_of(content), own), chosen or own)
     models, outdated = used_models(paths, [entry] if entry in paths else paths), list[list[str]]()
     if is_discovered:
@@ -85,6 +85,8 @@ def packages_of(
             draft.lines = merged(draft.lines, lines_of(content))
         if is_searched:
             outdated = draft.add_imported(modules_of(paths, [entry]).values(), models, has_list=bool(source))
+    included = {file for file, _ in draft.included}
+    notes = [_choice(origin, [one for one in ignored if one.resolve() not in included]), *draft.notes]
     head = [OWN_PACKAGES] * (not source) + [RELAX if draft.relax else FIT]
     text = "".join(f"{line}\n" for line in dict.fromkeys([*head, *draft.lines])).encode()
     preferences = requirements.read_preferences(content) if mode else [*preferences_for(models), *outdated]

@@ -42,7 +42,7 @@ NEEDS: Final = {
 CONTEMPORARIES: Final = {
     "lightgbm<4.6": "scikit-learn<1.6",
     "lightgbm<4.4": "numpy<2",
-    "scikit-learn<1.2": "pandas<2 scipy<1.11 numpy<1.24",
+    "scikit-learn<1.2": "pandas<2 scipy<1.11",
     "scikit-learn<1.4.2": "scipy<1.14",
     "scikit-learn<1.8": "pandas<3",
     "statsmodels<0.14.5": "scipy<1.16",

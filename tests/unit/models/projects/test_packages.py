@@ -1,0 +1,179 @@
+"""A project's list of packages becomes the requirements.txt of its version."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from idunno.base.errors import InvalidArgument
+from idunno.models.kinds.files import files_in
+from idunno.models.projects.options import ProjectOptions
+from idunno.models.projects.packages import packages_of
+from idunno.models.requirements import CONSTRAINT, RELAX, applies, read_mode, read_requirements
+from idunno.runner.old_pickles import missing_state
+
+PYPI, PRIVATE = "https://pypi.org/simple", "https://me:token@packages.example/simple"
+WINDOWS = "sys_platform == 'win32'"
+POETRY = """[tool.poetry.dependencies]
+python = "^3.9"
+web = {version = "1", extras = ["fast"]}
+[tool.poetry.group.dev.dependencies]
+lint = "*"
+"""
+
+
+def entries(table, shared="", **packages):
+    return "".join(
+        f'[[{table}]]\nname = "{name}"\nversion = "1"\n{shared}\n{rest}\n' for name, rest in packages.items()
+    )
+
+
+def locks(index):
+    """In each, `web[fast]` needs `loop`, and `color` on Windows. `lint` is for development."""
+    own = 'dependencies = [{name = "web", extra = ["fast"]}]\ndev-dependencies.dev = [{name = "lint"}]'
+    web = f'dependencies = [{{name = "color", marker = "{WINDOWS}"}}]\noptional-dependencies.fast = [{{name = "loop"}}]'
+    uv = f'source.registry = "{index}"\nwheels = [{{hash = "sha256:ab"}}]'
+    poetry = f'source = {{type = "legacy", url = "{index}"}}\nfiles = [{{hash = "sha256:ab"}}]'
+    graph = f"""extras = {{fast = ["loop (>=1)"], all = ["lint"]}}
+        dependencies.color = {{version = "*", markers = "{WINDOWS}"}}
+        dependencies.lint = {{version = "*", optional = true}}
+        dependencies.loop = {{version = "*", optional = true, markers = 'extra == "fast"'}}"""
+    main, pin = 'groups = ["main"]', {"version": "==1", "hashes": ["sha256:ab"]}
+    marked, marker = f'{main}\nmarkers.main = "{WINDOWS}"', f'marker = "{WINDOWS}"'
+    pylock = f'index = "{index}"\nwheels = [{{hashes.sha256 = "ab"}}]'
+    grouped = "marker = \"'dev' in dependency_groups\""
+    pipenv = {"default": {"web": pin, "loop": pin, "color": pin | {"markers": WINDOWS}}, "develop": {"lint": pin}}
+    project = entries("package", 'source.editable = "."', own=own)
+    return [
+        {"uv.lock": project + entries("package", uv, web=web, loop="", color="", lint="")},
+        {"pylock.toml": entries("packages", pylock, web="", loop="", color=marker, lint=grouped)},
+        {"poetry.lock": entries("package", poetry, web=graph, loop="", color="", lint=""), "pyproject.toml": POETRY},
+        {"poetry.lock": entries("package", poetry, web=main, loop=main, color=marked, lint='groups = ["dev"]')},
+        {"Pipfile.lock": json.dumps({"_meta": {"sources": [{"name": "pypi", "url": index}]}, **pipenv})},
+    ]
+
+
+def packages(root, files, encoding="utf-8", is_discovered=True, **options):
+    for name, text in {"app.py": "", **files}.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text, "utf-8" if name.endswith(".py") else encoding, newline="\r\n")
+    return packages_of(root, "app.py", files_in(root), ProjectOptions(**options), is_discovered=is_discovered)
+
+
+def stored(found):
+    file = next(file for file in found.files if file.name == "requirements.txt")
+    return file.path.read_bytes() if file.path else file.content
+
+
+def required(found, **variables):
+    lines = [line for line in read_requirements(stored(found)) if not line.startswith(CONSTRAINT)]
+    return sorted(line.partition(";")[0].strip() for line in lines if applies(line, **variables))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("files", locks(PYPI))
+def test_a_lock_gives_its_main_packages_with_extras_and_markers(tmp_path, files, encoding):
+    found = packages(tmp_path, files, encoding)
+    assert required(found) == ["loop==1", "web==1"]
+    assert required(found, sys_platform="win32") == ["color==1", "loop==1", "web==1"]
+    assert found.machine_version == 8
+
+
+@pytest.mark.parametrize("files", locks(PRIVATE))
+def test_a_private_package_keeps_its_hashes_also_through_an_export(tmp_path, files):
+    found = packages(tmp_path / "a", files, relax=True)
+    assert required(found) == ["loop==1 --hash=sha256:ab", "web==1 --hash=sha256:ab"]
+    assert "token" not in f"{stored(found)}{found.notes}"
+    again = packages(tmp_path / "b", {"requirements.txt": stored(found).decode()}, relax=True)
+    assert required(again) == required(found)
+    assert read_mode(stored(again)) == RELAX
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"requirements.txt": "own @ git+https://me:token@git.example/own.git"},
+        {"requirements.txt": "-e git+https://git.example/x.git@ab#egg=own"},
+        {"requirements.txt": "own @ file:///elsewhere/own"},
+        {"pyproject.toml": 'project.dependencies = ["own"]\ntool.uv.sources.own.index = "ours"'},
+        {"pyproject.toml": 'tool.poetry.dependencies.own = {version = "1", source = "ours"}'},
+    ],
+)
+def test_a_package_from_elsewhere_is_never_taken_from_the_index(tmp_path, files):
+    with pytest.raises(InvalidArgument, match="pip wheel") as refusal:
+        packages(tmp_path, files)
+    assert "token" not in str(refusal.value)
+    assert read_requirements(stored(packages(tmp_path, files, relax=True))) == ["constraint: own<0"]
+    assert required(packages(tmp_path, {"wheels/own-1-py3-none-any.whl": ""})) == ["wheels/own-1-py3-none-any.whl"]
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("requirements.txt", f"-i {PYPI}\nsklearn==0.0\npywin32==227\npickle", "scikit-learn"),
+        ("requirements.txt", "six @ file:///C:/ci/six_1605187374963/work", "six"),
+        ("requirements/prod.txt", "a==1", "a==1"),
+        ("pyproject.toml", 'project.dependencies = ["a[b]>1"]\ndependency-groups.dev = ["c"]', "a[b]>1"),
+        ("pyproject.toml", '[tool.poetry.dependencies]\na = "^0.2.3"\nb = "~1.2"', "a<0.3,>=0.2.3 b<1.3,>=1.2"),
+        ("Pipfile", '[packages]\na = "*"\n[dev-packages]\nb = "*"', "a"),
+        ("environment.yml", "dependencies:\n- mkl=1\n- pip:\n  - a==1\n- numpy=1.26=py3", "a==1 numpy==1.26.*"),
+        ("setup.py", 'NEEDS = ["a"]\nsetup(install_requires=NEEDS)', "a"),
+        (
+            "app.py",
+            "import os, stranger, sklearn.svm\nfrom fastapi import Form",
+            "fastapi python-multipart scikit-learn",
+        ),
+    ],
+)
+def test_lists_as_people_write_them(tmp_path, name, text, expected):
+    assert required(packages(tmp_path, {name: text}, "utf-16")) == expected.split()
+
+
+def test_includes_and_the_project_itself(tmp_path):
+    project = '[project]\ndependencies = ["b"]\noptional-dependencies = {web = ["c"], dev = ["d"]}'
+    files = {"requirements.txt": "-r r/base.txt\n-e .[web]", "r/base.txt": "a\n-r base.txt\n-c pins", "r/pins": "a<2"}
+    found = packages(tmp_path, files | {"pyproject.toml": project, "src/own/__init__.py": ""}, is_discovered=False)
+    assert read_requirements(stored(found)) == ["a", "constraint: a<2", "b", "c"]
+    assert found.path == ("src",)
+    assert "--requirements" not in found.notes[0]
+
+
+def test_only_a_chosen_list_leads_outside_the_folder(tmp_path):
+    root, files = tmp_path / "project", {"requirements.txt": "-r ../shared.txt", "../shared.txt": "a"}
+    with pytest.raises(InvalidArgument, match="--requirements"):
+        packages(root, files)
+    assert required(packages(root, files, requirements=root / "requirements.txt")) == ["a"]
+
+
+def test_a_folder_that_needs_no_discovery_keeps_its_packages_with_a_warning(tmp_path):
+    found = packages(tmp_path, locks(PYPI)[0], is_discovered=False)
+    assert (found.files, found.machine_version) == (files_in(tmp_path), 0)
+    assert f"--requirements {tmp_path}/uv.lock" in found.notes[0]
+    assert "web==1" in required(packages(tmp_path, {}, is_discovered=False, requirements=tmp_path / "uv.lock"))
+
+
+def test_an_empty_list_selects_the_nodes_packages(tmp_path):
+    assert not required(packages(tmp_path, {"requirements.txt": "", "app.py": "import flask"}))
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("uv.lock", "<<<<<<< HEAD"),
+        ("Pipfile.lock", "[]"),
+        ("requirements.txt", "numpy 1 2"),
+        ("requirements.txt", f"--extra-index-url {PRIVATE}\nown"),
+    ],
+)
+def test_an_unusable_list_is_refused_by_name(tmp_path, name, text):
+    with pytest.raises(InvalidArgument, match=name):
+        packages(tmp_path, {name: text})
+
+
+def test_only_an_old_pickle_gets_later_settings_and_names():
+    class Scaler:
+        def __init__(self, clip=False): ...
+
+    assert missing_state(Scaler, {"_sklearn_version": "0.22.1", "sigma_": 2}) == {"clip": False, "var_": 2}
+    assert not missing_state(Scaler, {"_sklearn_version": "1.1.3"})
