@@ -17,6 +17,7 @@ import struct
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, cast
 
 import httptools
@@ -568,10 +569,10 @@ class Connection(asyncio.Protocol):
                 self._close()
 
     def abort(self) -> None:
-        if self._streaming is not None and HTTP_1_0 in self._streaming.headers and not self._transport.is_closing():
+        is_old = self._streaming is not None and HTTP_1_0 in self._streaming.headers
+        if is_old and not self._transport.is_closing() and (found := self._transport.get_extra_info("socket")):
             # Such a client takes a close for the end of the body, so it gets a reset.
-            found = self._transport.get_extra_info("socket")
-            if found is not None:
+            with suppress(OSError, ValueError):  # the socket is closed already
                 found.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self._transport.abort()
 

@@ -4,6 +4,7 @@
 #         complete. So the last announced byte waits for the end of the response.
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -17,6 +18,7 @@ from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.inference.web import WebClientRequest, WebResponse
 from idunno.gateway.protocols.web.core.headers import for_client
+from idunno.gateway.protocols.web.core.redirects import checked_location
 from idunno.models.web import Headers, WebRequest
 
 UNAVAILABLE: Final = "the app cannot respond now: its owner can run `idunno status` and `idunno trace` for the reason"
@@ -104,6 +106,9 @@ class Exchange(WebClientRequest):
     def _take_head(self, status: int, headers: Headers) -> None:
         """Raises BadGateway."""
         request = self._request
+        if 300 <= status < 400:
+            checked = partial(checked_location, root=self._root, method=request.method, headers=request.headers)
+            headers = [(name, checked(value) if name.lower() == b"location" else value) for name, value in headers]
         # Except at a public address, only `http_origins` lets pages of other origins read it.
         keeps_cors = request.connection.site.is_public or not (self._root or b"origin" in request.headers)
         self._head, length = for_client(status, headers, self._root, keeps_cors=keeps_cors)

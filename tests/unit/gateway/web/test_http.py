@@ -187,6 +187,33 @@ def test_an_invalid_response_is_a_bad_gateway(at, headers):
     assert len(front.service.history.failed) == 1
 
 
+@pytest.mark.parametrize(
+    ("given", "sent"),
+    [
+        ("/web/shop/a?next=//b", "/web/shop/a?next=//b"),
+        ("a/b", "a/b"),
+        ("/v2/repository/models/digits/unload", "/web/shop/v2/repository/models/digits/unload"),
+        ("http://localhost/models", "http://localhost/web/shop/models"),
+        *((way_out, None) for way_out in ("../../v2", "/web/shop/%2E./", "//localhost/", "/\\a", " /v2", "http:/v2")),
+        ("http://localhost:80/v2", None),
+    ],
+)
+def test_a_redirect_leads_no_post_to_another_route_of_the_gateway(at, given, sent):
+    front = at(SHARED)
+    front.send("POST /web/shop/")
+    front.respond(f"Location: {given}", "content-length: 0", status=307)
+    ((status, headers, _),) = front.client.answers()
+    assert (status, headers.get("location")) == (307 if sent else 502, sent)
+
+
+@pytest.mark.parametrize("address", [OWN, SHARED])
+def test_a_redirect_takes_no_key_to_another_site(at, address):
+    front = at(address)
+    for header, status in ((f"x-api-key: {KEY}", "502"), (f"authorization: Bearer {KEY}", "302")):
+        front.send(f"GET {front.root}/", header)
+        assert front.respond("location: https://a.example/", status=302).split()[1] == status
+
+
 @pytest.mark.parametrize(("method", "status"), [("HEAD", 200), ("GET", 204), ("GET", 304)])
 def test_a_body_is_dropped_where_http_has_none(at, method, status):
     front = at(OWN)
