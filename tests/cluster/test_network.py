@@ -26,7 +26,8 @@ def predict(batch: list[dict]):
 
 def test_a_model_reaches_its_granted_port_and_no_node_until_the_grant_ends(tmp_path) -> None:
     cluster, model = Cluster(2), tmp_path / "model.py"
-    cluster.configure("n1", model_network="off")
+    cluster.configure("n2", model_network="off")
+    cluster.configure(scheduler_works="never")  # n1 must take the model even as the scheduler
     with (
         cluster,
         idunno.connect(cluster.directory) as admin,
@@ -41,11 +42,11 @@ def test_a_model_reaches_its_granted_port_and_no_node_until_the_grant_ends(tmp_p
             ada.deploy("m", model)
         with pytest.raises(PermissionDenied, match=f"idunno network grant ada {port}"):
             ada.deploy("m", model, network=[port])
-        with pytest.raises(ModelFailed, match="without keys"):  # n2 finds the claim of n1
-            admin.deploy("other", model, network=keyless[:1])
+        with pytest.raises(ModelFailed, match="without keys"):  # n1 finds the claim of n2
+            admin.deploy("other", model, network=keyless[1:])
 
         assert [admin.grant_network("ada", [port])] == ada.network_grants()
-        assert [worker.node for worker in ada.deploy("m", model, network=[port]).workers] == ["n2"]
+        assert [worker.node for worker in ada.deploy("m", model, network=[port]).workers] == ["n1"]
         assert "more than once" in ada.signature("m").warnings[0]
         rows = [{"port": one} for one in (port, *keyless, cluster.port)]
         assert ada.predict("m", rows).outputs == [True, False, False, False]

@@ -219,7 +219,9 @@ def deploy_notices(model: str, signature: Signature) -> Iterator[str]:
     if signature.mismatches is None and signature.kind in _KINDS_WITH_RELEASES:
         yield f"a worker that is not upgraded has loaded {model}, and ignores which releases saved its files; {EXPECT}"
     policy = signature.batching
-    if policy.mode is Mode.ALONE and policy.size != 1:
+    if policy.whole and policy.rows_interact:
+        yield f"{model} gets each request and each job in one call{policy.explanation and f': {policy.explanation}'}"
+    elif policy.mode is Mode.ALONE and policy.size != 1:
         where = " in jobs, and each request whole" if policy.whole else ""
         yield f"{model} runs one row at a time{where}{policy.explanation and f': {policy.explanation}'}"
     if policy.mode is Mode.MISSING_ALONE:

@@ -81,6 +81,7 @@ def _configs(count: int) -> list[NodeConfig]:
                 name=f"n{at + 1}",
                 listen=free_address(),
                 http="off" if is_trial else f"{free_address()}+",
+                model_network="trusted" if is_trial else "granted",  # its user has no node.toml to edit
                 cores=cores,
                 warm_runner=is_warm,
             )

@@ -22,7 +22,7 @@ BACKLOG: Final = 1024
 """Connections that wait while a gateway is being started."""
 
 
-def listen(http: str, claims: ExitStack | None) -> list[socket.socket]:
+def listen(http: str, claims: ExitStack | None = None) -> list[socket.socket]:
     """Open the sockets for the setting `http`. Raises Conflict if a port is taken.
 
     `claims` gets those on the ports of loopback addresses; None: these require keys.

@@ -32,7 +32,7 @@ HINTS: Final[dict[type, str]] = {
 _NATIVE_DETAILS: Final = re.compile(r"^\[\d\d:\d\d:\d\d\] \S+:\d+: |\nStack trace:\n.*", re.DOTALL)
 """XGBoost's time and C++ locations. With them, each attempt would fail in other words."""
 SANDBOX_HINT: Final = (
-    "the sandbox lets a model write only in its own folders, and gives it no processes, and by default no network"
+    "the sandbox lets a model write only below TMPDIR and its own folder, and gives it no open network and no processes"
 )
 AUDIO_PROGRAMS: Final = ("ffmpeg", "ffprobe", "avconv", "sox")
 CAUSES_MAX: Final = 16

@@ -119,7 +119,7 @@ def around_a_refusal(handler):
     ],
 )
 def test_a_model_that_the_sandbox_stops_at_every_synthetic_row_is_refused(serve, handler):
-    with pytest.raises(ValueError, match=r"the sandbox stops it: .*no network and no processes.*`example`"):
+    with pytest.raises(ValueError, match=r"the sandbox stops it: .*network and no processes.*`example`"):
         serve(around_a_refusal(handler))
 
 

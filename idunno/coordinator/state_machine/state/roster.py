@@ -398,7 +398,9 @@ class Roster:
         """A grant is part of the user's record, so it ends when the user is revoked."""
         user = self._users.get(name)
         if user is None or not user.fingerprint or is_reserved(user):
-            raise NotFound(f"there is no user {name[:80]} with a login or a key; see `idunno users`")
+            raise NotFound(
+                f"there is no user {name[:80]} with a login or a key, and admins need no grant; see `idunno users`"
+            )
         if user.role != Role.USER.value:
             why = "may use every port without a grant" if user.role == Role.ADMIN.value else "cannot deploy"
             raise Conflict(f"{name} has the role {user.role}, and so {why}")
