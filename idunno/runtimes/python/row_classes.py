@@ -77,7 +77,7 @@ def _asks_for_instances(cls: Any, function: Callable[..., Any], trial: Callable[
         source = inspect.getsource(function)
     if re.search(rf"isinstance\([^,]+, *{re.escape(cls.__name__)}\)", source):
         return True
-    if not setup.prove:
+    if setup.has_effects or not setup.prove:
         converts = re.search(rf"\b{re.escape(cls.__name__)}[(.]", source)
         return not converts and not attributes.isdisjoint(set(re.findall(r"\.(\w+)", source)) - set(dir(dict)))
 

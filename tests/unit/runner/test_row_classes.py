@@ -72,9 +72,11 @@ def test_a_later_load_follows_the_stored_signature(serve):
 
 
 @pytest.mark.parametrize("use", ["one.months", "one['months']", "Customer(**one).months"])
-def test_without_synthetic_rows_the_source_decides(serve, tmp_path, use):
-    folder = write(tmp_path / "project", {"model.py": code(f"[{use} for one in batch]")})
-    assert Process(load_model("python", str(folder), 1, prove=False))([{"months": 5}]) == [[5]]
+def test_without_synthetic_rows_the_source_decides(serve, tmp_path, capsys, use):
+    folder = write(tmp_path / "project", {"model.py": code(f"print('called') or [{use} for one in batch]")})
+    model = load_model("python", str(folder), 1, has_effects=True)
+    assert not capsys.readouterr().out
+    assert Process(model)([{"months": 5}]) == [[5]]
 
 
 def test_a_stream_gets_an_instance(serve):
