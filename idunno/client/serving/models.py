@@ -275,6 +275,10 @@ class Models(Base):
                 self, model, given, found, inherit=resolved.inherits_needs, is_remote=sources.is_remote(resolved.path)
             )
             deadline = self._deadline(DEPLOY_S)
+            if dropped := await plans.dropped_options(self, model, found, access):
+                report(
+                    f"warning: the serving version has {some_of(dropped)}; a new one inherits no options, so repeat them"
+                )
             for text in found.notes:
                 report(text)
             if len(found.local) > 1 and example is None:

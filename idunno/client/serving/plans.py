@@ -8,15 +8,20 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from idunno.base.errors import InvalidArgument, ModelFailed, NotFound
+from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.client.connection.base import Base
+from idunno.client.files.files import read_file
+from idunno.models.access import Access
 from idunno.models.examples import example_or_path
 from idunno.models.kinds import FoundModel
+from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
+from idunno.models.kinds.launch import launch_in
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.web import WEB
+from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, GetModel
 
 
@@ -69,6 +74,27 @@ async def check_keeps_app(client: Base, model: str, found: FoundModel) -> None:
                 f"{model} is a web app, and this would replace it by a model of kind {found.runtime}. If you want that, "
                 f"deploy the model's file, or name the app in {IGNORE}. To serve the app:\n\n{found.app_commands}"
             )
+
+
+async def dropped_options(client: Base, model: str, found: FoundModel, access: Access) -> list[str]:
+    """The options of the serving version that the new one lacks. Its code would use defaults."""
+    try:
+        stored = await client._call(STORED_MODEL, ByVersion(model))
+        entries = [
+            await read_file(client, one.name, client._deadline(), one.version)
+            for one in stored.files
+            if one.path == ENTRY
+        ]
+    except IdunnoError:  # the model is new, or this deploy replaces files that are lost
+        return []
+    own = [file.path.read_bytes() if file.path else file.content for file in found.files if file.name == ENTRY]
+    old, new = (launch_in(some[0] if some else b"{}") for some in (entries, own))
+    variables = {*old.env, *stored.access.secret_names} - {*new.env, *access.secret_names}
+    return [
+        *([f"the route {old.route}"] if old.route and not new.route else []),
+        *(f"the variable {name}" for name in sorted(variables)),
+        *(f"port {port}" for port in stored.access.ports if port not in access.ports),
+    ]
 
 
 def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptions) -> None:
