@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.cluster.harness import Cluster, until
+from tests.cluster.harness import Cluster, free_ports, until
 from tests.cluster.users import log_in
 
 pytestmark = pytest.mark.cluster
@@ -97,6 +97,7 @@ class Load:
         start = len(self.outcomes)
 
         def is_settled(node):
+            assert self.failures("predict") == []
             bodies = [one.body for one in self.outcomes[start:] if (one.node, one.route) == (node, "predict")]
             return bodies[-20:] == [{"spend": 70, **fields}] * 20
 
@@ -115,11 +116,15 @@ def test_no_prediction_fails_no_insert_runs_twice_and_the_secret_is_in_no_file(p
     (project / "main.py").write_text(APP)
     (project / "requirements.txt").touch()
     options = {"route": "/predict", "secrets": ["DATABASE_URL"], "network": [postgres.port]}
-    with Cluster(3) as cluster, log_in(cluster, "ana") as ana:
+    cluster = Cluster(3)
+    addresses = {name: f"127.0.0.1:{free_ports(1)}" for name in cluster.names()}
+    for name, address in addresses.items():
+        cluster.configure(name, http=address)
+    with cluster, log_in(cluster, "ana") as ana:
         cluster.json("network", "grant", "ana", str(postgres.port))
         ana.set_secret("DATABASE_URL", postgres.url(f"app_a:{passwords['app_a']}"))
         ana.deploy("churn", project, env={"RELEASE": "1"}, **options)
-        with Load({one["name"]: one["http"] for one in cluster.members()}).running() as load:
+        with Load(addresses).running() as load:
             load.wait_for(login="app_a", release="1")
             assert ana.deploy("churn", project, env={"RELEASE": "2"}, **options).replay.rows
             load.wait_for(login="app_a", release="2")
@@ -133,7 +138,6 @@ def test_no_prediction_fails_no_insert_runs_twice_and_the_secret_is_in_no_file(p
                 cluster.kill(victim)
                 load.wait_for(login="app_b", release="2")
                 cluster.up()
-                load.addresses |= {one["name"]: one["http"] for one in cluster.members()}
                 load.dead.clear()
                 load.wait_for(login="app_b", release="2")
         assert load.failures("predict") == []
