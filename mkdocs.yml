@@ -128,6 +128,7 @@ nav:
       - reference/projects.md
       - reference/web-apps.md
       - reference/network.md
+      - reference/secrets.md
       - reference/model-py.md
       - reference/hub-sources.md
       - reference/hub-models.md
