@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import InvalidArgument
+from idunno.base.text import masked
 from idunno.models.columns import listed
 from idunno.models.options import Options
 from idunno.models.signature import Parameter, Signature
@@ -106,12 +107,13 @@ def ignored_note(declared: Iterable[str], offered: Iterable[str]) -> str:
 
 
 def shown_default(default: object) -> Any:
-    """A default as a signature has it; None if it is too long, or not a JSON value."""
+    """A default as a signature has it; None if it is too long, secret, or not a JSON value."""
     try:
         content = msgspec.json.encode(default)
     except (TypeError, ValueError, RecursionError):
         return None
-    return msgspec.json.decode(content) if len(content) <= DEFAULT_BYTES_MAX else None
+    text = content.decode()
+    return msgspec.json.decode(text) if len(content) <= DEFAULT_BYTES_MAX and masked(text) == text else None
 
 
 def _value(parameter: Parameter, value: Any) -> Any:

@@ -6,7 +6,6 @@ import os
 import time
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -16,9 +15,6 @@ from idunno.features.secrets.core.variables import checked_variables
 from idunno.models import model_toml
 from idunno.models.kinds.launch import launch_of
 from idunno.models.signature import Signature
-
-_ONLY_SHOWN: Final = ("description", "warnings", "samples", "example", "why_no_contributions")
-"""Fields of a signature. A mask in the others, such as column names, would change the outputs."""
 
 
 def variables_of(folder: Path) -> dict[str, str]:
@@ -34,11 +30,12 @@ def set_variables(folder: Path, secrets: Mapping[str, str]) -> None:
 
 
 def published(signature: Signature, folder: Path, secrets: Mapping[str, str]) -> Signature:
-    """A new signature as every user may read it, with the names of its variables."""
-    signature = replace(signature, variables=tuple(name for name in variables_of(folder) if name not in secrets))
-    if not secrets:
-        return signature
-    mask = Mask(secrets.values())
-    parameters = tuple(replace(one, default=mask.value(one.default)) for one in signature.parameters)
-    shown = {field: mask.value(getattr(signature, field)) for field in _ONLY_SHOWN}
-    return replace(signature, parameters=parameters, **shown)
+    """A new signature as every user may read it. A mask in other fields, such as the names of
+    columns, would change the outputs."""
+    return replace(
+        signature,
+        variables=tuple(name for name in variables_of(folder) if name not in secrets),
+        description=text.masked(signature.description),
+        warnings=tuple(map(text.masked, signature.warnings)),
+        samples={name: value for name, value in signature.samples.items() if text.masked(repr(value)) == repr(value)},
+    )

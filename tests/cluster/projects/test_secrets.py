@@ -3,9 +3,9 @@
 import itertools
 import subprocess
 import sys
-import tarfile
 import threading
 import urllib.request
+import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -31,8 +31,14 @@ def predict(batch: list[dict], *, token: str = TOKEN):
     return [{"token": TOKEN[::-1], "limit": LIMIT, "pid": os.getpid()} for _ in batch]
 """
 APP = """
-import asyncio, os, fastapi
-app, TOKEN = fastapi.FastAPI(), os.environ["TOKEN"]
+import asyncio, os, fastapi, pydantic
+app = fastapi.FastAPI()
+TOKEN = os.environ["TOKEN"]
+class Row(pydantic.BaseModel):
+    key: str = pydantic.Field(examples=[TOKEN])
+@app.post("/predict")
+def predict(row: Row):
+    raise fastapi.HTTPException(400, TOKEN) if row.key == "bad" else RuntimeError(TOKEN)
 @app.post("/effect")
 async def effect():
     await asyncio.sleep(0.02)
@@ -84,7 +90,9 @@ def under_load(request):
 
 
 def files_with_a_secret(folder):
-    return [path for path in folder.rglob("*") if path.is_file() and MARK.encode() in path.read_bytes()]
+    """Each with the bytes before it."""
+    parts = ((path, *path.read_bytes().partition(MARK.encode())) for path in folder.rglob("*") if path.is_file())
+    return [(path.name, before[-150:]) for path, before, found, _ in parts if found]
 
 
 def test_a_secret_changes_under_load_and_is_in_no_file_error_or_log(cluster, admin, project, tmp_path):
@@ -111,9 +119,9 @@ def test_a_secret_changes_under_load_and_is_in_no_file_error_or_log(cluster, adm
     cluster.start("infer", "m", str(tmp_path / "rows.jsonl"), "--output", str(tmp_path / "out.jsonl")).communicate()
     assert "xxx" in (tmp_path / "out.jsonl").read_text()
     cluster.look("snapshot", str(tmp_path / "backup"))
-    cluster.look("dump", str(tmp_path / "dump.tar.gz"))
-    with tarfile.open(tmp_path / "dump.tar.gz") as dump:
-        assert not any(MARK.encode() in dump.extractfile(one).read() for one in dump if one.isfile())
+    cluster.look("dump", str(tmp_path / "dump.zip"))
+    with zipfile.ZipFile(tmp_path / "dump.zip") as dump:
+        assert not any(MARK.encode() in dump.read(name) for name in dump.namelist())
     shown = {
         line: cluster.look(*line.split()) for line in ("models m", "logs --model m", "audit", "export", "secret ls")
     }
@@ -133,8 +141,12 @@ def test_a_web_app_loses_no_request_that_cannot_be_repeated(cluster, admin, tmp_
     url = f"http://{cluster.members()[0]['http']}/web/app/effect"
     (tmp_path / "main.py").write_text(APP)
     (tmp_path / "requirements.txt").write_text("")
-    admin.set_secret("TOKEN", "one")
-    admin.deploy("app", tmp_path, web="main:app", secrets=["TOKEN"], workers=1)
+    admin.set_secret("TOKEN", f"{MARK}-one")
+    admin.deploy("app", tmp_path, route="/predict", secrets=["TOKEN"], workers=1)
+    for key in ("bad", "bug"):
+        with pytest.raises(idunno.IdunnoError) as raised:
+            admin.predict("app", {"key": key})
+        assert MARK not in f"{raised.value}{admin.signature('app')}{admin.model_logs('app')}"
     with under_load(post):
         admin.set_secret("TOKEN", "two")
     assert post() == '"two"'

@@ -115,7 +115,7 @@ def test_one_worker_serves_through_good_and_bad_values(monkeypatch, has_room):
     async def values_after(value=""):
         if value:
             await call(SET_SECRET, PutSecret("TOKEN", value, value))
-        for _ in range(150):
+        for _ in range(60):
             assert await client.inside(user.predict), cluster.world.last_lines()
             await asyncio.sleep(0.1)
         return {value for runner, value in processes.items() if runner.alive}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from typing import Any, Final
+from typing import Final
 from urllib.parse import quote, quote_plus, unquote
 
 MASK: Final = "***"
@@ -33,14 +33,6 @@ class Mask:
         for form in self.forms:
             text = text.replace(form, MASK)
         return text
-
-    def value(self, value: Any) -> Any:
-        """A JSON value with its strings masked."""
-        if isinstance(value, dict):
-            return {key: self.value(item) for key, item in value.items()}
-        if isinstance(value, list | tuple):
-            return type(value)(map(self.value, value))
-        return self.text(value) if isinstance(value, str) else value
 
 
 class MaskedOutput:

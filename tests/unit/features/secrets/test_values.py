@@ -70,7 +70,7 @@ def test_a_local_model_has_its_variables_and_its_caller_does_not(tmp_path):
     (tmp_path / "model.py").write_text(
         "import os\nV = os.environ['ONLY_THERE']\ndef predict(batch: list[dict]): return [V] * len(batch)"
     )
-    assert idunno.load(tmp_path).predict({"a": 1}).outputs == ["1"]
+    assert idunno.load(tmp_path).predict({"a": 1}) == ["1"]
     assert "ONLY_THERE" not in os.environ
 
 
