@@ -25,7 +25,7 @@ class _Bar(Progress):
     def get_renderables(self) -> Iterable[RenderableType]:
         yield from super().get_renderables()
         if self.line:
-            yield Text(self.line)
+            yield Text(self.line, no_wrap=False, overflow="fold")
 
     def __call__(self, done: int, total: int) -> None:
         self.update(self.task_ids[0], completed=done, total=total or None)
@@ -49,6 +49,7 @@ def drawn(what: str, *, in_bytes: bool, with_counts: bool = True) -> Iterator[_B
     times: list[ProgressColumn] = [TimeElapsedColumn(), TimeRemainingColumn()]
     numbers = [*counts, *times] if with_counts else [TimeElapsedColumn()]
     columns = [TextColumn("{task.description}", markup=False), BarColumn(), *numbers]
-    with _Bar(*columns, console=Console(stderr=True), transient=True) as bar:
+    # Only the terminal may wrap a note, which may have a command or code to paste.
+    with _Bar(*columns, console=Console(stderr=True, soft_wrap=True), transient=True) as bar:
         bar.add_task(what, total=None)
         yield bar

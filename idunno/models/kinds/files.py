@@ -15,7 +15,6 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.models import model_toml
 from idunno.models.columns import listed
-from idunno.models.kinds.contents import true_suffix
 from idunno.models.kinds.ignore_file import IGNORE, IgnoreFile
 from idunno.models.kinds.interface import Found, ModelFile
 
@@ -115,6 +114,8 @@ def only_file(path: Path, fits: Callable[[Path], bool]) -> Path | None:
 def only_of_format(path: Path, *suffixes: str) -> Path | None:
     """As `only_file`. A single file counts by its content. In a folder only names count, since any
     cache or backup there may be a pickle."""
+    from idunno.models.kinds.contents import true_suffix  # too heavy for a starting node
+
     return only_file(path, lambda one: (true_suffix(one) if one == path else one.suffix.lower()) in suffixes)
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any, Final
 
-from idunno.models.kinds.contents import is_misnamed, true_suffix
 from idunno.models.kinds.repositories import CONFIG, Choices, Repository
 
 BY_CODE: Final = "put a model.py with load(folder) and predict(batch) beside it, and deploy the folder"
@@ -32,6 +31,8 @@ WORKAROUNDS: Final = {
 
 
 def refusal(path: Path) -> str:
+    from idunno.models.kinds.contents import is_misnamed, true_suffix  # too heavy for a starting node
+
     if not path.is_dir():
         if is_misnamed(path):
             return f"{path} is served only under its format's suffix: rename it to {path.stem}{true_suffix(path)}"

@@ -1,6 +1,6 @@
 """Writes a first model.py for a project of another server, or for a transformer beside its model.
 
-Nothing is imported or unpickled. The drafts are the recipes of docs/guides/migrate/scripts.md.
+Nothing is imported or unpickled. The drafts are the recipes of `idunno docs scripts`.
 """
 
 from __future__ import annotations

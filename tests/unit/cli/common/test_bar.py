@@ -88,3 +88,12 @@ def test_without_a_terminal_a_reason_is_a_line_once(capfd: pytest.CaptureFixture
     for progress, reason in heard:
         why.update(progress, reason)
     assert capfd.readouterr().err.splitlines() == ["no progress: busy", "no progress: n2 is away", "no progress: busy"]
+
+
+def test_a_long_note_above_the_bar_can_be_pasted(monkeypatch, capsys):
+    for name, value in {"FORCE_COLOR": "1", "TERM": "xterm", "COLUMNS": "40"}.items():
+        monkeypatch.setenv(name, value)
+    code = "    return " + " + ".join(["value"] * 20)
+    with drawn("sending", in_bytes=True):
+        note(code)
+    assert code in capsys.readouterr().err
