@@ -31,6 +31,7 @@ RELAX: Final = "# idunno: relax"
 """As FIT, and a pin without hashes may move too. To earlier releases both are comments."""
 NEVER: Final = "<0"
 """In a constraint: no index may supply this package."""
+BUILD: Final = "`pip wheel --no-deps -w wheels NAME==VERSION`"
 BYTES_MAX: Final = 1_000_000
 """A file with all hashes of 200 packages is a third of this size."""
 _HASH: Final = re.compile(r"\s--hash[= ]\s*(sha\d+:[0-9a-fA-F]+)")

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
 from idunno.base.text import some_of
 from idunno.models import requirements
 from idunno.models.kinds.requirements import name_of
-from idunno.models.requirements import CONSTRAINT, FIT, NEVER, NO_DEPS, RELAX, WHEELS
+from idunno.models.requirements import BUILD, CONSTRAINT, FIT, NEVER, NO_DEPS, RELAX, WHEELS
 
 
 def mode(folder: Path) -> str:
@@ -24,8 +23,7 @@ def changes(folder: Path) -> Iterator[str]:
     if absent := [wanted for wanted, installed in unmet.items() if not installed]:
         yield f"--relax has left out {', '.join(absent)}: no release has a wheel that fits"
     if unmet:
-        example = shlex.quote([*absent, *unmet][0])
-        yield f"to keep a pin, build it in the project's folder with the workers' Python: `pip wheel -w wheels {example}`"
+        yield f"nothing is built: to keep a pin that only lacks a wheel, run {BUILD} with the workers' Python"
 
 
 def hints(folder: Path, error: str) -> Iterator[str]:
@@ -36,7 +34,7 @@ def hints(folder: Path, error: str) -> Iterator[str]:
     is_missing = "ModuleNotFoundError" in error
     if unmet := [wanted for wanted, installed in _unmet(folder).items() if is_missing != bool(installed)]:
         how = "left out" if is_missing else "changed"
-        yield f"--relax has {how} {some_of(unmet)}, which `pip wheel -w wheels NAME==VERSION` may build"
+        yield f"--relax has {how} {some_of(unmet)}, which {BUILD} may build"
 
 
 def _content(folder: Path) -> bytes:

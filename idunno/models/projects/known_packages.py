@@ -27,6 +27,8 @@ IMPORTS: Final = {module: name_of(module) for module in _SAME_NAME.split()} | {
 }
 """By module or name, with slashes for dots."""
 NAMES: Final = frozenset(IMPORTS.values())
+PICKLED: Final = ("catboost", "category_encoders", "imblearn", "lightgbm", "pandas", "sklearn", "xgboost")
+"""The modules that are looked for in pickles."""
 OUTDATED: Final = {
     "flask/Markup": "flask<3",
     "flask/escape": "flask<3",

@@ -13,6 +13,7 @@ import re
 import shlex
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -21,13 +22,14 @@ from idunno.base.errors import InvalidArgument
 from idunno.base.text import one_line, some_of
 from idunno.models import requirements
 from idunno.models.kinds.code_paths import imports
+from idunno.models.kinds.contents import is_pickle, pieces
 from idunno.models.kinds.files import REQUIREMENTS, made_file, model_file
 from idunno.models.kinds.interface import ModelFile
-from idunno.models.kinds.releases import preferences_for, saved_releases
+from idunno.models.kinds.releases import preferences_for
 from idunno.models.kinds.requirements import lines_of, merged, name_of
 from idunno.models.kinds.usage import modules_of, used_models
 from idunno.models.projects import locks, package_lists
-from idunno.models.projects.known_packages import IMPORTS, OUTDATED, PLATFORMS
+from idunno.models.projects.known_packages import IMPORTS, OUTDATED, PICKLED, PLATFORMS
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.projects.package_lists import INCLUDES, Listed
 from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, RELAX, WHEELS
@@ -141,7 +143,8 @@ class _Draft:
         own = {part for name in self.files if name.endswith(".py") for part in name.removesuffix(".py").split("/")}
         paths = [PurePosixPath(one) for one in imports(ast.Module(body, []))]
         names = {str(part) for one in paths for part in (one, *one.parents[:-1])} - own - sys.stdlib_module_names
-        needed = {IMPORTS[name] for name in names & IMPORTS.keys()} | {one.package for one in saved_releases(models)}
+        names |= {module for path in models.values() for module in _pickled_modules(path)} - own
+        needed = {IMPORTS[name] for name in names & IMPORTS.keys()}
         listed = {name_of(line.removeprefix(CONSTRAINT) if line.endswith(NEVER) else line) for line in self.lines}
         listed = {_VARIANT.sub("", name) for name in listed}
         if added := sorted(name for name in needed if _VARIANT.sub("", name) not in listed):
@@ -201,6 +204,12 @@ class _Draft:
     def _is_exported(file: Path) -> bool:
         """The hashes in such a file may be all that tells a private package."""
         return file.suffix == ".txt" and file.is_file() and bool(requirements.read_mode(file.read_bytes()))
+
+
+def _pickled_modules(file: Path) -> Iterator[str]:
+    with suppress(InvalidArgument):  # whatever loads a damaged file reports that
+        for piece in pieces(file) if is_pickle(file) else ():
+            yield from (module for module in PICKLED if re.search(rb"%b\.[a-z_]" % module.encode(), piece))
 
 
 def _checked(line: str, markers: Sequence[str], hashes: Sequence[str], file: Path) -> list[str]:

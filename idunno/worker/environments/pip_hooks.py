@@ -19,7 +19,7 @@ from packaging.version import InvalidVersion, Version
 
 from idunno.base.text import some_of
 from idunno.models.kinds.requirements import name_of
-from idunno.models.requirements import CONSTRAINT, RELAX
+from idunno.models.requirements import BUILD, CONSTRAINT, RELAX
 from idunno.worker.environments.fitting import Demand, Fitting
 from idunno.worker.environments.preferences import REFUSAL, Wanted
 
@@ -50,7 +50,7 @@ def install(wanted: Wanted) -> None:
             try:
                 return original(self, [*fixed, *map(_requirement, fitting.lines())], check_supported_wheels)
             except _pip("exceptions").InstallationError as error:
-                if not (causes := getattr(error.__cause__, "causes", None)):
+                if not (causes := getattr(error.__cause__, "causes", [])):
                     raise
             if not fitting.settle(_conflicts(causes)):
                 break
@@ -108,7 +108,7 @@ def _no_wheel(lacking: dict[str, str], fitting: Fitting) -> str:
 
 def _refuse(why: str, wanted: Wanted) -> NoReturn:
     first = "change the list" if wanted.mode == RELAX else "deploy with --relax for the nearest releases that work"
-    advice = f"{first}, or build wheels in the project's folder with `pip wheel -w wheels NAME==VERSION`"
+    advice = f"{first}, or build wheels in the project's folder with {BUILD}"
     Path(REFUSAL).write_text(f"{why}: {advice}", encoding="utf-8")
     os._exit(0)  # pip would catch an exception, and print its traceback
 

@@ -90,4 +90,4 @@ async def test_each_change_is_told(node, tmp_path, monkeypatch):
             changed, left_out, advice = relaxed.changes(tmp_path)
     assert changed.endswith("changed stuck==1.0 to 1.2")
     assert "never==4, unbuilt:" in left_out
-    assert "pip wheel -w wheels never==4" in advice
+    assert "pip wheel" in advice

@@ -153,6 +153,11 @@ def test_a_folder_that_needs_no_discovery_keeps_its_packages_with_a_warning(tmp_
     assert "web==1" in required(packages(tmp_path, {}, is_discovered=False, requirements=tmp_path / "uv.lock"))
 
 
+def test_what_only_a_pickle_imports_is_added(tmp_path):
+    files = {"requirements.txt": "flask", "app.py": "open('a.pkl')", "a.pkl": "cpandas.core.frame\nDataFrame\n."}
+    assert required(packages(tmp_path, files)) == ["flask", "pandas"]
+
+
 def test_an_empty_list_selects_the_nodes_packages(tmp_path):
     assert not required(packages(tmp_path, {"requirements.txt": "", "app.py": "import flask"}))
 
