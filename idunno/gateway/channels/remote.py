@@ -14,7 +14,7 @@ from idunno.gateway.inference.core.calls import StepRequest
 from idunno.gateway.inference.core.replicas import Choice, Replicas
 from idunno.gateway.inference.core.request import LOAD_WAIT_NOTE, InferenceRequest
 from idunno.gateway.inference.core.routing import STUCK_MIN_S, PeakLatency
-from idunno.gateway.inference.core.web_calls import AppLost
+from idunno.gateway.inference.core.web_calls import AppLost, WebStepRequest
 from idunno.ipc.inference import BatchRequest, BatchResponse, decode_response
 from idunno.ipc.packets import Bytes
 
@@ -68,7 +68,7 @@ class RemoteChannel(Channel):
         if predicted.died:
             self.crash_reason = predicted.text
             self._owner.on_death(self, self._clear_batch())
-        elif (predicted.again or refusal is not None) and step.is_unrepeatable and not predicted.is_unsent:
+        elif (predicted.again or refusal is not None) and not predicted.is_unsent and _is_lost(step):
             self._fail(AppLost(f"node {choice.replica.node} has stopped, or cannot be reached"))
         elif predicted.again or refusal is not None:
             self._owner.on_retry(self, self._clear_batch())
@@ -106,3 +106,9 @@ class RemoteChannel(Channel):
                 note = LOAD_WAIT_NOTE.format(loaded - request.load_began)
                 notes[index] = "; ".join(filter(None, (response.notes.get(index), note)))
         return msgspec.structs.replace(response, notes=response.notes | notes) if notes else response
+
+
+def _is_lost(step: InferenceRequest) -> bool:
+    """Whether it fails with its response. A call that can begin again polls no silent node."""
+    is_poll = step.pin is not None
+    return step.is_unrepeatable or (is_poll and type(step) is WebStepRequest and step.call.may_begin_again)

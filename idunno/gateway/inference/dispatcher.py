@@ -50,7 +50,7 @@ from idunno.gateway.inference.pool import BYPASS_AFTER, ReplicaPool
 from idunno.ipc.inference import BatchResponse
 from idunno.ipc.packets import Packets
 from idunno.models.timeouts import TIMED_OUT
-from idunno.scheduler.state.printed_lines import redact_with_hint
+from idunno.scheduler.state.printed_lines import redact_with_hint, without_lines
 
 log = logging.getLogger("idunno.gateway")
 
@@ -259,7 +259,8 @@ class Dispatcher:
                 request.finished = True
                 request.on_death(reason)
             elif request.web_step is not None:
-                finish(request, AppLost(f"the process of {model} has ended{_crash_note(reason, request)}"))
+                how = without_lines(reason) or "it died"
+                finish(request, AppLost(f"the app's process has ended: {how}; see `idunno logs --model {model}`"))
             elif request.failed_attempts == len(requests) == 1 and reason.startswith(TIMED_OUT):
                 # A retry would time out too.
                 finish(request, ModelFailed(f"model {model} was stopped{_crash_note(reason, request)}"))

@@ -1,5 +1,4 @@
-"""Serves a process's channel in its web app's loop, so that a request changes no thread
-(docs/internals/decisions/0078-web-requests-overlap.md).
+"""Serves a process's channel in its web app's loop, so that a request changes no thread.
 
 Rule 1: a step waits for the next event of its call, while other steps are served.
 Rule 2: a handler that times out is cancelled alone. The agent kills the process only if the loop is

@@ -83,15 +83,16 @@ class Route:
         return [one.value() for one in responses]
 
     async def _post_all(self, bodies: list[bytes]) -> list[Response]:
-        waiting, responses = enumerate(bodies), dict[int, Response]()
+        waiting, responses, turn = enumerate(bodies), dict[int, Response](), asyncio.Lock()
 
         async def post_next() -> None:
             for at, body in waiting:
+                async with turn:  # one row for each turn of the loop, since a handler may never await
+                    await asyncio.sleep(0)
                 try:
                     responses[at] = await fetch(self._host, "POST", self._target, body)
                 except ModelFailed as error:
                     responses[at] = Response(502, body=bytearray(str(error).encode()))
-                await asyncio.sleep(0)  # a handler that never awaits would keep the loop from requests
 
         await asyncio.gather(*(post_next() for _ in bodies[:ROWS_AT_ONCE]))
         return [responses[at] for at in range(len(bodies))]

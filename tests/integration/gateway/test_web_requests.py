@@ -8,6 +8,7 @@ import signal
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -27,11 +28,14 @@ from idunno.models.kinds.launch import Launch
 from idunno.models.web import BODY_BYTES_MAX, REQUESTS_MAX, WebRequest
 from idunno.runner.web.server import HUNG_MAX
 from idunno.sandbox.host.sandboxes import Sandboxes
+from idunno.scheduler.core.common.messages import Assignment
+from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.channels import ProcessChannels
+from idunno.worker.hosting.model_processes import ModelProcesses
 from idunno.worker.hosting.process import ChildFactory
+from idunno.worker.hosting.warm_runners import WarmRunners
 from tests.support.worker import until
-from tests.unit.gateway.channels.test_links import has_replica, invite
-from tests.unit.gateway.fake_replicas import Request, world
+from tests.unit.gateway.fake_replicas import Request, has_replica, invite, world
 
 pytestmark = pytest.mark.slow
 every_way = pytest.mark.parametrize("way", ["local", "link", "relay"])
@@ -210,6 +214,16 @@ async def test_a_lost_link_repeats_only_the_declared_route_and_a_silent_one_fail
         await until(lambda: link.is_closed)
 
 
+async def test_a_slow_request_to_the_declared_route_does_not_wait_for_a_node_whose_link_is_lost(tmp_path):
+    async with served(tmp_path, "link") as site:
+        declared, other = site.post("/predict", WAIT), site.post("/insert", WAIT)
+        await until(lambda: declared.trip and other.trip)  # they are polled
+        site.here.dispatcher.outbound.retain_nodes(())
+        assert (await site.notes(lambda notes: notes.count("/predict") == 2)).count("/insert") == 1
+        site.post("/open")
+        assert [(await one).status for one in (declared, other)] == [200, 200]
+
+
 async def test_a_refusal_counts_only_if_it_says_that_the_request_was_not_sent(tmp_path):
     async with served(tmp_path, "relay") as site:
         for error in (NotReady, Exhausted, ConnectionLost, Stopping):
@@ -283,3 +297,13 @@ async def test_only_rows_of_the_declared_route_are_sampled_tracked_and_shadowed(
         recorded = bytes(stable.replay._page)
         assert b'[{"x": [1.5]}]' in recorded
         assert b"private" not in recorded
+
+
+async def test_model_toml_limits_the_processes(tmp_path):
+    async with served(tmp_path, toml="processes = 1"):
+        runners = WarmRunners(ChildFactory(Sandboxes(str(tmp_path / "node"))), is_on=False)
+        processes = ModelProcesses(Assignment("m", 1, "web", []), runners, Cores(4, 1), lambda *_: None)
+        stored = SimpleNamespace(with_digest=lambda signature: signature)
+        runner = await processes.load(str(tmp_path / "v1"), None, stored, None, is_private=False)
+        await runner.close()
+        assert processes.maximum(0) == 1

@@ -127,6 +127,15 @@ async def world() -> AsyncIterator[World]:
     made.dispatcher.close()
 
 
+def has_replica(w: World) -> bool:
+    return bool(w.dispatcher.outbound.announced(("m", 1)))
+
+
+async def invite(here: World, there: World, **wrong: Any) -> None:
+    invitation = await there.dispatcher.inbound.invite("n1")
+    here.dispatcher.outbound.invited("n2", msgspec.structs.replace(invitation, host="127.0.0.1", **wrong))
+
+
 def hang(w: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """All that is in flight has taken too long."""
     with monkeypatch.context() as patch:

@@ -78,6 +78,10 @@ class WebCall(OpenCall):
         self._step: WebStepRequest | None = None  # whose outcome it waits for
         calls.open.add(self)
 
+    @property
+    def may_begin_again(self) -> bool:
+        return self.may_repeat and not self.events and self._attempts < ATTEMPTS_MAX
+
     def start(self) -> None:
         self._close()
         self.id, self._attempts, self.version = next(self.calls.ids), self._attempts + 1, self.request.version
@@ -121,7 +125,7 @@ class WebCall(OpenCall):
         if self.pin is None and self.request.version and isinstance(error, NotFound):  # the canary was rolled back
             self.request.version = 0
             return True
-        return self.may_repeat and isinstance(error, AppLost | Unavailable) and self._attempts < ATTEMPTS_MAX
+        return self.may_begin_again and isinstance(error, AppLost | Unavailable)
 
     def _after_sending(self, error: IdunnoError) -> IdunnoError:
         """An error that does not invite a proxy to repeat the request."""

@@ -4,9 +4,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
 
-import msgspec
 import pytest
 
 from idunno.gateway.channels import outbound
@@ -16,15 +14,11 @@ from idunno.gateway.inference.core.calls import Calls
 from idunno.gateway.inference.core.request import Body, ModelRoute, Outputs
 from idunno.ipc.inference import BatchResponse, RowsRequest
 from tests.support.worker import until
-from tests.unit.gateway.fake_replicas import Process, Request, World, hang, next_of, world
+from tests.unit.gateway.fake_replicas import Process, Request, World, hang, has_replica, invite, next_of, world
 
 pytestmark = pytest.mark.real_time
 
 KEY = ("m", 1)
-
-
-def has_replica(w: World) -> bool:
-    return bool(w.dispatcher.outbound.announced(KEY))
 
 
 @asynccontextmanager
@@ -36,11 +30,6 @@ async def linked() -> AsyncIterator[tuple[World, World, Process]]:
         await invite(here, there)
         await until(lambda: has_replica(here))
         yield here, there, process
-
-
-async def invite(here: World, there: World, **wrong: Any) -> None:
-    invitation = await there.dispatcher.inbound.invite("n1")
-    here.dispatcher.outbound.invited("n2", msgspec.structs.replace(invitation, host="127.0.0.1", **wrong))
 
 
 async def passed_to_node(w: World) -> bytes:

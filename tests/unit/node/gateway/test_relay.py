@@ -65,6 +65,7 @@ async def test_each_outcome_of_the_one_call_reaches_the_gateway(outcome, has_str
     world.relay.submit(Predict(9, "m", 1, BATCH, node="n2" * has_stream, to="n2"), b"x")
     await until(lambda: bool(world.responses))
     assert (world.called, world.responses[0].id, world.responses[0].code) == ([OTHER], 9, code)
+    assert not world.responses[0].is_unsent
 
 
 async def test_a_silent_or_removed_node_holds_up_no_other(monkeypatch) -> None:
@@ -74,4 +75,5 @@ async def test_a_silent_or_removed_node_holds_up_no_other(monkeypatch) -> None:
         world.relay.submit(Predict(number, "m", 1, BATCH, to=node), b"x")
     await until(lambda: len(world.responses) == 3)
     assert {one.id: one.code for one in world.responses} == {1: "exhausted", 2: "", 3: "unavailable"}
+    assert {one.id for one in world.responses if one.is_unsent} == {1, 3}
     await world.relay.stop()
