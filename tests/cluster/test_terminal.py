@@ -65,6 +65,7 @@ NO_JOB = "0123456789abcdef" * 2
 LARGE = "datasets/customers/2026/part-0001.bin"
 
 ANY_CLUSTER = [
+    Step("try example:echo hello", "hello"),
     table("stream ls", "name +model +state"),
     fails(
         "stream add scores absent --from redis://127.0.0.1:{spare_port}/a --to redis://127.0.0.1:{spare_port}/b",
@@ -155,7 +156,6 @@ EMPTY = [
     fails("app set chain echo", "echo"),
     fails("predict echo hello", "echo"),
     fails("logs --model echo", "echo"),
-    Step("try example:echo hello", "hello"),
     fails("drift echo", "echo"),
     fails("track echo regression", "echo"),
     fails("feedback echo labels.csv", "echo"),

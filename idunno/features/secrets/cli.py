@@ -13,7 +13,7 @@ from idunno.cli.common.running import note, result, usage, work
 from idunno.features.secrets.core.variables import BYTES_MAX, check_name
 
 
-@group("secret", section=Section.MODELS, brief="passwords for your models", example="idunno secret ls")
+@group("secret", section=Section.MODELS, brief="secrets for models", example="idunno secret ls")
 def secret() -> None:
     """Manage your secrets, which `deploy --secret NAME` passes as environment variables."""
 

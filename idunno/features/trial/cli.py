@@ -28,7 +28,7 @@ POLL_S: Final = 0.05
 @command(
     "try",
     section=Section.MODELS,
-    brief="run a project once, here",
+    brief="run a project once",
     example="""idunno try . '{"tenure": 5}' --route /predict""",
 )
 @click.argument("path", type=LOCAL)

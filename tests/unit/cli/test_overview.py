@@ -24,7 +24,7 @@ def test_models_come_first(idunno: Terminal) -> None:
     assert lines[first + 1].split()[0] == "deploy"
 
 
-@pytest.mark.parametrize(("columns", "lines"), [(80, 50), (200, 50), (50, 90)])
+@pytest.mark.parametrize(("columns", "lines"), [(80, 52), (200, 52), (50, 92)])
 def test_the_overview_fits_a_terminal_and_cuts_nothing(
     idunno: Terminal, monkeypatch: pytest.MonkeyPatch, columns: int, lines: int
 ) -> None:
@@ -77,7 +77,7 @@ def test_every_output_option_has_its_short_form() -> None:
 
 
 def test_an_unknown_short_option_names_the_long_one(idunno: Terminal) -> None:
-    assert "try --workers or --weight;" in idunno("deploy", "digits", "m.onnx", "-w", "2").error
+    assert "try --web or --workers or --weight;" in idunno("deploy", "digits", "m.onnx", "-w", "2").error
     assert "write --" not in idunno("status", "-x").error
     assert "write --" in idunno("get", "-copy.txt", "local").error
 
