@@ -5,7 +5,7 @@
 #         Owners and co-owners do not matter, and no version inherits from another.
 # Rule 2: A version whose deployer lacks one of them is *denied*: it has failed, and has no workers.
 #         It serves again when the right returns, but never after a revocation, because another
-#         person may get the name.
+#         user may get the name.
 from __future__ import annotations
 
 from typing import Final
