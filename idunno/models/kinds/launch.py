@@ -13,7 +13,7 @@ from idunno.models.kinds.folders import ENTRY
 class Launch(msgspec.Struct, frozen=True, omit_defaults=True):
     """The start settings of a version. Folders are relative to the model's folder."""
 
-    app: str = ""  # of a web app: "MODULE:NAME", or "MODULE:NAME(LITERALS)" for a factory
+    app: str = ""  # of a web app: "MODULE:NAME", or "MODULE:NAME(LITERALS)" for a factory; MODULE may be a .py file
     route: str = ""  # the app's POST route that is declared free of effects
     directory: str = ""  # the working directory, which is first on sys.path unless `path` has it
     path: tuple[str, ...] = ()  # more folders for sys.path, such as "src"

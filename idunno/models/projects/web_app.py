@@ -106,6 +106,8 @@ def _launch(folder: Folder, app: App, needs: Sequence[Import], code: CodePaths) 
     roots = [one.root for one in needs if not one.is_relative and one.name not in libraries]
     path = tuple(dict.fromkeys([base, *roots, directory, ""]))
     name = module.removeprefix(f"{base}/").replace("/", ".")
+    if folder.module(module) != app.file or "." in posixpath.basename(module):
+        name = app.file  # no import reaches it, as with app.py beside the package app/
     return Launch(f"{name}:{app.expression}", directory=directory, path=path[1:] if base == directory else path)
 
 

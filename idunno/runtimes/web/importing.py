@@ -31,13 +31,20 @@ def import_app(folder: Path, launch: Launch) -> Any:
     enter(folder / launch.directory)
     if launch.directory in launch.path:  # it has its place there
         del sys.path[0]
-    sys.argv[:] = [str(folder / launch.directory / f"{name.replace('.', '/')}.py")]
+    script = folder / name if name.endswith(".py") else folder / launch.directory / f"{name.replace('.', '/')}.py"
+    sys.argv[:] = [str(script)]
     os.environ["FLASK_RUN_FROM_CLI"] = "true"  # an unguarded `app.run()` then does nothing
     # Only the main thread may set a handler, and this process gets none of these signals.
     signal.signal = lambda signalnum, handler: None if signalnum in _STOP_SIGNALS else _set_handler(signalnum, handler)
     # If the model was pickled by a script, the pickle looks for its classes in __main__.
     vars(sys.modules["__main__"])["__getattr__"] = lambda attribute: getattr(sys.modules.get(name), attribute)
-    module = importlib.import_module(name)
+    if name.endswith(".py"):
+        loader = SourceFileLoader(name := "__app__", sys.argv[0])
+        module = sys.modules[name] = ModuleType(name)
+        module.__file__ = loader.path
+        loader.exec_module(module)
+    else:
+        module = importlib.import_module(name)
     _finish_script(module)
     return _evaluated(module, ast.parse(expression, mode="eval").body)
 

@@ -10,7 +10,8 @@ pytestmark = pytest.mark.cluster
 FILES = {
     "model.py": "def predict(batch: list[str]):\n    return batch\n",
     "main.py": "raise SystemExit('another main')",
-    "api/main.py": "import flask, model\napp = flask.Flask(__name__)\n"
+    "api/main/__init__.py": "",
+    "api/main.py": "import flask, main, model\napp = flask.Flask(__name__)\n"
     "@app.get('/')\ndef home():\n    return open('texts/a.txt').read() + open('Texts\\\\b.txt').read()\n",
     "texts/a.txt": "a",
     "texts/b.txt": "b",
@@ -20,7 +21,7 @@ FILES = {
 def test_an_app_is_served_by_the_warnings_command_and_not_replaced_by_mistake(tmp_path):
     with Cluster(1) as cluster:
         for name, text in FILES.items():
-            (tmp_path / name).parent.mkdir(exist_ok=True)
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / name).write_text(text)
             cluster.command("put", str(tmp_path / name), f"shop/{name}")
         plan = cluster.json("deploy", "shop", str(tmp_path), "--dry-run")

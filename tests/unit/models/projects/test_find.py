@@ -87,6 +87,7 @@ def test_a_failure_ends_with_one_command_for_the_app_and_its_pins() -> None:
         ({"app.py": APP, "a.pkl": MODEL, "b.pkl": MODEL}, "app:app"),
         ({"app.py": APP, "model.pkl": MODEL, "requirements.txt": "sklearn"}, "app:app"),
         ({"model.py": APP}, "model:app"),
+        ({"app.py": "from app import create_app\napp = create_app()", "app/__init__.py": FACTORY}, "app.py:app"),
         (
             {"shop/__init__.py": FACTORY, "reset.py": "from shop import create_app\na = create_app()"},
             "shop:create_app()",
