@@ -1,4 +1,4 @@
-"""Reads the lists of packages that people write: requirements files, pyproject.toml and others."""
+"""Reads the lists of packages that users write: requirements files, pyproject.toml and others."""
 
 from __future__ import annotations
 

@@ -26,7 +26,7 @@ from idunno.models.kinds.contents import is_pickle, pieces
 from idunno.models.kinds.files import REQUIREMENTS, made_file, model_file
 from idunno.models.kinds.interface import ModelFile
 from idunno.models.kinds.releases import preferences_for
-from idunno.models.kinds.requirements import lines_of, merged, name_of
+from idunno.models.kinds.requirements import lines_in, lines_of, merged, name_of
 from idunno.models.kinds.usage import modules_of, used_models
 from idunno.models.projects import locks, package_lists
 from idunno.models.projects.known_packages import IMPORTS, OUTDATED, PICKLED, PLATFORMS
@@ -83,8 +83,9 @@ def packages_of(
         models = models or used_models(paths, paths)  # a variable may name the model
         draft.add_to_path(chosen.parent if chosen else folder)
     if chosen is None or lines_of(chosen.read_bytes()):  # an empty file selects the nodes' packages
-        if stored.path is None and own not in lists:  # what its kind needs
-            draft.lines = merged(draft.lines, lines_of(content))
+        if chosen and stored.path is None:  # keep what the model's kind has added
+            written = lines_in(own) if own in lists else []
+            draft.lines = merged(draft.lines, [line for line in lines_of(content) if line not in written])
         if is_searched:
             outdated = draft.add_imported(modules_of(paths, [entry]).values(), models, has_list=bool(source))
     included = {file for file, _ in draft.included}

@@ -70,7 +70,7 @@ class Resolver:
         elif wanted.mode:
             unchecked = [line.removeprefix(CONSTRAINT) for line in wanted.lines]
         wheels = await self._find(wanted, pins, folder, lines)
-        await on_disk(lambda: _check_hashes(applying(unchecked, wanted.mode), wheels, folder))
+        await on_disk(lambda: _check_hashes(applying(unchecked, wanted.mode), wheels, folder, is_final=not pins))
         if wanted.mode == RELAX and (lost := _unsupplied(wanted, pins, wheels)):
             raise ModelFailed(f"other workers have {some_of(lost)}, but there is no wheel for {PLATFORM}")
         return wheels
@@ -182,14 +182,14 @@ def _located(line: str, folder: Path) -> str:
     return (folder / BROUGHT / name).as_uri()
 
 
-def _check_hashes(lines: Sequence[str], wheels: Sequence[Wheel], folder: Path) -> None:
+def _check_hashes(lines: Sequence[str], wheels: Sequence[Wheel], folder: Path, *, is_final: bool) -> None:
     by_name = {name_of(wheel.pin): wheel for wheel in wheels}
     for line in lines:
         hashes, wheel = {one.lower() for one in split_hashes(line)[1]}, by_name.get(name_of(line))
         if hashes and wheel is not None:
             algorithms = {one.partition(":")[0] for one in hashes} & hashlib.algorithms_guaranteed
             if hashes.isdisjoint(_digest(folder / wheel.sha256, name) for name in algorithms):
-                raise ModelFailed(
+                raise (Unresolvable if is_final else ModelFailed)(
                     f"{wheel.file} has the hash sha256:{wheel.sha256}, which requirements.txt does not list"
                 )
 

@@ -7,7 +7,6 @@ import sys
 
 import pytest
 
-from idunno.base.errors import ModelFailed
 from idunno.models.requirements import FIT, PREFER, RELAX
 from idunno.runner import relaxed
 from idunno.worker.environments.environments import Progress
@@ -77,7 +76,7 @@ async def test_a_private_package_is_neither_moved_nor_replaced_by_a_namesake(nod
     digest = hashlib.sha256((tmp_path / "index/low-2.0-py3-none-any.whl").read_bytes()).hexdigest()
     assert await resolved(node, RELAX, f"low==2.0 --hash=sha256:{digest}") == "low-2.0"
     for version, why in (("1.0", "hash"), ("1.5", "no wheel")):
-        with pytest.raises(ModelFailed, match=why):
+        with pytest.raises(Unresolvable, match=why):
             await resolved(node, RELAX, f"low=={version} --hash=sha256:{digest}")
 
 
