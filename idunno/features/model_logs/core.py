@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -13,6 +13,15 @@ MODEL_BYTES_MAX: Final = 512 * 1024
 NODE_BYTES_MAX: Final = 16 * 1024 * 1024
 OVERHEAD_BYTES: Final = 200
 """What a line takes beyond its text."""
+_REFUSAL: Final = "[Errno 1] Operation not permitted"
+
+
+def with_hints(texts: Iterable[str]) -> Iterator[str]:
+    """An app such as Flask's handles its exceptions itself, so only its log shows their cause."""
+    for text in texts:
+        yield text
+        if _REFUSAL in text:
+            yield "idunno: the sandbox refuses child processes, and connections without `--network PORT`"
 
 
 class Source(NamedTuple):

@@ -20,7 +20,7 @@ from idunno.base.times import iso_time
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine.permissions import owns
 from idunno.features.model_logs.api import MODEL_LOGS, ModelLog, ModelLogLine, ModelLogQuery
-from idunno.features.model_logs.core import MODEL_BYTES_MAX, OVERHEAD_BYTES, Buffers, Line, Source
+from idunno.features.model_logs.core import MODEL_BYTES_MAX, OVERHEAD_BYTES, Buffers, Line, Source, with_hints
 from idunno.membership.core.messages import MemberView
 from idunno.wire.calls import Call, Lane, Method, Peers, Registrar, Role, left_s
 from idunno.wire.fan_out import ask_all
@@ -66,7 +66,7 @@ class ModelLogService:
         def write(texts: list[str]) -> None:
             nonlocal record  # the assignment may have arrived before the log's entry
             if record := record or self._cluster.machine.registry.version(model, version):
-                self._buffers.add(model, Source(version, record.request, process), texts, self._now_ms())
+                self._buffers.add(model, Source(version, record.request, process), with_hints(texts), self._now_ms())
 
         return write
 

@@ -1,4 +1,4 @@
-from idunno.features.model_logs.core import MODEL_BYTES_MAX, NODE_BYTES_MAX, Buffers, Source
+from idunno.features.model_logs.core import MODEL_BYTES_MAX, NODE_BYTES_MAX, Buffers, Source, with_hints
 
 SOURCE = Source(1, "request", 7)
 
@@ -20,3 +20,9 @@ def test_many_models_share_the_nodes_bound():
         buffers.add(model, SOURCE, ["x" * 4_000] * 120, 1)
     assert sum(line.size for model in models for line in buffers.after(model, 0)[0]) <= NODE_BYTES_MAX
     assert len(buffers.after(models[-1], 0)[0]) == 120
+
+
+def test_a_refusal_of_the_sandbox_gets_a_hint():
+    *lines, hint = with_hints(["Traceback", "PermissionError: [Errno 1] Operation not permitted"])
+    assert len(lines) == 2
+    assert "--network" in hint
