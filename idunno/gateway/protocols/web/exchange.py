@@ -21,7 +21,7 @@ from idunno.gateway.protocols.web.core.headers import for_client
 from idunno.gateway.protocols.web.core.redirects import checked_location
 from idunno.models.web import Headers, WebRequest
 
-UNAVAILABLE: Final = "the app cannot respond now: its owner can run `idunno status` and `idunno trace` for the reason"
+UNAVAILABLE: Final = "the app cannot respond now: for the reason, run `idunno status` or `idunno trace X-REQUEST-ID`"
 """For all errors at a public address. The true one may name nodes, users or the app's code."""
 LOCAL_PROXY: Final = "127.0.0.1"
 """As under uvicorn, only a client at this address may say for whom it forwards."""
