@@ -58,6 +58,6 @@ def test_routes_and_errors_are_that_systems() -> None:
 
 
 def test_only_known_systems_can_be_named() -> None:
-    assert http_addresses("127.0.0.1:80, lunar@127.0.0.1:81+")[1] == ("127.0.0.1", 81, True, "lunar")
+    assert http_addresses("127.0.0.1:80, lunar@127.0.0.1:81+")[1][:4] == ("127.0.0.1", 81, True, "lunar")
     with pytest.raises(InvalidArgument, match=r"unknown protocol 'solar'; supported: .*lunar"):
         http_addresses("solar@127.0.0.1:81")

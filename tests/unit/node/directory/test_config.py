@@ -74,6 +74,6 @@ def test_where_to_answer_over_http(tmp_path: Path) -> None:
     ):
         (tmp_path / CONFIG_FILE).write_text(head + text)
         config = load_config(tmp_path)
-        assert http_addresses(config.http) == wanted
+        assert [one[:4] for one in http_addresses(config.http)] == wanted
         save_config(tmp_path, config)
         assert load_config(tmp_path) == config
