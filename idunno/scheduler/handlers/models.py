@@ -40,6 +40,7 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.canary.core import rules
 from idunno.features.gpus.core.devices import why_not_on_gpu
 from idunno.features.machines.api import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
+from idunno.models.access import NO_ACCESS
 from idunno.models.web import WEB
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
@@ -184,7 +185,7 @@ class ModelCalls:
             has_example=request.has_example,
             needs=needs,
             must_answer=request.must_answer and machine.roster.machine_version >= 8,
-            access=request.access,
+            access=request.access or NO_ACCESS,  # msgspec omits only the default itself, and 0.4.0 lacks the field
             sealed_env=request.sealed_env,
             assign=(),
         )

@@ -3,6 +3,7 @@
 import asyncio
 from functools import partial
 
+import msgspec
 import pytest
 
 from idunno.base.errors import Conflict, ModelFailed, PermissionDenied
@@ -89,6 +90,9 @@ def test_nothing_is_stored_before_the_upgrade():
         with pytest.raises(Conflict, match="upgrade"):
             await set_at(world, world.machines[0], "TOKEN")
         assert not await client.inside(partial(client.deploy, MODEL, access=Access(ports=(443,))))
+        assert await client.inside(partial(client.deploy, MODEL))
+        stored = msgspec.to_builtins(node_of(world.machines[0]).machine.registry.get(MODEL))
+        assert not stored.keys() & {"access", "denied", "is_writable"}  # a node of 0.4.0 would stop
 
     cluster.world.run(story)
 
