@@ -9,6 +9,7 @@ import threading
 import traceback
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
+from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Final, TypeVar
@@ -51,7 +52,10 @@ class Host:
             imported.set_exception(error)
             self.loop.close()
             return
-        self.loop.run_forever()
+        # anyio ends its threads with this task. Without one, each request would start a new thread.
+        self.root = self.loop.create_task(asyncio.Event().wait())
+        with suppress(asyncio.CancelledError):
+            self.loop.run_until_complete(self.root)
 
     def wait(self, work: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
         """Run `work` in the app's loop, from another thread."""

@@ -63,7 +63,7 @@ def load(tmp_path, monkeypatch):
     sys.modules.pop("served", None)
     for host in hosts:
         host.close()
-        host.loop.call_soon_threadsafe(host.loop.stop)
+        host.loop.call_soon_threadsafe(host.root.cancel)
 
 
 def get(model, path="/"):
@@ -213,3 +213,8 @@ def test_the_cells_of_a_table_get_the_types_of_the_apps_schema(load, tmp_path, k
         {"zip": "10115", "n": 3, "x": 2, "ok": False, "tags": [1, 2]},
         {"zip": "8", "n": 4, "x": 1.5, "ok": None, "tags": []},
     ]
+
+
+def test_requests_share_the_threads_of_def_routes(load):
+    model = load(FASTAPI, "import threading\napp.get('/')(lambda: threading.get_native_id())")
+    assert len({get(model).value() for _ in range(10)}) < 5
