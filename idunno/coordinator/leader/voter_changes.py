@@ -58,13 +58,11 @@ class Elector:
         self._ca_key_pem, self._silent_ms = ca_key_pem, silent_s * 1000
         self._leaving: dict[NodeId, int] = {}  # node -> how many calls want it to leave
         self._task: asyncio.Task[None] | None = None
-        self._term = Term(0)
         self._wake = asyncio.Event()
 
     def role_changed(self, is_leader: bool, term: Term) -> None:
         self._cancel()
         if is_leader:
-            self._term = term
             self._task = tasks.begin(self._lead(term), "elector")
 
     async def stop(self) -> None:
