@@ -5,7 +5,7 @@ import asyncio
 import contextvars
 import logging
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
 from typing import Any, Final, ParamSpec, TypeVar
 
@@ -72,6 +72,22 @@ async def end(task: asyncio.Task[None] | None) -> None:
     if task is not None:
         task.cancel()
         await asyncio.wait([task])
+
+
+async def for_each(items: Collection[T], work: Callable[[T], Awaitable[None]], at_once: int) -> None:
+    """Raises the first error, when all other work has ended."""
+    remaining = iter(items)
+
+    async def worker() -> None:
+        for item in remaining:
+            await work(item)
+
+    try:
+        async with asyncio.TaskGroup() as group:
+            for _ in range(min(at_once, len(items))):
+                group.create_task(worker())
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
 
 
 async def is_set_within(event: asyncio.Event, timeout_s: float | None) -> bool:

@@ -10,7 +10,7 @@ import asyncio
 import errno
 import shutil
 import tempfile
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
@@ -19,7 +19,7 @@ from obstore.store import S3Store
 
 from idunno.base.errors import Conflict, Exhausted, InvalidArgument, NotFound, PermissionDenied, TooLarge, Unavailable
 from idunno.base.ids import check_file_name
-from idunno.base.tasks import in_thread
+from idunno.base.tasks import for_each, in_thread
 from idunno.client.files.transfer import Progress
 from idunno.connectors.s3.client.buckets import Bucket
 
@@ -119,7 +119,7 @@ class Download:
                 await self._copy(objects[name], file)
 
         self._expect(list(objects.values()), folder)
-        await _each(copy, objects)
+        await for_each(objects, copy, REQUESTS)
 
     def _expect(self, objects: Sequence[Object], folder: Path) -> None:
         size, free = sum(one.size for one in objects), shutil.disk_usage(folder).free
@@ -155,7 +155,7 @@ class Download:
             if self._progress is not None:
                 self._progress(self._done, self._total)
 
-        await _each(copy, range(0, one.size, RANGE_BYTES))
+        await for_each(range(0, one.size, RANGE_BYTES), copy, REQUESTS)
 
     async def read(self, one: Object, start: int, end: int) -> memoryview:
         """Raises Conflict if the object is no longer the one that was listed."""
@@ -172,19 +172,3 @@ class Download:
         if len(content) != end - start:
             raise Unavailable(f"cannot read {url}: the server has sent only a part; check it, and try again")
         return content
-
-
-async def _each(work: Callable[[Any], Coroutine[Any, Any, None]], items: Iterable[Any]) -> None:
-    """For REQUESTS items at once. The first error ends the others."""
-
-    async def worker() -> None:
-        for item in todo:
-            await work(item)
-
-    todo = iter(items)
-    try:
-        async with asyncio.TaskGroup() as group:
-            for _ in range(REQUESTS):
-                group.create_task(worker())
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None

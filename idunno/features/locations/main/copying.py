@@ -1,14 +1,13 @@
-"""What transfers to folders and to S3 share: local files, and bounded concurrency."""
+"""What transfers to folders and to S3 share: local files."""
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import os
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from idunno.base import descriptors
 from idunno.base.errors import DiskFailed, IdunnoError, InvalidArgument, NotFound, PermissionDenied
@@ -19,8 +18,6 @@ PLAIN: Final = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY
 """Follows no symbolic link, and does not wait for the other end of a FIFO."""
 KERNEL_STEP_BYTES: Final = 16 * 1024 * 1024
 BUFFER_BYTES: Final = 256 * 1024
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -59,22 +56,6 @@ def copy_range(source: int, start: int, end: int, target: int, offset: int) -> N
             raise OSError(errno.EIO, "the file is shorter than its size")
         start += count
         offset += count
-
-
-async def for_each(items: Sequence[T], work: Callable[[T], Awaitable[None]], at_once: int) -> None:
-    """Raises the first error, when all other work has ended."""
-    remaining = iter(items)
-
-    async def worker() -> None:
-        for item in remaining:
-            await work(item)
-
-    try:
-        async with asyncio.TaskGroup() as group:
-            for _ in range(min(at_once, len(items))):
-                group.create_task(worker())
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
 
 
 def os_error(error: OSError, url: str) -> IdunnoError:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from idunno.base.errors import InvalidArgument, NotFound, PermissionDenied, Unavailable
-from idunno.base.tasks import in_thread, stop_if_cancelled
+from idunno.base.tasks import for_each, in_thread, stop_if_cancelled
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
 from idunno.features.locations.core.store import (
     ABSENT,
@@ -27,7 +27,7 @@ from idunno.features.locations.core.store import (
     written_meanwhile,
 )
 from idunno.features.locations.core.urls import FILE, contains, split
-from idunno.features.locations.main.copying import PLAIN, closing_descriptor, copy_range, for_each, local_file, os_error
+from idunno.features.locations.main.copying import PLAIN, closing_descriptor, copy_range, local_file, os_error
 from idunno.features.locations.main.walking import directory_at, entry_at, entry_of, is_empty, sync, walk
 
 THREADS_PER_REQUEST: Final = 4

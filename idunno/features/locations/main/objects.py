@@ -21,13 +21,13 @@ from obstore.store import S3Store
 
 from idunno.base import descriptors
 from idunno.base.errors import Conflict, InvalidArgument, NotFound, Unavailable
-from idunno.base.tasks import begin, in_thread
+from idunno.base.tasks import begin, for_each, in_thread
 from idunno.connectors.s3.client.buckets import READ_S, REQUEST_S, Bucket
 from idunno.connectors.s3.client.settings import Settings, find_settings
 from idunno.features.locations.core.messages import PAGE_FILES, SAMPLE_FILES
 from idunno.features.locations.core.store import ABSENT, Copy, Entry, check_read, check_replaces, written_meanwhile
 from idunno.features.locations.core.urls import S3
-from idunno.features.locations.main.copying import BUFFER_BYTES, copy_range, for_each, local_file
+from idunno.features.locations.main.copying import BUFFER_BYTES, copy_range, local_file
 
 RANGE_BYTES: Final = 8 * 1024 * 1024
 AT_ONCE: Final = 32
