@@ -9,6 +9,7 @@
 #         end of the stuck process fails none of them.
 from __future__ import annotations
 
+import asyncio
 import logging
 import math
 import random
@@ -267,6 +268,7 @@ class LocalChannel(Channel):
         self.slots = ProcessSlots()
         self.web = WebSteps(packets, self._batch_id)
         self._last_begun: int | None = None
+        self._gathering: asyncio.TimerHandle | None = None
 
     @property
     def has_streams(self) -> bool:
@@ -280,10 +282,27 @@ class LocalChannel(Channel):
         return self._packets.fileno()
 
     def close(self) -> None:
+        if self._gathering is not None:
+            self._gathering.cancel()
         self.web.outbox.clear()
         self._packets.close()
 
     def on_readable(self) -> None:
+        if seconds := self.web.gather_s():
+            asyncio.get_running_loop().remove_reader(self.fileno())
+            self._gathering = asyncio.get_running_loop().call_later(seconds, self._read_gathered)
+        else:
+            self._read()
+
+    def _read_gathered(self) -> None:
+        asyncio.get_running_loop().add_reader(self.fileno(), self.on_readable)
+        for _ in range(len(self.web.in_flight) + 1):
+            if self.fileno() < 0 or not self._read():
+                break
+
+    def _read(self) -> bool:
+        """Returns whether there was a packet."""
+        packet = None
         try:
             packet = self._packets.receive(HEAD_BYTES_MAX, DATA_BYTES_MAX)
             if packet is not None:
@@ -316,6 +335,7 @@ class LocalChannel(Channel):
             log.error("model response cannot be read", extra={"model": self.key[0], "error": kind_of(error)})
             if self.in_flight:
                 self._fail(ModelFailed(f"the process of model {self.key[0]} broke the protocol"))
+        return packet is not None
 
     def send_web(self, step: InferenceRequest) -> None:
         try:

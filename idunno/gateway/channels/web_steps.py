@@ -15,6 +15,10 @@ from idunno.models.web import BODY_BYTES_MAX, REQUESTS_MAX
 
 SILENT_S: Final = 0.5
 """A process reports ten times a second while it has a request, unless its loop is blocked."""
+SATURATED_S: Final = 0.07
+"""With this much CPU time in a report, its requests wait for the CPU."""
+GATHER_MIN_S: Final = 0.002
+GATHER_MAX_S: Final = 0.008
 BYTES_MAX: Final = 8 * BODY_BYTES_MAX
 """Of the bodies in flight. Nobody else counts those whose clients have gone."""
 
@@ -29,6 +33,7 @@ class WebSteps:
         self.open = 0  # requests and background tasks, as the process last reported
         self._waiting = self._bytes = 0  # of the steps whose response has not begun
         self._heard_at = 0.0
+        self._request_s = 0.0  # the CPU time of a request, while the process is saturated
         self._most_waiting = 0  # since the last report
 
     @property
@@ -39,6 +44,12 @@ class WebSteps:
         """Open streams do not count, since most are quiet."""
         is_shunned = (self.in_flight and now - self._heard_at > SILENT_S) or self.open >= REQUESTS_MAX
         return self._waiting + (REQUESTS_MAX if is_shunned else 0)
+
+    def gather_s(self) -> float:
+        """How long responses may lie unread, while the process works off half of its backlog.
+        Waking for each costs more CPU time, which the app then lacks."""
+        seconds = self._request_s * ((self._waiting - 1) // 2)
+        return min(seconds, GATHER_MAX_S) if seconds >= GATHER_MIN_S and self._request_s < GATHER_MAX_S else 0.0
 
     def send(self, step: InferenceRequest, trip: RoundTrip) -> None:
         """Raises Exhausted, but only for an opening."""
@@ -68,6 +79,7 @@ class WebSteps:
 
     def with_waits(self, load: CallLoad) -> CallLoad:
         """A busy process does not see the requests that wait in its socket."""
+        self._request_s = load.busy_s / len(load.ended) if load.ended and load.busy_s > SATURATED_S else 0.0
         others, self._most_waiting = max(0, self._most_waiting - 1), self._waiting
         return replace(load, waited_s=load.busy_s * others)
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import ConnectionLost, DeadlineExceeded, Exhausted, ModelFailed, NotReady
 from idunno.gateway.channels import outbound
+from idunno.gateway.channels.web_steps import WebSteps
 from idunno.gateway.control.messages import ChannelFree, Demands, Predict, Predicted, encode, from_gateway
 from idunno.gateway.inference.core.request import Body, ModelRoute, Stopping
 from idunno.gateway.inference.core.web_calls import AppLost
@@ -307,3 +308,12 @@ async def test_model_toml_limits_the_processes(tmp_path):
         runner = await processes.load(str(tmp_path / "v1"), None, stored, None, is_private=False)
         await runner.close()
         assert processes.maximum(0) == 1
+
+
+async def test_responses_that_are_read_in_groups_all_arrive_and_so_does_a_death(tmp_path, monkeypatch):
+    monkeypatch.setattr(WebSteps, "gather_s", lambda _: 0.005)
+    async with served(tmp_path) as site:
+        cut, *others = site.post("/", WAIT), *(site.post("/", b"%d" % number) for number in range(20))
+        assert [int((await one).body) for one in others] == list(range(20))
+        os.kill(site.runner.pid, signal.SIGKILL)
+        assert type((await cut).error) is AppLost

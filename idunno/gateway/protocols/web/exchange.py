@@ -4,7 +4,7 @@
 #         complete. So the last announced byte waits for the end of the response.
 from __future__ import annotations
 
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -111,7 +111,7 @@ class Exchange(WebClientRequest):
             headers = [(name, checked(value) if name.lower() == b"location" else value) for name, value in headers]
         # Except at a public address, only `http_origins` lets pages of other origins read it.
         keeps_cors = request.connection.site.is_public or not (self._root or b"origin" in request.headers)
-        self._head, length = for_client(status, headers, self._root, keeps_cors=keeps_cors)
+        self._head, length = _head_for_client(status, tuple(headers), self._root, keeps_cors)
         self._has_body = request.method != b"HEAD" and status not in (204, 304)
         self._left = length if self._has_body else None
 
@@ -134,3 +134,11 @@ class Exchange(WebClientRequest):
 
 def _wrong_length() -> BadGateway:
     return BadGateway("the app's response does not have the length that its Content-Length gives: correct that header")
+
+
+@lru_cache(maxsize=16)
+def _head_for_client(
+    status: int, headers: tuple[tuple[bytes, bytes], ...], root: bytes, keeps_cors: bool
+) -> tuple[bytes, int | None]:
+    """Heads recur, and checking one takes a tenth of the gateway's time for a request."""
+    return for_client(status, list(headers), root, keeps_cors=keeps_cors)
