@@ -13,8 +13,8 @@ from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 import msgspec
 
 from idunno.base.structs import message_decoder
+from idunno.models.hosted.web import Headers, WebRequest
 from idunno.models.openai import SlotReport
-from idunno.models.web import Headers, WebRequest
 
 ROWS_MAX: Final = 4_096
 """The limit on rows per request."""

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 async def web_urls(cluster: Cluster, model: str, kind: str) -> list[str]:
     """Its own addresses, and /web/NAME/ at one node. Empty for another kind of model."""
-    from idunno.models.web import WEB
+    from idunno.models.hosted.web import WEB
 
     members = await cluster.members() if kind == WEB else []
     shared = [f"{url}/web/{model}/" for member in members for url in member.urls.get("", ())]

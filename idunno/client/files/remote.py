@@ -11,11 +11,11 @@ from pathlib import Path
 from idunno.base.errors import InvalidArgument
 from idunno.client.files.transfer import Progress
 from idunno.connectors.registry import connector_of
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
-from idunno.models.web import WEB
 
 
 @contextmanager

@@ -32,7 +32,7 @@ from idunno.features.schedules.core.cron import next_due_ms
 from idunno.features.streams.api import MAX_FAILURES, StreamSpec
 from idunno.features.streams.core.addresses import dead_letters_of
 from idunno.features.streams.core.specs import default_group, spec_of
-from idunno.models.access import Access
+from idunno.models.hosted.access import Access
 from idunno.models.projects.options import ProjectOptions
 from idunno.scheduler.api.applications import Application, Stage, Variant
 from idunno.scheduler.core.common.application_records import record_of

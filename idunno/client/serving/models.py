@@ -55,13 +55,13 @@ from idunno.features.replay.core import fails_all, in_words
 from idunno.features.secrets.client.deploying import provisions_of
 from idunno.features.streams.api import STREAMS
 from idunno.models.examples import example_or_path
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.projects.sending import summary
-from idunno.models.web import WEB
 from idunno.scheduler.api.applications import (
     CONFIGURE,
     PROMOTE,

@@ -11,8 +11,9 @@ from pathlib import Path
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
 from idunno.client.connection.base import Base
 from idunno.client.files.files import read_file
-from idunno.models.access import Access
 from idunno.models.examples import example_or_path
+from idunno.models.hosted.access import Access
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
@@ -20,7 +21,6 @@ from idunno.models.kinds.launch import launch_in
 from idunno.models.kinds.repositories import Choices
 from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
-from idunno.models.web import WEB
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, GetModel
 

@@ -24,7 +24,7 @@ from idunno.coordinator.state_machine.schema.retention_commands import RetainJob
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
 from idunno.coordinator.state_machine.state.audit_log import AUTOMATIC
-from idunno.models.access import port_list
+from idunno.models.hosted.access import port_list
 from idunno.wire.calls import Actor, Role
 from idunno.wire.http_keys import user_of
 

@@ -19,7 +19,7 @@ from idunno.coordinator.state_machine.schema.names import check_request
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.features.machines.api import StatedNeeds, checked_labels
 from idunno.features.secrets.core import variables
-from idunno.models.access import checked_ports
+from idunno.models.hosted.access import checked_ports
 
 CERTIFICATE_BYTES_MAX: Final = 16 * 1024
 DEVICES_BYTES_MAX: Final = 64 * 1024

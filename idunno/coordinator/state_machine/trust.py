@@ -20,7 +20,7 @@ from idunno.coordinator.state_machine.schema.records import ModelRecord, deploye
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.state.secrets import SecretRecord
-from idunno.models.access import Access, port_list
+from idunno.models.hosted.access import Access, port_list
 from idunno.wire.calls import Role
 
 SECRETS_MAX: Final = 200

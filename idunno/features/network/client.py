@@ -8,7 +8,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.client.connection.base import Base
 from idunno.features.network import api
 from idunno.features.network.api import NetworkGrant
-from idunno.models.access import checked_ports
+from idunno.models.hosted.access import checked_ports
 from idunno.wire.calls import Empty
 
 

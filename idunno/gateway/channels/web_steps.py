@@ -11,7 +11,7 @@ from idunno.gateway.inference.core.request import InferenceRequest, PackedRows, 
 from idunno.ipc.inference import CallLoad, encode
 from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Packets
-from idunno.models.web import BODY_BYTES_MAX, REQUESTS_MAX
+from idunno.models.hosted.web import BODY_BYTES_MAX, REQUESTS_MAX
 
 SILENT_S: Final = 0.5
 """A process reports ten times a second while it has a request, unless its loop is blocked."""

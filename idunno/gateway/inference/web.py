@@ -16,7 +16,7 @@ from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.core.web_calls import WebCall
 from idunno.gateway.inference.core.web_calls import WebResponse as WebResponse
 from idunno.gateway.inference.service import ClientRequest
-from idunno.models.web import WEB, Headers, WebRequest, is_row, output_of
+from idunno.models.hosted.web import WEB, Headers, WebRequest, is_row, output_of
 from idunno.scheduler.api.applications import VariantStats
 
 

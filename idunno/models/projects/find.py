@@ -19,6 +19,7 @@ import msgspec
 from idunno.base.errors import InvalidArgument
 from idunno.base.ids import check_file_name
 from idunno.base.text import some_of
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, find_model, kind
 from idunno.models.kinds.files import REQUIREMENTS, files_in, made_file, model_file
 from idunno.models.kinds.folders import ENTRY, whole
@@ -32,7 +33,6 @@ from idunno.models.projects.folder import HIDDEN, Folder, parents
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.projects.packages import LISTS, cannot_install, packages_of
 from idunno.models.projects.web_app import web_version
-from idunno.models.web import WEB
 
 _ENV_FILE: Final = re.compile(r"\.(flask)?env(\.\w+)?$")
 

@@ -12,6 +12,7 @@ from typing import Final
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import some_of
 from idunno.models import model_toml
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, links_out
 from idunno.models.kinds.code_paths import CodePaths
 from idunno.models.kinds.files import model_file, toml_files
@@ -24,7 +25,6 @@ from idunno.models.projects.folder import TESTS, Folder, Import, joined, parents
 from idunno.models.projects.known_packages import IMPORTS
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.projects.packages import LISTS
-from idunno.models.web import WEB
 
 _MODEL: Final = re.compile(r"(?i)[^*]*\w\.(pkl|pickle|joblib|sav|bin|skops|onnx|pth?|h5|hdf5|keras|cbm|ubj|bst|tflite)")
 _OF_THE_IMAGE: Final = re.compile(

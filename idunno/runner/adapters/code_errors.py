@@ -18,7 +18,7 @@ from typing import Any, Final, NoReturn
 
 from idunno.base.text import masked
 from idunno.ipc.control import WORKING_FOLDER
-from idunno.models.access import PORTS_VARIABLE
+from idunno.models.hosted.access import PORTS_VARIABLE
 from idunno.models.kinds.requirements import excluded_by_python
 from idunno.models.signature import TEXT, Signature, row_size, takes_raw
 from idunno.runner.adapters.batches import InvalidOutput, MissingOutput

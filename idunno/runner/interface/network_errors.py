@@ -10,7 +10,7 @@ import traceback
 from collections.abc import Iterator
 from typing import Final
 
-from idunno.models.access import PORTS_VARIABLE
+from idunno.models.hosted.access import PORTS_VARIABLE
 
 ERRORS_MAX: Final = 32
 """A chain of exceptions may be a cycle."""

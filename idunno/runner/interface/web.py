@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
-from idunno.models.web import WebRequest
+from idunno.models.hosted.web import WebRequest
 
 if TYPE_CHECKING:
     import asyncio

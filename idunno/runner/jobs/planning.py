@@ -17,11 +17,11 @@ from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.control import EDGE_BYTES, Count, Counted, Survey, Surveyed
 from idunno.models import options, parameters, plans
 from idunno.models.batching import Mode, Reason
+from idunno.models.hosted.web import NO_ROUTE, WEB
 from idunno.models.kinds.interface import Truncation
 from idunno.models.openai import GENERATING
 from idunno.models.plans import Plan
 from idunno.models.signature import rules_of, takes_files, takes_frame
-from idunno.models.web import NO_ROUTE, WEB
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.interface import stepwise
 from idunno.runner.interface.model import CallContext, handler_of

@@ -22,9 +22,9 @@ from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import Group
 from idunno.ipc.control import WORKING_FOLDER
 from idunno.models.batching import Mode, Reason
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import IMAGE, JSON, Signature, TensorSpec, takes_frame, takes_raw
-from idunno.models.web import WEB
 from idunno.runner.adapters import code_errors
 from idunno.runner.adapters.predictor import PredictorModel, ValidatingPredictor, WebPredictor
 from idunno.runner.adapters.signature import ANY_OUTPUT, signature_for

@@ -14,7 +14,7 @@ from typing import Final
 
 from idunno.base.errors import IdunnoError
 from idunno.ipc.inference import WebEvent, WebStep
-from idunno.models.web import Headers, WebRequest
+from idunno.models.hosted.web import Headers, WebRequest
 from idunno.runner.interface.web import Message
 
 EVENT_BYTES: Final = 256 * 1024

@@ -28,9 +28,9 @@ from idunno.ipc.activity import Activity
 from idunno.ipc.inference import BatchResponse, CallLoad, Refusal, WebEvent, WebStep, decode_request, encode
 from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Bytes, Ended, Packet, Packets
+from idunno.models.hosted.web import REQUESTS_MAX, Headers, is_declared, is_row, output_of
 from idunno.models.signature import call_timeout_s
 from idunno.models.timeouts import how_to_raise
-from idunno.models.web import REQUESTS_MAX, Headers, is_declared, is_row, output_of
 from idunno.runner.interface.model import CallContext
 from idunno.runner.interface.web import WebApp
 from idunno.runner.web.call import AppCall

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds.interface import Kind
-from idunno.models.web import WEB
 
 KIND: Final = Kind(WEB, lambda path, api: None, "idunno.runtimes.web.load:load")

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 from urllib.parse import unquote
 
 from idunno.base.errors import ModelFailed
-from idunno.models.web import SHUTDOWN_S, WebRequest
+from idunno.models.hosted.web import SHUTDOWN_S, WebRequest
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import Message, Receive, Send
 

@@ -8,9 +8,9 @@ from typing import Any, NoReturn
 
 from idunno.base.errors import ModelFailed
 from idunno.base.text import some_of
+from idunno.models.hosted.web import NO_ROUTE
 from idunno.models.kinds.interface import Predictor, RowsRejected, Setup
 from idunno.models.kinds.launch import launch_of
-from idunno.models.web import NO_ROUTE
 from idunno.runner.adapters.predictor import WebPredictor
 from idunno.runtimes.common import openapi
 from idunno.runtimes.web.host import Host

@@ -11,8 +11,8 @@ import msgspec
 
 from idunno.base.errors import ModelFailed
 from idunno.base.text import one_line
+from idunno.models.hosted.web import BODY_BYTES_MAX, WebRequest, path_and_query, value_of
 from idunno.models.kinds.interface import RowsRejected
-from idunno.models.web import BODY_BYTES_MAX, WebRequest, path_and_query, value_of
 from idunno.runner.interface.web import Message
 from idunno.runtimes.web.host import Host
 

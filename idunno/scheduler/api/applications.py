@@ -8,7 +8,7 @@ import msgspec
 
 from idunno.base.structs import AsDataclass
 from idunno.features.machines.api import ANY_NODE, Needs
-from idunno.models.access import NO_ACCESS, Access
+from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.scheduler.api.calls import ByModel, FileVersion, ModelInfo
 from idunno.wire.calls import Empty, Method, Role
 

@@ -12,7 +12,7 @@ from idunno.features.datasets.api import DatasetInfo
 from idunno.features.machines.api import CPU, StatedNeeds
 from idunno.features.pipelines.api import Pipeline
 from idunno.features.replay.api import Replay
-from idunno.models.access import NO_ACCESS, Access
+from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.wire.calls import Empty, Method, Role
 
 # -- models ----------------------------------------------------------------------------------------

@@ -40,8 +40,8 @@ from idunno.coordinator.state_machine.schema.team_commands import MODEL
 from idunno.features.canary.core import rules
 from idunno.features.gpus.core.devices import why_not_on_gpu
 from idunno.features.machines.api import ANY_NODE, NEEDS_SINCE, Needs, StatedNeeds
-from idunno.models.access import NO_ACCESS
-from idunno.models.web import WEB
+from idunno.models.hosted.access import NO_ACCESS
+from idunno.models.hosted.web import WEB
 from idunno.scheduler.api.calls import (
     BATCH_SIZE,
     CHECK_NEEDS,

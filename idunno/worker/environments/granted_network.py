@@ -12,7 +12,7 @@ from typing import Final
 
 from idunno.base.errors import ModelFailed
 from idunno.base.os_errors import reason
-from idunno.models.access import PORTS_VARIABLE, port_list
+from idunno.models.hosted.access import PORTS_VARIABLE, port_list
 from idunno.models.kinds import kind
 from idunno.sandbox.host.port_claims import GRANTED, PortClaimed, claimed
 from idunno.scheduler.core.common.messages import Assignment, NetworkFor

@@ -13,10 +13,10 @@ from idunno.base.errors import ModelFailed
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.gpus.core.devices import DeviceUse, Gpu
 from idunno.ipc.control import Loaded
+from idunno.models.hosted.web import WEB
 from idunno.models.kinds.interface import Kind
 from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S
-from idunno.models.web import WEB
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.core.cores import Cores
 from idunno.worker.core.idle_models import PLAIN, Spare

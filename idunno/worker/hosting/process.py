@@ -64,10 +64,10 @@ from idunno.ipc.control import (
 from idunno.ipc.last_lines import LastLines
 from idunno.ipc.spawn import STACK_SIGNAL, ending
 from idunno.models import model_toml
+from idunno.models.hosted.web import SHUTDOWN_S, WEB
 from idunno.models.kinds import kind
 from idunno.models.signature import Signature, call_timeout_s
 from idunno.models.timeouts import CALL_S, LOAD_S, TIMED_OUT, how_to_raise
-from idunno.models.web import SHUTDOWN_S, WEB
 from idunno.sandbox.host.sandboxes import Sandbox, Sandboxes
 from idunno.scheduler.state.printed_lines import LAST_LINES
 from idunno.worker.hosting.channels import ProcessChannel, ProcessChannels

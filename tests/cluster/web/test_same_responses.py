@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from idunno.models.web import BODY_BYTES_MAX
+from idunno.models.hosted.web import BODY_BYTES_MAX
 from idunno.wire.local_user import local_actor
 from tests.cluster.harness import Cluster, free_ports, until
 

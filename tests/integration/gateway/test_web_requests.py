@@ -24,9 +24,9 @@ from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.inference.web import WebClientRequest, WebResponse
 from idunno.ipc.outbox import Outbox
 from idunno.ipc.packets import Packets
+from idunno.models.hosted.web import BODY_BYTES_MAX, REQUESTS_MAX, WebRequest
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.launch import Launch
-from idunno.models.web import BODY_BYTES_MAX, REQUESTS_MAX, WebRequest
 from idunno.runner.web.server import HUNG_MAX
 from idunno.sandbox.host.sandboxes import Sandboxes
 from idunno.scheduler.core.common.messages import Assignment

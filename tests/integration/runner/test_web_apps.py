@@ -13,10 +13,10 @@ import pytest
 
 from idunno.base.errors import ModelFailed
 from idunno.inputs.tensors.feeds import feeds
+from idunno.models.hosted.web import WebRequest
 from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.interface import RowsRejected
 from idunno.models.kinds.launch import Launch
-from idunno.models.web import WebRequest
 from idunno.runner.load import load_model
 from idunno.runtimes.web.route import fetch
 from tests.support.frames import read_all

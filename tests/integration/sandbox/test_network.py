@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from idunno.models.access import Access
+from idunno.models.hosted.access import Access
 from idunno.sandbox.child import confine
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.granted_network import GrantedNetwork

@@ -10,7 +10,7 @@ from idunno.base.errors import Conflict, ModelFailed, PermissionDenied
 from idunno.features.secrets.api import RESTARTS, SET_SECRET, AskRestarts, PutSecret
 from idunno.features.secrets.core.sealing import KEY_FILE, unseal
 from idunno.features.secrets.service.key_ring import EXCHANGE_KEYS, KeyFile
-from idunno.models.access import Access
+from idunno.models.hosted.access import Access
 from idunno.wire.calls import Actor, Role
 from idunno.worker.hosting.loads import ModelLoader
 from tests.simulation.fakes import models

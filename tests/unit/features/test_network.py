@@ -9,7 +9,7 @@ import pytest
 
 from idunno.base.errors import Conflict, InvalidArgument, ModelFailed, NotFound, PermissionDenied
 from idunno.coordinator.state_machine.schema import commands as c
-from idunno.models.access import PORTS_MAX, PORTS_VARIABLE, Access
+from idunno.models.hosted.access import PORTS_MAX, PORTS_VARIABLE, Access
 from idunno.node.gateway.sockets import listen
 from idunno.runner.interface.network_errors import network_hint
 from idunno.scheduler.core.common.messages import Assignment

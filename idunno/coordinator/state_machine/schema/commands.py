@@ -47,7 +47,7 @@ from idunno.coordinator.state_machine.schema.roster_commands import SetTimeBack 
 from idunno.coordinator.state_machine.schema.roster_commands import TakeDigest as TakeDigest
 from idunno.coordinator.state_machine.schema.roster_commands import UpdateNode as UpdateNode
 from idunno.features.machines.api import ANY_NODE, Needs
-from idunno.models.access import NO_ACCESS, Access
+from idunno.models.hosted.access import NO_ACCESS, Access
 
 FORMAT: Final = 1
 

@@ -16,7 +16,7 @@ from idunno.base.errors import Incompatible
 from idunno.base.ids import APPLICATION_PREFIX, BlockId, NodeId
 from idunno.features.machines.api import ANY_NODE, Needs, Resources
 from idunno.features.pipelines.api import Pipeline
-from idunno.models.access import NO_ACCESS, Access
+from idunno.models.hosted.access import NO_ACCESS, Access
 
 STATE_MACHINE_VERSION_MIN: Final = 4
 """The oldest state machine version that this release reads."""

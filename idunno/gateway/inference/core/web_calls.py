@@ -13,9 +13,9 @@ from idunno.base.errors import DeadlineExceeded, Exhausted, IdunnoError, ModelFa
 from idunno.gateway.inference.core.calls import MISMATCH, Calls, OpenCall, Outcome
 from idunno.gateway.inference.core.request import Body, Chunk, InferenceRequest, Outputs, Pin, StreamStep
 from idunno.ipc.inference import Step, WebStep
+from idunno.models.hosted.web import Headers, WebRequest, is_declared
 from idunno.models.signature import Signature
 from idunno.models.timeouts import how_to_raise
-from idunno.models.web import Headers, WebRequest, is_declared
 
 ATTEMPTS_MAX: Final = 3
 """The request itself may kill the processes, but more often a neighbour does."""

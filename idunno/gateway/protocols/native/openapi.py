@@ -18,6 +18,7 @@ from idunno.gateway.http.router import FOR_CALLERS, HttpRoute
 from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common.predictions import wait_for_signature
 from idunno.gateway.protocols.native import examples
+from idunno.models.hosted.web import WEB
 from idunno.models.openai import (
     CHAT,
     COMPLETIONS,
@@ -32,7 +33,6 @@ from idunno.models.openai import (
 )
 from idunno.models.parameters import CONTRIBUTIONS
 from idunno.models.signature import IMAGE, Parameter, Signature
-from idunno.models.web import WEB
 from idunno.wire.calls import Role
 from idunno.wire.http_keys import Rights
 

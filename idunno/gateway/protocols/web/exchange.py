@@ -19,7 +19,7 @@ from idunno.gateway.inference.service import InferenceService, ModelEndpoint
 from idunno.gateway.inference.web import WebClientRequest, WebResponse
 from idunno.gateway.protocols.web.core.headers import for_client
 from idunno.gateway.protocols.web.core.redirects import checked_location
-from idunno.models.web import Headers, WebRequest
+from idunno.models.hosted.web import Headers, WebRequest
 
 UNAVAILABLE: Final = "the app cannot respond now: for the reason, run `idunno status` or `idunno trace X-REQUEST-ID`"
 """For all errors at a public address. The true one may name nodes, users or the app's code."""

@@ -23,7 +23,7 @@ from idunno.gateway.protocols.common.predictions import wait_for_signature
 from idunno.gateway.protocols.web.core.headers import find_credential, for_app
 from idunno.gateway.protocols.web.core.public import why_not_public
 from idunno.gateway.protocols.web.exchange import UNAVAILABLE, Exchange
-from idunno.models.web import WEB, WebRequest
+from idunno.models.hosted.web import WEB, WebRequest
 from idunno.wire.calls import Role
 
 PREFIX: Final = b"/web/"

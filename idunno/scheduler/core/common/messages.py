@@ -11,7 +11,7 @@ from idunno.coordinator.state_machine.schema.dataset_commands import CommitDatas
 from idunno.coordinator.state_machine.schema.records import Block, ModelFile
 from idunno.features.machines.api import ANY_NODE, Needs
 from idunno.features.pipelines.api import Pipeline
-from idunno.models.access import NO_ACCESS, Access
+from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.wire.calls import Empty, Method, Role
 
 

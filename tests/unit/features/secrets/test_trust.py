@@ -8,7 +8,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
 from idunno.coordinator.state_machine.schema.team_commands import Share, Transfer
-from idunno.models.access import NO_ACCESS, Access
+from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.wire.calls import Actor, Role
 from idunno.wire.http_keys import actor_name
 from tests.support.state_machine import ALICE, BOB, N1, SYSTEM, World, block, machine_from, snapshot_of, user

@@ -16,7 +16,7 @@ from idunno.features.secrets.client.env_files import read_env_file
 from idunno.features.secrets.core.masking import Mask, MaskedOutput
 from idunno.features.secrets.core.sealing import seal, unseal
 from idunno.models import model_toml
-from idunno.models.access import NO_ACCESS
+from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
 from idunno.models.projects.options import ProjectOptions

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from idunno.gateway.access.core.keys import has_key, presented_key
 from idunno.gateway.http.errors import BadGateway
-from idunno.models.web import Headers
+from idunno.models.hosted.web import Headers
 from idunno.wire import http_keys, tokens
 
 HEAD_BYTES_MAX: Final = 64 * 1024

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from idunno.gateway.inference.core.request import ModelRoute
-from idunno.models.web import WEB
+from idunno.models.hosted.web import WEB
 
 
 def why_not_public(route: ModelRoute | None, owner: str) -> str:
