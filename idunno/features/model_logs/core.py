@@ -28,7 +28,6 @@ class Source(NamedTuple):
     """A process."""
 
     version: int
-    deploy: str  # the version's request id: after an undeploy, another user's version may get its number
     process: int
 
 

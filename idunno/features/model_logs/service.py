@@ -61,14 +61,7 @@ class ModelLogService:
         server.register(MODEL_LOGS, self._gather)
 
     def _log_of(self, model: str, version: int, process: int) -> Callable[[list[str]], None]:
-        record = self._cluster.machine.registry.version(model, version)
-
-        def write(texts: list[str]) -> None:
-            nonlocal record  # the assignment may have arrived before the log's entry
-            if record := record or self._cluster.machine.registry.version(model, version):
-                self._buffers.add(model, Source(version, record.request, process), with_hints(texts), self._now_ms())
-
-        return write
+        return lambda texts: self._buffers.add(model, Source(version, process), with_hints(texts), self._now_ms())
 
     async def _own_lines(self, call: Call[AskLines]) -> NodeLines:
         return NodeLines(*self._buffers.after(call.request.model, call.request.after_us))
@@ -80,7 +73,7 @@ class ModelLogService:
             raise NotFound(f"model {model} is not deployed: see `idunno models`")
         if not owns(machine, call.actor, model):
             raise PermissionDenied(f"only the owners of {model} and admins may read its log: ask {serving.owner}")
-        deploys = {(one.version, one.request) for one in machine.registry.versions(model)}
+        kept = {one.version for one in machine.registry.versions(model)}  # others may be of a former owner of the name
         names = {member.node: member.name for member in self._members() if member.is_alive}
 
         async def ask(node: NodeId) -> NodeLines:
@@ -91,7 +84,7 @@ class ModelLogService:
         lines, room = list[ModelLogLine](), MODEL_BYTES_MAX
         by_node = (zip(reversed(one.lines), repeat(names[node])) for node, one in sent.items())
         for (at_us, source, content), name in heapq.merge(*by_node, reverse=True):
-            if (source.version, source.deploy) in deploys:
+            if source.version in kept:
                 text = escaped(_COLOURS.sub("", content.decode(errors="ignore")))
                 if (room := room - len(text.encode()) - OVERHEAD_BYTES) < 0:
                     break

@@ -1,6 +1,6 @@
 from idunno.features.model_logs.core import MODEL_BYTES_MAX, NODE_BYTES_MAX, Buffers, Source, with_hints
 
-SOURCE = Source(1, "request", 7)
+SOURCE = Source(1, 7)
 
 
 def test_a_flood_keeps_the_newest_lines_and_spares_other_models():
