@@ -106,7 +106,10 @@ async def export(cluster: Cluster, path: str | os.PathLike[str] | None, models: 
             if source.startswith((PREFIX, "models:")) or (source.startswith("runs:") and info.runtime == "mlflow"):
                 env = await stored_variables(cluster, stored)
                 entries[info.model] = replace(entries[info.model], path=source, env=env, **asdict(origin.choices))
-        if entries[info.model].path:
+        if entries[info.model].path and stored.access and stored.other_authors != []:
+            entries[info.model] = await with_needs(cluster, entry_with(stored.settings, "", ""), stored)
+            omitted.append(f"model {info.model}: its path, or another user's code would get your {stored.access}")
+        elif entries[info.model].path:
             secrets, ports = list(stored.access.secrets), list(stored.access.ports)
             env_file = f"{info.model}.env" if stored.access.env_file else ""  # or `apply` would drop its values
             entries[info.model] = replace(entries[info.model], secrets=secrets, network=ports, env_file=env_file)

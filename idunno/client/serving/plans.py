@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
+from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.files.files import read_file
 from idunno.models.examples import example_or_path
@@ -77,7 +78,8 @@ async def check_keeps_app(client: Base, model: str, found: FoundModel) -> None:
 
 
 async def dropped_options(client: Base, model: str, found: FoundModel, access: Access) -> list[str]:
-    """The options of the serving version that the new one lacks. Its code would use defaults."""
+    """The options of the serving version that the new one lacks. Its code would use defaults.
+    Raises InvalidArgument if a forgotten --env-file would publish that file."""
     try:
         stored = await client._call(STORED_MODEL, ByVersion(model))
         entries = [
@@ -87,6 +89,11 @@ async def dropped_options(client: Base, model: str, found: FoundModel, access: A
         ]
     except IdunnoError:  # the model is new, or this deploy replaces files that are lost
         return []
+    added = {file.name for file in found.files} - {file.path for file in stored.files}
+    if stored.access.env_file and (exposed := sorted(name for name in added if name.endswith(".env"))):
+        raise InvalidArgument(
+            f"every user could read {some_of(exposed)}: add `--env-file FILE`, or name it in {IGNORE}"
+        )
     own = [file.path.read_bytes() if file.path else file.content for file in found.files if file.name == ENTRY]
     old, new = (launch_in(some[0] if some else b"{}") for some in (entries, own))
     variables = {*old.env, *stored.access.secret_names} - {*new.env, *access.secret_names}

@@ -4,6 +4,7 @@ import itertools
 import subprocess
 import sys
 import threading
+import tomllib
 import urllib.request
 import zipfile
 from concurrent.futures import ThreadPoolExecutor
@@ -167,6 +168,24 @@ def test_an_env_file_belongs_to_its_version(cluster, admin, project, tmp_path):
     admin.rollback("filed")
     assert ask(admin, "filed")["token"] == f"{MARK}-a"
     assert files_with_a_secret(cluster.directory) == []
+
+
+def test_a_forgotten_env_file_is_not_published(admin, project):
+    (project / "prod.env").write_text(f"TOKEN={MARK}")
+    admin.deploy("forgotten", project, env_file=project / "prod.env", workers=1)
+    with pytest.raises(idunno.InvalidArgument, match="--env-file"):
+        admin.deploy("forgotten", project)
+
+
+def test_an_export_gives_no_secret_to_the_code_of_another_user(cluster, admin, project, tmp_path):
+    def exported(client, folder):
+        return tomllib.loads(client.export(models=tmp_path / folder))["models"]["his"]
+
+    with log_in(cluster, "ben") as ben:
+        ben.set_secret("TOKEN", "first")
+        ben.deploy("his", project, secrets=["TOKEN"], workers=1)
+        assert exported(ben, "own")["secrets"] == ["TOKEN"]
+    assert not exported(admin, "all").keys() & {"path", "secrets"}
 
 
 def test_processes_end_with_their_right(cluster, admin, project):
