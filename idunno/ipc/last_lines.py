@@ -3,17 +3,38 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from idunno.base.text import one_line
-from idunno.features.secrets.core.masking import MaskedOutput
+from idunno.features.secrets.core.masking import Mask
 
 READ_BYTES: Final = 64 * 1024
 LINES_MAX: Final = 20
 LINE_CHARS_MAX: Final = 300
 SHOWN_CHARS_MAX: Final = 600
 """The limit on the characters returned by `last`: an error in the log has at most 1,000."""
+
+
+class MaskedOutput:
+    """The output of a process, in which `mask` also finds what is split between two reads."""
+
+    def __init__(self, read: Callable[[int], Awaitable[bytes]]) -> None:
+        self.mask, self._read, self._held = Mask(), read, b""
+
+    async def read(self, size: int) -> bytes:
+        while piece := await self._read(size):
+            if not self.mask.forms:
+                return piece
+            # Secrets of many lines would stall the node's loop.
+            text = await asyncio.to_thread(self.mask.text, (self._held + piece).decode(errors="surrogateescape"))
+            data = text.encode(errors="surrogateescape")
+            end = max(data.rfind(b"\n") + 1, len(data) - 4 * len(self.mask.forms[0]))  # 4: bytes of a character
+            self._held = data[end:]
+            if end:
+                return data[:end]
+        rest, self._held = self._held, b""
+        return rest
 
 
 class LastLines:

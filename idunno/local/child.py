@@ -16,6 +16,7 @@ from idunno.base.errors import IdunnoError
 from idunno.features.secrets.runner import set_variables
 from idunno.local.in_process import InProcess
 from idunno.local.messages import Failed, Load, Loaded, Ran, Run, Working, receive, send
+from idunno.models.kinds import WITHOUT_CODE
 
 REPORT_S: Final = 0.1
 """The least time between two reports of a checkpoint."""
@@ -56,7 +57,8 @@ class _Server:
             try:
                 if isinstance(message, Load):
                     folder = Path(message.folder)
-                    set_variables(folder, {})
+                    if message.kind not in WITHOUT_CODE:  # those need no trust, and a variable can load code
+                        set_variables(folder, {})
                     model = InProcess(message.kind, folder, message.threads, message.signature, self._report)
                     send(self._connection, Loaded(model.signature, model.execution))
                 else:

@@ -41,7 +41,7 @@ def _fits_in_process(kind: str, folder: Path) -> bool:
     if kind == "onnx":  # this operator may need $LOCPATH (runtimes/onnx/session.py)
         graphs = folder.glob("*.onnx")
         return not any(b"StringNormalizer" in piece for path in graphs for piece in pieces(path))
-    return (kind in BOOSTERS or (kind == "sklearn" and is_alone(folder))) and not variables_of(folder)
+    return kind in BOOSTERS or (kind == "sklearn" and is_alone(folder) and not variables_of(folder))
 
 
 def _threads() -> int:

@@ -16,13 +16,11 @@ from idunno.base.text import some_of
 from idunno.client.connection.base import Base
 from idunno.client.engines.requests import Plan
 from idunno.client.files.files import read_file
-from idunno.models.kinds import upstream
+from idunno.models.kinds import WITHOUT_CODE, upstream
 from idunno.models.kinds.folders import ENTRY
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.sdfs.core.block_id import block_id
 
-WITHOUT_CODE: Final = frozenset(("xgboost", "lightgbm", "catboost", "onnx", "sparkml"))
-"""Their loaders import and evaluate nothing of a model's files. Any other kind may."""
 PREDICTING: Final = ("", "predict", "predict_proba", "predict_log_proba", "apply")
 """`--api` may name any method of a booster, such as one that writes a file."""
 ENTRY_BYTES_MAX: Final = 64 * 1024
@@ -67,8 +65,7 @@ async def pin(client: Base, plan: Plan, *, trust: bool | str | Sequence[str]) ->
     others = None if stored.other_authors is None else sorted(set(stored.other_authors) - trusted)
     if trust is True or others == []:
         return pinned
-    why = why_code(pinned, await _entry_of(client, pinned))
-    if why := why or ("it sets environment variables" if plan.signature.variables else ""):
+    if why := why_code(pinned, await _entry_of(client, pinned)):
         whose = f"it comes from {', '.join(others)}" if others else "the cluster does not report who has deployed it"
         how = f"trust={sorted({*trusted, *others})} for these users, or trust=True for any" if others else "trust=True"
         raise PermissionDenied(

@@ -29,6 +29,8 @@ from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Reposi
 from idunno.models.kinds.unknown import incomplete, refusal, unsupported
 
 GROUP: Final = "idunno.kinds"
+WITHOUT_CODE: Final = frozenset(("xgboost", "lightgbm", "catboost", "onnx", "sparkml"))
+"""Their loaders import and evaluate nothing of a model's files. Any other kind may."""
 BUILT_IN: Final = {
     "mlserver": "idunno.runtimes.mlserver.find:KIND",
     "mlflow": "idunno.runtimes.mlflow.find:KIND",

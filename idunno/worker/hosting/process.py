@@ -28,7 +28,7 @@ from idunno.base.tasks import is_set_within, until_beat_s
 from idunno.base.text import one_line
 from idunno.features.datasets.core.pieces import Scoring
 from idunno.features.gpus.core.devices import Gpu
-from idunno.features.secrets.core.masking import Mask, MaskedOutput
+from idunno.features.secrets.core.masking import Mask
 from idunno.ipc import control
 from idunno.ipc.control import (
     SOURCES_MAX,
@@ -61,7 +61,7 @@ from idunno.ipc.control import (
     Survey,
     Surveyed,
 )
-from idunno.ipc.last_lines import LastLines
+from idunno.ipc.last_lines import LastLines, MaskedOutput
 from idunno.ipc.spawn import STACK_SIGNAL, ending
 from idunno.models import model_toml
 from idunno.models.hosted.web import SHUTDOWN_S, WEB
@@ -248,7 +248,8 @@ class ChildRunner:
         self._begin_log(version, folder)
         self._sandbox.slows_prints = runtime == WEB
         request = Load(folder, runtime, threads, signature, check_batching, self._gpu, has_effects, dict(secrets or {}))
-        self._stderr.mask = Mask(request.secrets.values())
+        if secrets:
+            self._stderr.mask = await asyncio.to_thread(Mask, secrets.values())
         loaded = await self._call(request, Loaded, LOAD, timeout_s)
         if (loaded.device and loaded.device.id) != (self._gpu and self._gpu.device.id):
             await self._fail_protocol("it reported another device than it was given")

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 from urllib.parse import quote, quote_plus, unquote
 
 MASK: Final = "***"
 CHARACTERS_MIN: Final = 6
 """An .env file also has values such as "1" and "false", which occur in every text."""
-_PASSWORD: Final = re.compile(r"://[^/:@\s]*:(\S+)@|(?i:password|pwd|secret|token|key)\"? ?[=:] ?[\"']?([^\s;&\"']+)")
+_PASSWORD: Final = re.compile(
+    r"://[^/:@\s]*:(\S{1,2000})@|(?i:password|pwd|secret|token|key)\"? ?[=:] ?[\"']?([^\s;&\"']+)"
+)
 """Inside a URL, a connection string or JSON."""
+_CUT_INPUT: Final = re.compile(r"input_value=.{0,25}\.\.\..{0,25}(?=, input_type=)")
+"""pydantic quotes both ends of all settings if one is missing, and no form matches a part."""
 
 
 def _forms(value: str) -> Iterator[str]:
@@ -30,27 +34,7 @@ class Mask:
         self.forms = sorted(forms, key=lambda form: (-len(form), form))
 
     def text(self, text: str) -> str:
+        text = _CUT_INPUT.sub(f"input_value={MASK}", text)
         for form in self.forms:
             text = text.replace(form, MASK)
         return text
-
-
-class MaskedOutput:
-    """The output of a process, in which `mask` also finds what is split between two reads."""
-
-    def __init__(self, read: Callable[[int], Awaitable[bytes]]) -> None:
-        self.mask, self._read, self._held = Mask(), read, b""
-
-    async def read(self, size: int) -> bytes:
-        while piece := await self._read(size):
-            if not self.mask.forms:
-                return piece
-            data = self.mask.text((self._held + piece).decode(errors="surrogateescape")).encode(
-                errors="surrogateescape"
-            )
-            end = max(data.rfind(b"\n") + 1, len(data) - 4 * len(self.mask.forms[0]))  # 4: bytes of a character
-            self._held = data[end:]
-            if end:
-                return data[:end]
-        rest, self._held = self._held, b""
-        return rest

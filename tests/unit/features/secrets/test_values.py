@@ -1,11 +1,14 @@
 """How variables are read, encrypted and masked."""
 
+import asyncio
 import io
 import json
 import os
+import threading
 from urllib.parse import quote
 
 import dotenv
+import pydantic
 import pytest
 
 import idunno
@@ -13,12 +16,16 @@ from idunno.base.errors import Corrupt, InvalidArgument
 from idunno.features.secrets.api import SealedEnv
 from idunno.features.secrets.client.deploying import Provisions
 from idunno.features.secrets.client.env_files import read_env_file
-from idunno.features.secrets.core.masking import Mask, MaskedOutput
+from idunno.features.secrets.core.masking import Mask
 from idunno.features.secrets.core.sealing import seal, unseal
+from idunno.ipc.last_lines import MaskedOutput
+from idunno.local.in_child import InChild
 from idunno.models import model_toml
+from idunno.models.examples import example_or_path
 from idunno.models.hosted.access import NO_ACCESS
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.files import made_file
+from idunno.models.kinds.folders import ENTRY
 from idunno.models.projects.options import ProjectOptions
 
 ENV = "# notes\nexport A=één # more\nB='x y'\nC=\"two\nlines\\t${A}\"\nEMPTY=\n"
@@ -74,6 +81,13 @@ def test_a_local_model_has_its_variables_and_its_caller_does_not(tmp_path):
     assert "ONLY_THERE" not in os.environ
 
 
+@pytest.mark.slow
+def test_a_local_model_that_needs_no_trust_gets_no_variables(tmp_path):
+    (tmp_path / "model.onnx").write_bytes(example_or_path("example:iris").read_bytes())
+    (tmp_path / ENTRY).write_text('{"entry": "model.onnx", "api": "", "launch": {"env": {"HOME": "refused if read"}}}')
+    assert InChild("onnx", tmp_path, 1, None).signature.inputs
+
+
 def test_sealed_values_open_only_for_their_user_and_model():
     key = bytes(range(64))
     sealed = seal(key, "ana", "m@0", {"A": "1", "B": ""})
@@ -95,7 +109,24 @@ def test_a_password_within_a_secret_is_masked_but_no_short_value(value):
     assert Mask([value, "1", "false"]).text("hunter@2 is false on line 1") == "*** is false on line 1"
 
 
+@pytest.mark.parametrize("fields", [{"key": int}, {"key": str, "missing": str}])
+def test_a_secret_that_pydantic_has_shortened_is_masked(fields):
+    secret = "hunter2" * 10
+    with pytest.raises(pydantic.ValidationError, match="hunter2") as raised:
+        pydantic.create_model("Settings", **fields)(key=secret)
+    assert "hunter2" not in Mask([secret]).text(str(raised.value))
+
+
+@pytest.mark.real_time
+async def test_output_is_masked_outside_the_loop_of_the_node():
+    output = MaskedOutput(lambda size: asyncio.sleep(0, b"line"))
+    output.mask = Mask(["hunter2"])
+    output.mask.text = lambda text: f"{threading.get_ident()}\n"
+    assert int(await output.read(10)) != threading.get_ident()
+
+
 @pytest.mark.parametrize("size", [1, 3, 7, 1_000])
+@pytest.mark.real_time
 async def test_a_secret_is_masked_wherever_a_read_ends(size):
     printed = io.BytesIO(b"\xff" + "a hüntér2 b\n".encode() + "hüntér2.".encode() * 50)
 
