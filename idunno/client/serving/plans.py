@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from idunno.base.errors import IdunnoError, InvalidArgument, ModelFailed, NotFound
@@ -107,9 +107,12 @@ async def dropped_options(client: Base, model: str, found: FoundModel, access: A
 def explain_failure(error: ModelFailed, found: FoundModel, project: ProjectOptions) -> None:
     """Add what the version lacked to the error, and end it with the command to try next."""
     lines = [f"warning: {text}" for text in found.warnings]
+    project = replace(project, env_file=project.env_file or found.unused_env_file)
     if commands := project.relaxed(str(error), found.app_commands):
         lines = (
             [line.replace(found.app_commands, commands) for line in lines] if found.app_commands else [*lines, commands]
         )
+    elif found.unused_env_file and not found.app_commands:
+        lines.append(project.command())
     if lines:
         error.args = ("\n".join([str(error), "", *lines]),)

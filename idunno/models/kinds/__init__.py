@@ -70,6 +70,7 @@ class FoundModel:
     """The reason for each file or folder of a project that is not sent."""
     warnings: Sequence[str] = ()
     """What of the project the version lacks. Shown last, and in the error of a failed deploy."""
+    unused_env_file: Path | None = None
     app_commands: str = ""
     """The commands that would serve an app which this model ignores."""
 

@@ -138,7 +138,8 @@ def _with_ignored(folder: Folder, found: FoundModel, ignored: Sequence[App], opt
 
 
 def _commands(folder: Folder, candidates: Sequence[App], options: ProjectOptions) -> str:
-    found_there = [folder.root / ".env"] * (folder.skipped.get(".env") == HIDDEN)
+    places = [".env", *(str(Path(app.file).with_name(".env")) for app in candidates if len(candidates) == 1)]
+    found_there = [folder.root / one for one in places if folder.skipped.get(one) == HIDDEN]
     options = replace(options, env_file=options.env_file or next(iter(found_there), None))
     return "\n".join(replace(options, web=str(app)).command() for app in candidates[: saved_models.SHOWN_MAX])
 
@@ -235,6 +236,7 @@ def _with_env_warning(root: Path, found: FoundModel) -> FoundModel:
     unused += [one] if root.suffix == ".py" and (one := root.with_name(".env")).is_file() else []
     if not unused:
         return found
-    file = shlex.quote(str(min(unused, key=lambda one: (one.name != ".env", "prod" not in one.name))))
+    path = min(unused, key=lambda one: (one.name != ".env", "prod" not in one.name))
+    file = shlex.quote(str(path))
     warning = f"{file} is left out, so its variables are not set: if the code needs them, add `--env-file {file}`"
-    return replace(found, warnings=[warning, *found.warnings])
+    return replace(found, warnings=[warning, *found.warnings], unused_env_file=path)

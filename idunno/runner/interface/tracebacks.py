@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import os
 import sys
 import time
@@ -13,7 +14,7 @@ from idunno.runner.interface.network_errors import network_hint
 
 BURST: Final = 10
 WINDOW_S: Final = 10.0
-_OWN_FRAMES: Final = (os.path.dirname(idunno.__file__) + os.sep, "<frozen importlib")
+_OWN_FRAMES: Final = (os.path.dirname(idunno.__file__) + os.sep, "<frozen importlib", importlib.__file__)
 
 
 def print_traceback(error: BaseException) -> None:

@@ -30,6 +30,7 @@ from idunno.models.kinds import kind
 from idunno.models.signature import Signature
 from idunno.models.timeouts import LOAD_S
 from idunno.scheduler.core.common.messages import Assignment
+from idunno.scheduler.state.printed_lines import without_lines
 from idunno.sdfs.core.environment_names import is_wheel
 from idunno.worker.core.cores import Cores
 from idunno.worker.hosting.example_check import ExampleCheck
@@ -341,7 +342,8 @@ class ModelHost:
                 else:
                     await self._restart()
         except IdunnoError as error:
-            self.error, self.error_is_final = str(error), isinstance(error, Unresolvable | VersionRefused)
+            self.error = without_lines(str(error))  # every user can read it
+            self.error_is_final = isinstance(error, Unresolvable | VersionRefused)
             is_closed = not (self.assignment.access.ports or self.assignment.is_upstream or self.assignment.needs.gpu)
             if isinstance(error, CodeFailed) and is_closed:
                 self.error_recurs, self.error_is_final = True, error.recurs == "everywhere"
@@ -482,7 +484,7 @@ class ModelHost:
         except IdunnoError as error:
             self._crashes += 1
             self._begin_backoff("died")
-            raise NotReady(f"model {self.assignment.model} could not be loaded: {error}") from error
+            raise NotReady(f"model {self.assignment.model} could not be loaded: {without_lines(str(error))}") from error
         self._memory_failures = 0
         self._on_loaded()
 

@@ -1,5 +1,7 @@
 """A model's log, and `idunno try`."""
 
+import shlex
+
 import pytest
 
 import idunno
@@ -90,6 +92,22 @@ def test_a_certain_failure_is_tried_once_and_shows_its_traceback(cluster, talker
     with pytest.raises(CommandFailed, match=r"(?s)in outer.*in inner.*error: "):
         cluster.command("deploy", "broken", str(talker))
     assert [line["text"] for line in cluster.json("logs", "--model", "broken")["lines"]].count("loaded") == 1
+
+
+def test_what_a_dying_load_prints_is_only_in_the_log(ana, talker):
+    (talker / "model.py").write_text(TALKER + "import os\nprint('confidential')\nos._exit(3)")
+    with pytest.raises(idunno.ModelFailed) as caught:
+        ana.deploy("dying", talker)
+    assert "confidential" in caught.value.__notes__[0]
+    assert "confidential" not in repr(ana.model("dying"))
+
+
+def test_a_failure_beside_an_env_file_gives_the_command_that_works(cluster, talker):
+    (talker / "model.py").write_text(TALKER + "import os\nos.environ['TOKEN']")
+    (talker / ".env").write_text("TOKEN=abcdefgh")
+    with pytest.raises(CommandFailed) as caught:
+        cluster.command("deploy", "configured", str(talker))
+    assert cluster.json(*shlex.split(caught.value.error.splitlines()[-1])[1:])["state"] == "deployed"
 
 
 def test_try_shows_prints_and_the_traceback_and_leaves_no_node(cluster, talker):
