@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import shutil
 import statistics
 import subprocess
 import sys
@@ -121,11 +122,31 @@ def growth_mb(cluster: HttpCluster, url: str) -> float:
     return most
 
 
+def time_try(rounds: int) -> None:
+    """From an edit of the example project to its answer, against the import of the app alone."""
+    with tempfile.TemporaryDirectory() as home:
+        project = shutil.copytree(Path(__file__).parents[1] / "examples/churn-api", Path(home, "project"))
+
+        def seconds(*words: str) -> float:
+            with (project / "app/main.py").open("a") as source:
+                source.write("# an edit\n")
+            began, variables = time.perf_counter(), {**os.environ, "IDUNNO_HOME": home}
+            subprocess.run([sys.executable, *words], cwd=project, env=variables, check=True, capture_output=True)
+            return time.perf_counter() - began
+
+        trial = "-m", "idunno", "try", ".", '{"plan": "pro", "tenure": 5}', "--route", "/predict"
+        seconds("train.py")
+        first = seconds(*trial)
+        pairs = [(seconds(*trial), seconds("-c", "import app.main")) for _ in range(rounds)]
+        ours, own = map(statistics.median, zip(*pairs, strict=True))
+        print(f"idunno try: {ours:.1f} s, the app's own start {own:.1f} s (target: 4 s more); first run {first:.0f} s")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--port", type=int, default=27_400)
-    parser.add_argument("--only", default="", help="a part of a case's name, or `stream`")
+    parser.add_argument("--only", default="", help="a part of a case's name, `stream` or `try`")
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder, HttpCluster(1, args.port) as cluster:
         Path(folder, "main.py").write_text(APP)
@@ -153,6 +174,8 @@ def main() -> None:
             cluster.command("deploy", app, folder, "--web", f"main:{app}")
             grown = growth_mb(cluster, f"{base}/{app}/stream")
             print(f"1 GB from `{app}` to a slow client: no process grew by more than {grown:.1f} MB (target: 50)")
+    if args.only in "try":
+        time_try(args.rounds)
 
 
 if __name__ == "__main__":

@@ -50,6 +50,7 @@ CONTEMPORARIES: Final = {
     "xgboost<1.6": "pandas<2",
     "xgboost<2.1": "numpy<2",
     "xgboost<2.1.4": "scikit-learn<1.6",
+    "xgboost<3.2": "pandas<3",
 }
 """Without these, parts of a release fail, or code of its time. No pin moves for them."""
 
