@@ -66,8 +66,6 @@ def _beside(package: str, version: str) -> tuple[str, ...]:
         lines.append("numpy<2")
     if package == "xgboost" and XGBOOST_RECENT <= numbers_of(version) < [3, 2]:
         lines.append("scikit-learn<1.8")  # its `load_model` reads `_estimator_type`, which 1.8 has removed
-    if package == "xgboost" and numbers_of(version)[:2] == [3, 1]:
-        lines.append("pandas<3")  # it knows a DataFrame by its module, which pandas 3 has renamed
     # Nothing else would install setuptools.
     return tuple(line if line.startswith("setuptools") else CONSTRAINT + line for line in lines)
 

@@ -36,7 +36,7 @@ def _is_old(model: Path) -> bool:
 def xgboost_requirements(model: Path) -> list[str]:
     version = xgboost_version(tail(model))
     if release(version) >= XGBOOST_RECENT:
-        return [*without_gpu(f"xgboost=={version}"), "pandas", "scikit-learn"]
+        return [*pickle_requirements("xgboost", version), "pandas", "scikit-learn"]
     needed = without_gpu("xgboost<3.1" if _is_old(model) else "xgboost")  # 3.1 dropped that format
     return [*needed, "pandas", "scikit-learn"]
 
@@ -63,6 +63,8 @@ def pickle_requirements(package: str, version: str) -> list[str]:
         return [f"lightgbm=={version}.*", *old]
     if package != "xgboost":
         return [package]
+    if release(version)[:2] == [3, 1]:  # it knows a DataFrame by its module, which pandas 3 has renamed
+        return [*without_gpu(pinned(package, version)), "pandas<3"]
     if not version or release(version) >= XGBOOST_RECENT:
         return without_gpu(pinned(package, version))
     old = [_OLD_NUMPY, "setuptools<82"] if release(version) < [2] else []

@@ -63,9 +63,9 @@ def test_a_librarys_own_file_has_a_preferred_release(tmp_path, name, content, re
     assert [lines[0] for lines in preferences] == releases.split()
 
 
-def test_xgboost_3_1_gets_a_pandas_whose_frames_it_recognises(tmp_path):
-    content = sent(write(tmp_path, {"m.json": '{"learner":{},"version":[3,1,1]}'}))
-    assert all("constraint: pandas<3" in lines for lines in read_preferences(content) or [[]])
+@pytest.mark.parametrize("own", [{}, {"requirements.txt": "xgboost\npandas"}])
+def test_xgboost_3_1_gets_a_pandas_whose_frames_it_recognises(tmp_path, own):
+    assert b"pandas<3" in sent(write(tmp_path, {"m.json": '{"learner":{},"version":[3,1,1]}', **own}))
 
 
 @pytest.mark.parametrize(("scaler", "beside"), [("1.7.2", ["constraint: scikit-learn<1.8"]), ("1.8.0", [])])
