@@ -11,7 +11,7 @@ import binascii
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable
-from datetime import date, datetime
+from datetime import date, datetime, time
 from decimal import Decimal
 from functools import cache
 from typing import Any, Final, NamedTuple
@@ -175,6 +175,8 @@ def _as_text(cell: object, column: Column) -> str:
     """JSON does not specify that 10115 is a string."""
     if isinstance(cell, int | float):
         return str(cell).removesuffix(".0")
+    if isinstance(cell, date | time):
+        return cell.isoformat()
     raise RowError(f"holds {f'{cell}'[:40]} in column {_shown(column)}, which has text")
 
 

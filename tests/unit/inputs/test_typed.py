@@ -2,7 +2,7 @@
 import gc
 import io
 import json
-from datetime import date, datetime
+from datetime import date, datetime, time
 from decimal import Decimal
 
 import pandas as pd
@@ -283,3 +283,11 @@ def test_a_file_that_pyarrow_cannot_read_back_is_refused(tmp_path):
             read_all(tmp_path / "t", FRAME)
     else:  # a later pyarrow may
         assert_frame_equal(frame_of(read_all(tmp_path / "t", FRAME)), expected)
+
+
+@pytest.mark.parametrize("cell", [date(2026, 3, 4), datetime(2026, 3, 4, 5, 6), time(5, 6)])
+def test_a_sheets_date_in_a_column_of_strings_is_iso_text(tmp_path, cell):
+    with xlsxwriter.Workbook(path := tmp_path / "a.xlsx", {"default_date_format": "yyyy-mm-dd hh:mm"}) as book:
+        book.add_worksheet().write_column(0, 0, ["since", cell])
+    (chunk,) = read_all(path, replace(VALUES, schema=(Column("since", "text"),), route="/predict"))
+    assert list(chunk.rows) == [{"since": cell.isoformat()}]
