@@ -37,6 +37,12 @@ OUTDATED: Final = {
     "starlette/templating": "starlette<1",
 }
 """Imports that tell of code for earlier releases."""
+TENSORFLOWS: Final = {
+    r"keras==(2\.\d+)": r"tensorflow==\1.0",
+    r"numpy==1\.(1?\d|2[0-3])\b": "tensorflow==2.12.1",
+    r"numpy==1\.2[45]\b": "tensorflow==2.15.1",
+}
+"""The release to add beside an old pin. pip would download 500 MB for each one that it tries."""
 PLATFORMS: Final = {
     **dict.fromkeys(("pywin32", "pypiwin32", "pywinpty", "windows-curses", "twisted-iocpsupport"), "win32"),
     "tensorflow-intel": "win32",

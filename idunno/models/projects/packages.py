@@ -29,7 +29,7 @@ from idunno.models.kinds.releases import preferences_for
 from idunno.models.kinds.requirements import lines_in, lines_of, merged, name_of
 from idunno.models.kinds.usage import modules_of, used_models
 from idunno.models.projects import locks, package_lists
-from idunno.models.projects.known_packages import IMPORTS, OUTDATED, PICKLED, PLATFORMS
+from idunno.models.projects.known_packages import IMPORTS, OUTDATED, PICKLED, PLATFORMS, TENSORFLOWS
 from idunno.models.projects.options import ProjectOptions
 from idunno.models.projects.package_lists import INCLUDES, Listed
 from idunno.models.requirements import CONSTRAINT, FIT, NEVER, OWN_PACKAGES, RELAX, WHEELS
@@ -149,6 +149,9 @@ class _Draft:
         listed = {name_of(line.removeprefix(CONSTRAINT) if line.endswith(NEVER) else line) for line in self.lines}
         listed = {_VARIANT.sub("", name) for name in listed}
         if added := sorted(name for name in needed if _VARIANT.sub("", name) not in listed):
+            old = ((re.match(pin, line.lower()), its) for pin, its in TENSORFLOWS.items() for line in self.lines)
+            tensorflow = next((match.expand(its) for match, its in old if match), "tensorflow")
+            added = [tensorflow if name == "tensorflow" else name for name in added]
             self.lines += added
             self.notes.append(f"added, because the project uses them and lists no version: {', '.join(added)}")
         if not has_list and (unknown := sorted(filter(str.isidentifier, names - IMPORTS.keys()))):

@@ -182,3 +182,17 @@ def test_only_an_old_pickle_gets_later_settings_and_names():
 
     assert missing_state(Scaler, {"_sklearn_version": "0.22.1", "sigma_": 2}) == {"clip": False, "var_": 2}
     assert not missing_state(Scaler, {"_sklearn_version": "1.1.3"})
+
+
+@pytest.mark.parametrize(
+    ("pins", "release"),
+    [
+        ("numpy==1.19.5", "==2.12.1"),
+        ("numpy==1.25.2", "==2.15.1"),
+        ("numpy==1.24.3\nKeras==2.13.1", "==2.13.0"),
+        ("numpy==1.26.4", ""),
+    ],
+)
+def test_an_unlisted_tensorflow_is_pinned_beside_old_pins(tmp_path, pins, release):
+    files = {"requirements.txt": pins, "app.py": "import tensorflow"}
+    assert f"tensorflow{release}" in required(packages(tmp_path, files))
