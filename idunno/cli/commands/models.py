@@ -11,7 +11,7 @@ import click
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
 from idunno.cli.common import owners, render
 from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command
-from idunno.cli.common.project_options import key_values, project_options
+from idunno.cli.common.project_options import key_values, project_options, repeat_in_suggestions
 from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
 from idunno.cli.common.wait_reason import WaitReason
 from idunno.cli.common.web_urls import web_urls
@@ -169,6 +169,7 @@ def deploy(
     rule = None if rule == NO_RULE else rule
     if rule and not (canary or shadow):
         raise usage("a rule judges a canary or a shadow: add --canary PERCENT or --shadow")
+    repeat_in_suggestions(but={"name", "path", "dry_run", *project})
     if dry_run:
         del project["secrets"], project["network"]  # they change no file
         _show_plan(name, path, api=api, task=task or "", quantize=quantize or "", options=options, **project)

@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from idunno.cli.common.options import LOCAL, TEXT
+from idunno.cli.common.options import LOCAL, TEXT, settings
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -77,3 +77,19 @@ def project_options(function: F) -> F:
     for option in reversed(_OPTIONS):
         function = option(function)
     return function
+
+
+def repeat_in_suggestions(*, but: set[str]) -> None:
+    """Make the commands that messages suggest keep the given options."""
+    from idunno.models.projects.options import OTHER_WORDS
+
+    ctx, cluster = click.get_current_context(), settings().cluster
+    words = ["--cluster", cluster] if cluster else []
+    for name, given in ctx.params.items():
+        if name not in but and ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE:
+            flag = next(one.opts[0] for one in ctx.command.params if one.name == name)
+            values = tuple(map("=".join, given.items())) if isinstance(given, dict) else given
+            for value in values if isinstance(values, tuple) else [values]:
+                words += [flag] if value is True else [flag, str(value)]
+    token = OTHER_WORDS.set(tuple(words))
+    ctx.call_on_close(lambda: OTHER_WORDS.reset(token))

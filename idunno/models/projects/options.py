@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from idunno.base.errors import InvalidArgument
 from idunno.models.hosted.access import NO_ACCESS, Access
 from idunno.models.kinds.repositories import Choices
+
+OTHER_WORDS: ContextVar[tuple[str, ...]] = ContextVar("other_words", default=())
+"""The rest of the user's command line, such as `--canary 10`, which a suggested command repeats."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +47,7 @@ class ProjectOptions:
 
     def command(self) -> str:
         """The whole command, as an indented line."""
-        flags = [*self.flags(), *(("--secret", name) for name in self.access.secrets)]
+        flags = [OTHER_WORDS.get(), *self.flags(), *(("--secret", name) for name in self.access.secrets)]
         flags += [("--network", str(port)) for port in self.access.ports]
         return "  " + shlex.join(["idunno", "deploy", self.model, self.path, *(word for one in flags for word in one)])
 

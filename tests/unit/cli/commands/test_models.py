@@ -115,3 +115,12 @@ def test_a_model_that_is_being_loaded_is_shown_as_loading(idunno: Terminal, monk
     (row,) = idunno.ok("models", "--json").json
     assert (row["state"], row["loading"]) == ("undeployed", True)
     assert idunno.ok("status", "--json").json["models"] == {"undeployed": 1}
+
+
+def test_a_suggested_command_keeps_the_other_options(idunno, tmp_path):
+    (tmp_path / "model.py").write_text("def predict(batch): return batch")
+    (tmp_path / "app.py").write_text("import flask\napp = flask.Flask(__name__)\n@app.get('/')\ndef home(): ...")
+    command = ("deploy", "shop", str(tmp_path), "--dry-run")
+    out = idunno.ok(*command, "--canary", "10", "--strict", "--expect", "a b.csv", "--cluster", "prod").out
+    assert "--cluster prod --canary 10 --strict --expect 'a b.csv' --web app:app" in out
+    assert "--canary" not in idunno.ok(*command).out
