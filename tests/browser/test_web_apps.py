@@ -78,5 +78,9 @@ def test_a_page_works_at_its_own_address_and_cannot_act_on_the_gateways(page, tm
 
         page.open(dashboard)
         assert page.run("JSON.stringify(localStorage)") == stored
+        page.go("models/shop")
+        page.shows(shared)
+        page.shows("Drift")  # it arrives with the signature
+        assert page.run("!document.querySelector('.try')"), "without a route, it takes no rows"
         page.open("about:blank", "body")
     page.complaints.clear()  # of all that the browser has blocked

@@ -279,6 +279,8 @@ class Models(Base):
                 report(
                     f"warning: the serving version has {some_of(dropped)}; a new one inherits no options, so repeat them"
                 )
+            if shadow and found.runtime == WEB and not route:
+                report("warning: a web app's shadow gets no requests unless it has a `--route`: else deploy a canary")
             for text in found.notes:
                 report(text)
             if len(found.local) > 1 and example is None:

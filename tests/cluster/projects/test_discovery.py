@@ -4,6 +4,7 @@ import urllib.request
 
 import pytest
 
+import idunno
 from tests.cluster.harness import Cluster, CommandFailed
 
 pytestmark = pytest.mark.cluster
@@ -33,3 +34,6 @@ def test_an_app_is_served_by_the_warnings_command_and_not_replaced_by_mistake(tm
             cluster.command("deploy", "shop", f"openai:http://{cluster.members()[0]['http']}", "--relax")
         with urllib.request.urlopen(f"http://{cluster.members()[0]['http']}/web/shop/", timeout=60) as response:
             assert response.read() == b"ab"
+        with idunno.connect(cluster.directory / "n1") as client:
+            client.deploy("shop", tmp_path, web="api/main.py:app", shadow=True, told=(told := []).append)
+        assert any("shadow" in text and "--route" in text for text in told)

@@ -155,6 +155,7 @@ class Dashboard:
             body |= {"inputs": list(map(msgspec.structs.asdict, signature.inputs)), "pictures": bool(signature.image)}
             body |= {"schema": signature.schema, "chat": CHAT in signature.endpoints, "source": signature.source}
             body |= {"audio": TRANSCRIPTIONS in signature.endpoints, "samples": signature.samples}
+            body["route"] = signature.route
             body["contributions"] = signature.contributions is not False and signature.kind in CONTRIBUTION_KINDS
         async with self._clients.cluster_of(viewer) as cluster:
             if signature is None or not signature.stepwise:  # its rows are not sampled

@@ -34,23 +34,25 @@ const Details = part((redraw, signal) => {
     const response = await call(`/api/models/${encodeURIComponent(m.model)}`, {}, { signal }).catch(error => ({ error: error.message }))
     if (wanted !== fetchedFor) return
     // The form keeps its values as long as the inputs are the same.
-    const form = JSON.stringify([response.inputs, response.schema, response.samples, response.labels, response.chat, response.audio, response.contributions])
+    const form = JSON.stringify([response.inputs, response.schema, response.samples, response.labels, response.chat, response.audio, response.contributions, response.route])
     about = response.error && about ? about : form === about?.form ? { ...about, quality: response.quality, accuracy: response.accuracy, source: response.source } : { ...response, form }
     redraw()
   }
   return ({ m, machines, now }) => {
     const wanted = `${m.version} ${m.state} ${Math.floor(now / (about?.error || about?.inputs === null ? 3 : 60))}`, why = m.why || `${many(m.workers.length, 'worker')} can serve it`
     if (wanted !== fetchedFor) load(m, fetchedFor = wanted)
+    const takesRows = m.runtime !== 'web' || Boolean(about?.route)
     return html`<aside class="model" aria-label=${m.model}>
       <div class="top">${Where({ size: 52, on: machines.map(name => m.workers.includes(name)), label: '' })}
         <div><h2>${m.model}</h2><p>${State(m.state)} version ${m.version}</p></div><a class="close" href="#/models" aria-label="Close ${m.model}">✕</a></div>
       <p class="why ${m.state}">${/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why}.</p>
       ${about?.error && html`<p class="bad">✕ ${about.error}</p>`}
-      <div class="parts"><div>${list(m.state === 'deployed' && about?.inputs ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, samples: a.samples, images: a.pictures, takesAudio: a.audio, labels: a.labels, contributions: a.contributions }))}</div>
+      <div class="parts"><div>${list(m.state === 'deployed' && about?.inputs && takesRows ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, samples: a.samples, images: a.pictures, takesAudio: a.audio, labels: a.labels, contributions: a.contributions }))}</div>
       <div>${about?.accuracy?.task && Accuracy(about.accuracy)}
       ${about?.quality && Drift(about.quality)}</div>
       <div><h3>Deployment</h3><dl><dt>Owner</dt><dd>${m.owner}${m.co_owners.length > 0 && `, shared with ${m.co_owners.join(', ')}`}</dd><dt>Workers</dt><dd>${Machines(m.workers)}</dd><dt>Loaded on</dt><dd>${Machines(m.loaded)}</dd>
-        ${about?.inputs && html`<dt>Inputs</dt><dd>${about.inputs.slice(0, 6).map(specOf).join('; ')}${about.inputs.length > 6 && ` and ${about.inputs.length - 6} more`}</dd>`}
+        ${m.runtime === 'web' && html`<dt>Served at</dt><dd>${location.origin}/web/${m.model}/</dd>`}
+        ${about?.inputs && takesRows && html`<dt>Inputs</dt><dd>${about.inputs.slice(0, 6).map(specOf).join('; ')}${about.inputs.length > 6 && ` and ${about.inputs.length - 6} more`}</dd>`}
         ${about?.source && html`<dt>Source</dt><dd>${about.source.replace(/(@[0-9a-f]{8})[0-9a-f]{32}$/, '$1')}</dd>`}
         <dt>Kind, weight</dt><dd>${m.runtime}, ${m.weight}</dd><dt>Served</dt><dd>${many(m.queries_done, 'row')}${m.batch_size > 0 && `, ${count(m.batch_size)} per task`}</dd></dl>
       <h3>Versions</h3><ul class="versions">${m.versions.slice(0, 6).map(v => html`<li><b>${v.version}</b> ${State(v.state, v.state === 'deployed' ? 'serving' : v.state)} <span class="quiet">${span(now - v.created)} ago${v.deployer && `, by ${v.deployer}`}</span></li>`)}</ul>
