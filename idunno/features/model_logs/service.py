@@ -73,7 +73,7 @@ class ModelLogService:
             raise NotFound(f"model {model} is not deployed: see `idunno models`")
         if not owns(machine, call.actor, model):
             raise PermissionDenied(f"only the owners of {model} and admins may read its log: ask {serving.owner}")
-        kept = {one.version for one in machine.registry.versions(model)}  # others may be of a former owner of the name
+        first = min(one.version for one in machine.registry.versions(model))  # earlier ones may be a former owner's
         names = {member.node: member.name for member in self._members() if member.is_alive}
 
         async def ask(node: NodeId) -> NodeLines:
@@ -81,10 +81,11 @@ class ModelLogService:
             return await self._peers.to(node, Lane.BULK).call(NODE_LINES, request, timeout_s=ASK_S)
 
         sent, errors = await ask_all(names, ask, at_once=CALLS_AT_ONCE)
+        sent = sent if owns(self._cluster.machine, call.actor, model) else {}  # the name may have changed hands
         lines, room = list[ModelLogLine](), MODEL_BYTES_MAX
         by_node = (zip(reversed(one.lines), repeat(names[node])) for node, one in sent.items())
         for (at_us, source, content), name in heapq.merge(*by_node, reverse=True):
-            if source.version in kept:
+            if source.version >= first:
                 text = escaped(_COLOURS.sub("", content.decode(errors="ignore")))
                 if (room := room - len(text.encode()) - OVERHEAD_BYTES) < 0:
                     break

@@ -64,7 +64,8 @@ def try_(path: str, data: tuple[str, ...], params: dict[str, Any], **options: An
         try:
             outputs = work(lambda cluster: _with_log(cluster, answer(cluster)), str(directory))
         except IdunnoError as error:
-            raise click.ClickException(_as_try(str(error))) from error
+            error.args, error.__notes__ = (_as_try(str(error)),), []  # the log has shown the traceback
+            raise
     text = output_lines(outputs) if data else "it loads: give an input to call it\n"
     result({"outputs": outputs, "seconds": seconds_since(began)}, lambda: click.echo(text, nl=False))
 

@@ -114,3 +114,18 @@ def test_try_shows_prints_and_the_traceback_and_leaves_no_node(cluster, talker):
     with pytest.raises(CommandFailed, match=r"(?s)loaded.*in outer.*in inner.*error: "):
         cluster.command("try", str(talker), '{"minutes": 1}')
     assert not list(cluster.home.glob("try/*/idunno-cluster-*"))
+
+
+def test_a_canarys_lines_outlast_its_rollback(ana, talker):
+    ana.deploy("aborted", talker, workers=1)
+    (talker / "model.py").write_text(TALKER + "print('chirp')")
+    ana.deploy("aborted", talker, workers=1, canary=50)
+    ana.rollback("aborted")
+    log_with(ana, "aborted", "chirp")
+
+
+def test_try_suggests_each_command_on_a_line_of_its_own(cluster, tmp_path):
+    for name in ("one.py", "two.py"):
+        (tmp_path / name).write_text(f"import flask\napp = flask.Flask(__name__)\n@app.get('/{name}')\ndef home(): ...")
+    with pytest.raises(CommandFailed, match=r"\n  idunno try .*one:app\n  idunno try .*two:app"):
+        cluster.command("try", str(tmp_path))
