@@ -62,6 +62,8 @@ class WebServer:
         self._tick_s = self._cpu_s = 0.0  # the clocks at the last tick
         self._ended_s: list[float] = []  # the durations of requests since then
         self._progress_s = self._stacks_due_s = 0.0
+        # The app's threads inherit this. Else those that only wait for the GIL preempt its holder.
+        self._loop.call_soon_threadsafe(os.sched_setscheduler, 0, os.SCHED_BATCH, os.sched_param(0))
         self._loop.call_soon_threadsafe(self._loop.add_reader, packets.fileno(), self._on_readable)
 
     # -- in the main thread ------------------------------------------------------------------------

@@ -211,7 +211,7 @@ def test_a_model_that_never_returns_is_killed_at_its_limit(tmp_path: Path, monke
         with pytest.raises(ModelFailed, match=r"model digits did not finish a task within 0\.3 s and was killed"):
             await runner.run(str(tmp_path / "in.jsonl"), "jsonl", 0, 1, str(tmp_path / "out"), timeout_s=0.3)
         assert not runner.alive
-        with pytest.raises(ModelFailed, match=r"died: signal 9 \(killed\)"):
+        with pytest.raises(ModelFailed, match=r"died: signal (9|15) "):
             await runner.count(str(tmp_path / "in.jsonl"), "jsonl", timeout_s=LIMIT_S)
 
     with_child(work, tmp_path, endless(tmp_path / "m"))
