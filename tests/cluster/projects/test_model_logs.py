@@ -1,5 +1,6 @@
 """A model's log, and `idunno try`."""
 
+import os
 import shlex
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 import idunno
 from tests.cluster.harness import Cluster, CommandFailed, until
 from tests.cluster.users import log_in
+from tests.support.samples.wheels import wheel
 
 pytestmark = pytest.mark.cluster
 TALKER = """
@@ -129,3 +131,16 @@ def test_try_suggests_each_command_on_a_line_of_its_own(cluster, tmp_path):
         (tmp_path / name).write_text(f"import flask\napp = flask.Flask(__name__)\n@app.get('/{name}')\ndef home(): ...")
     with pytest.raises(CommandFailed, match=r"\n  idunno try .*one:app\n  idunno try .*two:app"):
         cluster.command("try", str(tmp_path))
+
+
+def test_try_keeps_its_packages_and_runs_the_edited_code(cluster, talker, tmp_path_factory, monkeypatch):
+    package = wheel(tmp_path_factory.mktemp("index"), "scaler", "1.2")
+    for name, value in {"CONFIG_FILE": os.devnull, "NO_INDEX": "1", "FIND_LINKS": str(package.parent)}.items():
+        monkeypatch.setenv(f"PIP_{name}", value)
+    (talker / "requirements.txt").write_text("scaler")
+    for edit in "ab":
+        (talker / "model.py").write_text(
+            f"import scaler\ndef predict(batch: list[dict]): return [scaler.VERSION + {edit!r}]"
+        )
+        assert cluster.command("try", str(talker), '{"x": 1}') == f'"1.2{edit}"\n'
+        package.unlink(missing_ok=True)
