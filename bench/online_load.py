@@ -107,12 +107,12 @@ class Target:
         return found
 
 
-def in_turn(targets: Sequence[Target], connections: int, rounds: int) -> list[list[Burst]]:
+def in_turn(targets: Sequence[Target], connections: int, rounds: int, seconds: int = 1) -> list[list[Burst]]:
     """The bursts of each target. The machine's speed changes by the minute, so they alternate."""
     found: dict[Target, list[Burst]] = {target: [] for target in targets}
     for at in range(rounds):
         for target in targets if at % 2 else targets[::-1]:
-            found[target].append(target.burst(connections))
+            found[target].append(target.burst(connections, seconds))
     return list(found.values())
 
 

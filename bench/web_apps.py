@@ -87,15 +87,15 @@ class Server(Target):
 
 
 @contextmanager
-def own_server(folder: str, app: str, port: int) -> Iterator[tuple[str, int]]:
+def own_server(folder: str, app: str, port: int, module: str = "main") -> Iterator[tuple[str, int]]:
     """Its name and process."""
     words = f"uvicorn --port {port} --loop uvloop --http httptools --no-access-log"
     if app == "wsgi":
         words = (
             f"gunicorn --bind 127.0.0.1:{port} --threads 8" if find_spec("gunicorn") else f"{words} --interface wsgi"
         )
-    command = [sys.executable, "-m", *words.split(), "--workers", str(CORES), "--log-level", "error", f"main:{app}"]
-    with subprocess.Popen(command, cwd=folder) as server:
+    command = [sys.executable, "-m", *words.split(), "--workers", str(CORES), "--log-level", "error"]
+    with subprocess.Popen([*command, f"{module}:{app}"], cwd=folder) as server:
         try:
             yield command[2], server.pid
         finally:
