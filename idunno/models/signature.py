@@ -190,6 +190,7 @@ class Signature(msgspec.Struct, frozen=True, omit_defaults=True):
     route: str = ""  # of a web app: the POST route that takes rows, and is declared free of effects
     processes: int = 0  # the most on a worker, from model.toml; 0: as many as fill its cores
     variables: tuple[str, ...] = ()  # the names of its environment variables that are not secret
+    in_place: bool = False  # its process compiles single estimators, whichever code calls them
 
     @property
     def image(self) -> ImagePreprocessing | None:

@@ -67,6 +67,7 @@ from idunno.ipc.replay_page import ReplayPage
 from idunno.ipc.sample_page import SamplePage
 from idunno.ipc.spawn import MODEL_NICE, STACK_SIGNAL, THREAD_VARIABLES
 from idunno.models import model_toml
+from idunno.models.hosted.execution import ModelPart
 from idunno.models.kinds import import_object, kind
 from idunno.models.signature import Signature
 from idunno.runner.agent_pipe import AgentPipe
@@ -120,6 +121,7 @@ class ModelRunner:
         self.web: WebApp | None = None
         self.on_web_app: Callable[[WebApp], None] = lambda app: None
         self.on_mismatch: Callable[[], None] = lambda: None
+        self.on_parts: Callable[[list[ModelPart]], None] | None = None
 
     def handle(self, request: Request) -> Response:
         try:
