@@ -8,11 +8,13 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 from msgspec.structs import replace
 
 from idunno.base.errors import IdunnoError, ModelFailed
+from idunno.models import model_toml
+from idunno.models.hosted.execution import ModelPart
 from idunno.models.kinds import entry_of, import_object, kind, models_in_use, settings_of
 from idunno.models.kinds.interface import Kind, Predictor, Setup
 from idunno.models.kinds.releases import mismatches
@@ -27,6 +29,9 @@ from idunno.runner.interface.model import Model, SelfDescribing
 from idunno.runner.interface.tracebacks import print_traceback
 from idunno.runner.signatures.example import example_of, with_example
 from idunno.runner.signatures.inferred import infer_signature
+from idunno.runtimes.in_place import hooks
+
+OnParts: TypeAlias = Callable[[list[ModelPart]], None]
 
 
 def load_model(
@@ -40,8 +45,10 @@ def load_model(
     on_mismatch: Callable[[], None] = lambda: None,
     to_gpu: Callable[..., Any] | None = None,
     has_effects: bool = False,
+    on_parts: OnParts | None = None,
 ) -> BatchedModel:
-    """`signature`: the stored one; None builds it. The other arguments are those of Setup.
+    """`signature`: the stored one; None builds it. `on_parts`: only in a model's own process, where
+    the libraries' classes may be patched. The other arguments are those of Setup.
 
     Raises InvalidArgument for an unknown kind or an error in model.toml, and ModelFailed if the
     model cannot be loaded.
@@ -53,10 +60,10 @@ def load_model(
         path, entry, api, threads, signature, prove, watchdog, on_mismatch, settings, source, to_gpu, has_effects
     )
     if signature is not None or not model_kind.runs_code:
-        return BatchedModel(*_load(model_kind, setup))
+        return BatchedModel(*_load(model_kind, setup, on_parts))
     different = tuple(mismatches(models_in_use(model_kind, files_below(path), os.path.relpath(entry, path))))
     try:
-        model, signature = _load(model_kind, setup)
+        model, signature = _load(model_kind, setup, on_parts)
     except ModelFailed as error:  # a file of another release fails in any way, with errors that do not say so
         causes = [*(() if " saved with " in str(error) else different), *relaxed.hints(path, str(error))]
         if not causes:
@@ -66,8 +73,13 @@ def load_model(
     return BatchedModel(model, replace(signature, mismatches=different, warnings=warnings))
 
 
-def _load(model_kind: Kind, setup: Setup) -> tuple[PredictorModel | SelfDescribing, Signature]:
+def _load(
+    model_kind: Kind, setup: Setup, on_parts: OnParts | None
+) -> tuple[PredictorModel | SelfDescribing, Signature]:
     path, signature = setup.folder, setup.signature
+    in_place = on_parts is not None and model_kind.runs_code and _allows_in_place(setup)
+    if in_place:
+        hooks.install()
     with _running_code(path) if model_kind.runs_code else nullcontext():
         if model_kind.runs_code and relaxed.mode(path):
             old_pickles.enable()
@@ -75,13 +87,26 @@ def _load(model_kind: Kind, setup: Setup) -> tuple[PredictorModel | SelfDescribi
         if model_kind.runs_code and getattr(loaded, "form", "") == "frame":
             import pandas  # noqa: F401 - a deploy fails without it, not the first row
     model = adapt(loaded, path)
+    if in_place := in_place and getattr(loaded, "fast", None) is None:
+        from idunno.runtimes.in_place.accelerator import Accelerator
+
+        assert on_parts is not None
+        hooks.accelerator = Accelerator(setup.on_mismatch, on_parts, eager=bool(getattr(loaded, "execution", "")))
     if signature is None:
         signature = (
             infer_signature(model_kind.name, model, setup) if isinstance(model, PredictorModel) else model.describe()
         )
+        signature = replace(signature, in_place=in_place)
         if (example := example_of(path)) is not None:
             signature = with_example(BatchedModel(model, signature), example)
     return model, signature
+
+
+def _allows_in_place(setup: Setup) -> bool:
+    """A version that an earlier release has stored runs as it did."""
+    if setup.signature is not None:
+        return setup.signature.in_place
+    return setup.prove and model_toml.of_folder(setup.folder).accelerate
 
 
 def adapt(loaded: Model | Predictor, folder: Path) -> PredictorModel | SelfDescribing:

@@ -218,6 +218,7 @@ class ModelRunner:
             has_effects=request.has_effects,
             watchdog=Watchdog(model_toml.timeouts(Path(request.folder))).call if is_new else nullcontext,
             on_mismatch=self.on_mismatch,
+            on_parts=self.on_parts,
             to_gpu=None if on_gpu is None else on_gpu.move,
         )
         if is_new and kind(request.runtime).runs_code:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from idunno.runtimes.common.tables import library_of
+from idunno.runtimes.common.tables import is_element_wise, library_of
 
 REASON: Final = "its library works row by row"
 _CLASSES: Final = {
@@ -65,7 +65,8 @@ def why_independent(model: Any) -> str:
 def _is_listed(step: Any) -> bool:
     library, name = library_of(step), type(step).__name__
     if (library, name) == ("sklearn", "FunctionTransformer"):
-        return step.func is None and step.inverse_func is None  # a ColumnTransformer's "passthrough"
+        undoes = step.inverse_func is None or (isinstance(step.inverse_func, np.ufunc) and not step.inv_kw_args)
+        return undoes and (step.func is None or is_element_wise(step))
     return (library, name) in _LISTED and not any(callable(vars(step).get(key)) for key in _CALLABLE_PARAMS)
 
 

@@ -6,6 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+import numpy as np
+
 from idunno.base.errors import ModelFailed
 
 CLASSIFIER: Final = {"label": "predict", "probabilities": "predict_proba"}
@@ -25,6 +27,15 @@ def library_of(model: Any) -> str:
 def class_of(model: Any) -> str:
     """Such as "sklearn.Pipeline". A subclass is not its base class."""
     return f"{library_of(model)}.{type(model).__name__}"
+
+
+def is_element_wise(step: Any) -> bool:
+    """Whether it is a FunctionTransformer of a NumPy function from one number to another."""
+    if class_of(step) != "sklearn.FunctionTransformer" or step.kw_args:
+        return False
+    return (
+        isinstance(step.func, np.ufunc) and vars(np).get(step.func.__name__) is step.func and "d->d" in step.func.types
+    )
 
 
 def methods_of(model: Any, api: str) -> Mapping[str, str]:

@@ -86,8 +86,8 @@ def of_xgboost(model: Any, given: Transform, rounds: int, marker: float) -> Esti
 
     methods = _xgboost_methods(model, config["objective"]["name"], len(start))
     if hasattr(model, "predict_proba") and labels_of(model) != list(map(str, range(model.n_classes_))):
-        position = methods["predict"]  # until 1.5, a classifier took any labels
-        methods["predict"] = lambda margins: model.classes_.take(position(margins))
+        position, classes = methods["predict"], model.classes_  # until 1.5, a classifier took any labels
+        methods["predict"] = lambda margins: classes.take(position(margins))
     return Estimator(with_missing if missing else kernel, methods)
 
 
@@ -143,7 +143,8 @@ def of_lightgbm(model: Any, given: Transform) -> Estimator:
         callable(model.objective) or any(key.startswith("pred") for key in model.get_params())
     ):
         raise Unsupported("LightGBM has no compiled form with a custom objective or with prediction parameters")
-    header, ensemble = lightgbm.read(booster.model_to_string())  # up to its best iteration, as `predict`
+    text = booster.model_to_string()  # up to its best iteration, as `predict`
+    header, ensemble = lightgbm.read(text, is_sparse=given.is_sparse)
     kernel, objective = kernel_of(ensemble, given.features), header.get("objective", "custom")
     convert = _softmax if objective.startswith("multiclass ") else lightgbm.link_of(objective, exp)
     rounds = len(ensemble.groups[0]) if "average_output" in header else 1
@@ -187,7 +188,8 @@ def _catboost_methods(model: Any) -> dict[str, Step]:
         is_softmax = loss == "MultiClass" or (len(model.classes_) > 2 and loss != "MultiClassOneVsAll")
         methods = _of_probabilities(model.classes_, _softmax if is_softmax else _sigmoid)
         if not loss.startswith("MultiClass") and (threshold := model.get_probability_threshold()) != 0.5:
-            methods["predict"] = lambda scores: model.classes_.take(_sigmoid(scores) > threshold)
+            classes = model.classes_
+            methods["predict"] = lambda scores: classes.take(_sigmoid(scores) > threshold)
         return methods
     has_link = type(model).__name__ == "CatBoostRegressor" and model.get_metadata().get("params")  # a sum has none
     if has_link and loss in ("Poisson", "Tweedie"):

@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 import numpy as np
@@ -9,6 +10,7 @@ import numpy as np
 from idunno.inputs.common.rows import Array
 from idunno.runtimes.compiled.parts import (
     FLOAT32,
+    SPREAD,
     Estimator,
     Step,
     Transform,
@@ -17,6 +19,7 @@ from idunno.runtimes.compiled.parts import (
     precision_of,
     require_numbers,
     softmax,
+    takes_missing,
     two_classes,
     unchanged,
 )
@@ -31,8 +34,6 @@ _LINEAR_NAMES: Final = """
     RidgeClassifierCV SGDClassifier
 """
 LINEAR: Final = frozenset(f"sklearn.{name}" for name in _LINEAR_NAMES.split())
-_SPREAD: Final = np.linspace(-2, 2, 41)
-"""The values at which a linear model is checked."""
 
 
 def _linear(model: Any, given: Transform) -> Estimator:
@@ -43,20 +44,24 @@ def _linear(model: Any, given: Transform) -> Estimator:
     weights = np.ascontiguousarray(np.atleast_2d(weights), float)
     for feature in given.features:
         if not feature.probes:
-            feature.probe_at(_SPREAD)
+            feature.probe_at(SPREAD)
 
     def score(matrix: Array) -> Array:
         # With BLAS, the last bits of a row's sum depend on the size of the batch.
         scores: Array = np.einsum("ij,kj->ik", np.ascontiguousarray(matrix, float), weights) + model.intercept_
         return scores
 
+    return Estimator(score, linear_methods(model, len(weights)), allows_missing=False)
+
+
+def linear_methods(model: Any, scores: int) -> dict[str, Step]:
+    """The methods of a linear model, given that many scores for each row."""
     if not hasattr(model, "classes_"):
-        link = model._base_loss.link.inverse if hasattr(model, "_base_loss") else unchanged
-        return Estimator(score, {"predict": link}, allows_missing=False)
+        return {"predict": model._base_loss.link.inverse if hasattr(model, "_base_loss") else unchanged}
     methods = _of_classifier(model, np.greater)
     if getattr(model, "loss", "log_loss") == "log_loss":
-        methods["predict_proba"] = _linear_probabilities(model, len(weights))
-    return Estimator(score, methods, allows_missing=False)
+        methods["predict_proba"] = _linear_probabilities(model, scores)
+    return methods
 
 
 def _linear_probabilities(model: Any, scores: int) -> Step:
@@ -112,16 +117,36 @@ def _forest(model: Any, given: Transform) -> Estimator:
     methods: dict[str, Step] = {"predict": labels_by_target if is_classifier else mean}
     if is_classifier and model.n_outputs_ == 1:
         methods = {"predict": lambda total: model.classes_.take(mean(total).argmax(axis=1)), "predict_proba": mean}
-    return Estimator(kernel_of(ensemble, given.features), methods, not given.is_sparse and _takes_missing(model))
+    return _of_forest(model, ensemble, given, methods)
 
 
-def _takes_missing(model: Any) -> bool:
-    """That depends on the class, its settings and the release."""
-    try:
-        model.predict(np.full((1, model.n_features_in_), np.nan))
-    except ValueError:
-        return False
-    return True
+def _of_forest(model: Any, ensemble: Ensemble, given: Transform, methods: dict[str, Step]) -> Estimator:
+    allows_missing = not given.is_sparse and takes_missing(model.predict, ensemble.width)
+    return Estimator(kernel_of(ensemble, given.features), methods, allows_missing)
+
+
+def _isolation_forest(model: Any, given: Transform) -> Estimator:
+    from sklearn.ensemble._iforest import _average_path_length
+
+    if not hasattr(model, "_decision_path_lengths"):
+        raise Unsupported("IsolationForest has a compiled form from scikit-learn 1.3 on")
+    trees, width = [], model.n_features_in_
+    for at, (member, columns) in enumerate(zip(model.estimators_, model.estimators_features_, strict=True)):
+        depths = model._decision_path_lengths[at] + model._average_path_length_per_tree[at] - 1.0
+        tree = _tree(member.tree_, depths[:, None])
+        trees.append(tree if model._max_features == width else replace(tree, feature=columns[tree.feature.clip(0)]))
+    expected = len(trees) * _average_path_length([model._max_samples])
+
+    def normality(depths: Array) -> Array:
+        scores: Array = -(2 ** -np.divide(depths, expected, out=np.ones_like(depths), where=expected != 0))
+        return scores
+
+    methods: dict[str, Step] = {
+        "score_samples": normality,
+        "decision_function": lambda depths: normality(depths) - model.offset_,
+        "predict": lambda depths: np.where(normality(depths) < model.offset_, -1, 1),
+    }
+    return _of_forest(model, Ensemble([trees], np.zeros(1), width, rounds_inputs=True), given, methods)
 
 
 def _gradient_boosting(model: Any, given: Transform) -> Estimator:
@@ -142,9 +167,11 @@ def _histogram_boosting(model: Any, given: Transform) -> Estimator:
     groups = [list(map(_of_predictor, predictors)) for predictors in zip(*model._predictors, strict=True)]
     ensemble = Ensemble(groups, model._baseline_prediction.reshape(-1).astype(float), model.n_features_in_)
     methods = _of_boosting(model, np.greater, model._loss.link.inverse)
+    exact: dict[str, Step] = {}
     if len(groups) > 1:  # the library stores a batch's scores by column, so numpy adds them in order
         methods["predict_proba"] = ordered_softmax
-    return Estimator(kernel_of(ensemble, given.features), methods, allows_infinite=True)
+        exact["predict_proba"] = lambda scores: softmax(np.asfortranarray(scores))
+    return Estimator(kernel_of(ensemble, given.features), methods, allows_infinite=True, exact_methods=exact)
 
 
 def _of_predictor(predictor: Any) -> Tree:
@@ -171,6 +198,7 @@ def _of_boosting(model: Any, is_positive: Callable[[Array, int], Array], link: S
 
 COMPILERS: Final[dict[str, Callable[[Any, Transform], Estimator]]] = {
     **dict.fromkeys(LINEAR, _linear),
+    "sklearn.IsolationForest": _isolation_forest,
     **{
         f"sklearn.{name}{task}": compiler
         for name, compiler in {

@@ -6,7 +6,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Final, TypeAlias
 
 import numpy as np
@@ -40,6 +41,23 @@ def difference(ours: Arrays, theirs: Arrays) -> str:
     return ""
 
 
+class Sampling:
+    """The schedule of the comparisons on real rows."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock, self._rows_left, self._due_s = clock, 0, 0.0
+
+    def is_due(self, rows: int) -> bool:
+        self._rows_left -= rows
+        return self._rows_left <= 0 and self._clock() >= self._due_s
+
+    @contextmanager
+    def comparing(self) -> Iterator[None]:
+        self._rows_left, began_s = ROWS_BETWEEN, self._clock()
+        yield
+        self._due_s = began_s + (self._clock() - began_s) / TIME_SHARE
+
+
 class Guard:
     """Calls `compiled`, and now and then `library`."""
 
@@ -50,8 +68,8 @@ class Guard:
         on_difference: Callable[[], None],
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._compiled, self._library, self._on_difference, self._clock = compiled, library, on_difference, clock
-        self._is_on, self._rows_left, self._due_s = True, 0, 0.0
+        self._compiled, self._library, self._on_difference = compiled, library, on_difference
+        self._is_on, self._sampling = True, Sampling(clock)
 
     def __call__(self, arrays: Arrays) -> Arrays | None:
         """None: the library must get these rows."""
@@ -59,14 +77,12 @@ class Guard:
         if ours is None:
             return None
         count = len(next(iter(ours.values())))
-        self._rows_left -= count
-        if self._rows_left > 0 or (began_s := self._clock()) < self._due_s:
+        if not self._sampling.is_due(count):
             return ours
         rows = slice(None, None, -(-count // ROWS_COMPARED))
-        agrees = self._agrees(take(arrays, rows), take(ours, rows))
-        self._rows_left, self._due_s = ROWS_BETWEEN, began_s + (self._clock() - began_s) / TIME_SHARE
-        if agrees:
-            return ours
+        with self._sampling.comparing():
+            if self._agrees(take(arrays, rows), take(ours, rows)):
+                return ours
         self._is_on = False  # nothing sets it again, so another thread cannot undo this
         self._on_difference()
         return None

@@ -23,6 +23,8 @@ UNKNOWN: Final = -1.0
 """The code of a category that no step knows."""
 _NUMBERS: Final = ("float64", "float32", "int64", "int32")
 _NARROW: Final = frozenset(map(np.dtype, ("float32", "float16")))
+_WIDE: Final = frozenset(map(np.dtype, ("float64", "float32", "int64")))
+"""For smaller integers, NumPy's functions compute with less precision, or overflow."""
 _NOT_COLUMNS: Final = "its inputs are not columns of numbers or strings with known types"
 
 
@@ -53,6 +55,7 @@ class Layout:
             raise Unsupported(_NOT_COLUMNS)
         categories, narrow = ({}, set()) if restore is None else (restore.categories, restore.float32)
         self.nulls = {name: categories[name].null for name in self.names if name in categories}
+        self._typed = [name for name, column in trained.items() if Use.FUNCTION in column.use and name in self.names]
         self.usual = [
             np.dtype(object if type_ == TEXT else "float32" if type_ == "float64" and {name, at} & narrow else type_)
             for at, (name, type_) in enumerate(zip(self.names, declared, strict=True))
@@ -65,6 +68,8 @@ class Layout:
         if not isinstance(rows, Frame):
             return (rows.dtype,) * len(self.names) if rows.dtype in _NARROW else ()
         if not all(map(rows.columns.__contains__, self.names)):
+            return None
+        if any(rows.columns[name].dtype not in _WIDE for name in self._typed):
             return None
         types = [
             usual if usual.hasobject else rows.columns[name].dtype
@@ -102,14 +107,8 @@ class Inputs:
         return np.array(parts, float).T
 
     def probes(self, count: int) -> dict[str, Any]:
-        """Rows of the values that the steps have asked for. Half of them have a few odd cells: a
-        missing value, a zero, an unknown category."""
-        layout, random = self._layout, np.random.default_rng(0)
-        share = np.arange(count) % 2 * min(0.5, 1.5 / len(self.features))
-        columns = [
-            _probe_column(one, layout.nulls.get(one.name, math.nan), random.random(count) < share, random)
-            for one in self.features
-        ]
+        layout = self._layout
+        columns = probe_columns(self.features, count, layout.nulls)
         if layout.is_matrix and (len(set(self._types)) == 1 or not all(layout.names)):
             return {layout.input: np.column_stack(columns)}
         return {layout.input: Frame(dict(zip(layout.names, columns, strict=True)), count)}
@@ -119,6 +118,13 @@ def _code(codes: Mapping[Any, float], cell: Any) -> float:
     if isinstance(cell, str | int | None):
         return codes.get(cell, UNKNOWN)
     return math.nan if cell != cell else math.inf  # infinity leaves a list, say, to the library
+
+
+def probe_columns(features: Sequence[Feature], count: int, nulls: Mapping[str, Any]) -> list[Array]:
+    """Rows of the values that the steps have asked for. Half of them have a few odd cells: a
+    missing value, a zero, an unknown category."""
+    random, share = np.random.default_rng(0), np.arange(count) % 2 * min(0.5, 1.5 / len(features))
+    return [_probe_column(one, nulls.get(one.name, math.nan), random.random(count) < share, random) for one in features]
 
 
 def _probe_column(feature: Feature, null: Any, is_odd: Array, random: np.random.Generator) -> Array:

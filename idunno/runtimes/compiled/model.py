@@ -20,7 +20,7 @@ from idunno.runtimes.compiled.parts import (
     decline_extreme,
     unchanged,
 )
-from idunno.runtimes.compiled.steps import booster_categories, compile_steps, steps_of
+from idunno.runtimes.compiled.steps import booster_categories, compile_steps, require_compilers, steps_of
 from idunno.runtimes.tabular.boosters import Booster, recorded_missing
 from idunno.runtimes.tabular.columns import Offset
 from idunno.runtimes.trees import library
@@ -40,14 +40,15 @@ _LAST_STEPS: Final = {*estimators.COMPILERS, *boosters.XGBOOST, *boosters.LIGHTG
 
 
 def steps_to_compile(model: Any) -> list[Any]:
-    """Raises Unsupported if the last one has no compiled form."""
+    """Raises Unsupported if one has no compiled form."""
     steps = steps_of(model) or [model]
     if class_of(steps[-1]) not in _LAST_STEPS:
         raise Unsupported(f"{type(steps[-1]).__name__} has no compiled form")
+    require_compilers(steps[:-1])
     return steps
 
 
-class _Compiler:
+class Compiler:
     """Compiles a model's steps, also those under a calibrator, and notes what it finds."""
 
     def __init__(self, known: Mapping[int, Booster], rounds: int) -> None:
@@ -57,16 +58,33 @@ class _Compiler:
         self.is_sparse = False
         self.has_trees = False
 
+    @property
+    def probe_rows(self) -> int:
+        return min(PROBES, max(BLOCK_ROWS_MIN, BLOCK_CELLS // self.width))
+
+    @property
+    def block_rows(self) -> int:
+        rows = max(BLOCK_ROWS_MIN, BLOCK_CELLS // self.width)
+        return max(1, rows // TREE_ROWS) * TREE_ROWS if self.has_trees else rows
+
+    @property
+    def takes_blocks(self) -> bool:
+        return not self.is_sparse or self.width <= SPARSE_WIDTH_MAX
+
+    def note(self, *made: Transform) -> None:
+        """Record the size of these matrices. Raises Unsupported."""
+        self.width = max(self.width, *(max(one.inner_width, len(one.features)) for one in made))
+        self.is_sparse |= any(one.is_sparse for one in made)
+        if self.width > WIDTH_MAX:
+            raise Unsupported(f"it has more than {WIDTH_MAX:,} features")
+
     def steps(self, all_steps: Sequence[Any], before: Transform) -> Estimator:
         """It takes the matrix that `before` returns."""
         *steps, last = all_steps
         given = compile_steps(steps, before.features, is_sparse=before.is_sparse)
         if (booster := self._boosters.get(id(last))) is not None:
             given = booster_categories(booster, given)
-        self.width = max(self.width, len(given.features), len(before.features))
-        self.is_sparse |= given.is_sparse
-        if self.width > WIDTH_MAX:
-            raise Unsupported(f"it has more than {WIDTH_MAX:,} features")
+        self.note(before, given)
         estimator = self._estimator(last, given)
         if not steps and not (booster and booster.categories):
             return estimator
@@ -74,7 +92,7 @@ class _Compiler:
         def score(matrix: Array, offsets: Array | None = None) -> Array:
             return estimator.scores_of(given.run(np.asarray(matrix, float)), offsets)
 
-        return Estimator(score, estimator.methods)
+        return Estimator(score, estimator.methods, exact_methods=estimator.exact_methods)
 
     def with_offset(self, steps: Sequence[Any], features: Sequence[Feature], offset: Offset) -> Estimator:
         """It takes a matrix of these features, one of which is the offset."""
@@ -122,7 +140,7 @@ class CompiledModel:
         rounds: int,
         offset: Offset | None = None,
     ) -> None:
-        compiler = _Compiler(known, rounds)
+        compiler = Compiler(known, rounds)
         if offset is None:
             estimator = compiler.steps(steps, Transform(unchanged, inputs.features))
         else:
@@ -134,10 +152,8 @@ class CompiledModel:
         self.has_trees = compiler.has_trees
         self.shapes: Mapping[str, tuple[int, ...]] = {}
         """Of the outputs, as the library returns them: a column, or one value for each row."""
-        rows = max(BLOCK_ROWS_MIN, BLOCK_CELLS // compiler.width)
-        self._probes = min(PROBES, rows)
-        self._block_rows = max(1, rows // TREE_ROWS) * TREE_ROWS if self.has_trees else rows
-        self._takes_blocks = not compiler.is_sparse or compiler.width <= SPARSE_WIDTH_MAX
+        self._probes, self._block_rows = compiler.probe_rows, compiler.block_rows
+        self._takes_blocks = compiler.takes_blocks
 
     def __call__(self, arrays: Mapping[str, Array]) -> dict[str, Array] | None:
         """None: the library must get these rows."""

@@ -20,6 +20,8 @@ FLOAT32: Final = np.dtype(np.float32)
 FLOAT64: Final = np.dtype(np.float64)
 LARGEST: Final = 1e38
 """Beyond it, a value may be infinite as a float32. Each library has its own rules for that."""
+SPREAD: Final = np.linspace(-2, 2, 41)
+"""The values at which a step without thresholds is checked."""
 _FEW_CELLS: Final = 1024
 
 
@@ -75,6 +77,8 @@ class Transform:
     features: Sequence[Feature]
     is_sparse: bool = False
     """The library would produce a sparse matrix, in which XGBoost takes zeros for missing."""
+    inner_width: int = 0
+    """Of the widest matrix on the way, of which a selector may keep little."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +90,8 @@ class Estimator:
     allows_missing: bool = True
     allows_infinite: bool = False
     """Whether the library takes every number."""
+    exact_methods: Mapping[str, Step] = field(default_factory=dict)
+    """With the library's bits, where those depend on the number of rows."""
 
     def scores_of(self, matrix: Array, offsets: Array | None = None) -> Array:
         """Raises Declined."""
@@ -98,6 +104,15 @@ def require_numbers(features: Sequence[Feature], count: int) -> None:
     """Raises Unsupported."""
     if len(features) != count or any(one.codes is not None for one in features):
         raise Unsupported("its inputs are not the columns that it was trained with")
+
+
+def takes_missing(method: Step, width: int) -> bool:
+    """Whether a method of the library accepts NaN. That depends on class, settings and release."""
+    try:
+        method(np.full((1, width), np.nan))
+    except ValueError:
+        return False
+    return True
 
 
 def precision_of(features: Sequence[Feature]) -> np.dtype[Any]:

@@ -7,16 +7,18 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 import numpy as np
 
 from idunno.inputs.common.rows import Array
-from idunno.runtimes.common.tables import class_of
+from idunno.runtimes.common.tables import class_of, is_element_wise
 from idunno.runtimes.compiled.parts import (
     FLOAT32,
     FLOAT64,
+    SPREAD,
     Feature,
     Step,
     Transform,
@@ -24,13 +26,20 @@ from idunno.runtimes.compiled.parts import (
     decline_if,
     precision_of,
     require_numbers,
+    takes_missing,
     unchanged,
 )
 from idunno.runtimes.tabular import walk
 from idunno.runtimes.tabular.boosters import Booster
+from idunno.runtimes.tabular.columns import EXACT_MAX
 
 _REJECTED: Final = -math.inf
 """In a lookup table: the library raises an error for this value."""
+_SELECTOR_NAMES: Final = """
+    GenericUnivariateSelect RFE RFECV SelectFdr SelectFpr SelectFromModel SelectFwe SelectKBest SelectPercentile
+    SequentialFeatureSelector VarianceThreshold
+"""
+_SELECTORS: Final = frozenset(f"sklearn.{name}" for name in _SELECTOR_NAMES.split())
 
 
 def steps_of(model: Any) -> list[Any]:
@@ -50,17 +59,25 @@ def _parts_of(step: Any) -> list[Any]:
     return [] if is_identity or step in (None, "passthrough") else [step]
 
 
+def require_compilers(steps: Sequence[Any]) -> None:
+    """Raises Unsupported."""
+    for step in steps:
+        if class_of(step) not in COMPILERS:
+            raise Unsupported(f"{type(step).__name__} has no compiled form")
+
+
 def compile_steps(steps: Sequence[Any], features: Sequence[Feature], *, is_sparse: bool = False) -> Transform:
     """Raises Unsupported."""
+    require_compilers(steps)
     done, runs = Transform(unchanged, features, is_sparse), []
     for step in steps:
-        if class_of(step) not in _COMPILERS:
-            raise Unsupported(f"{type(step).__name__} has no compiled form")
-        if done.is_sparse:
+        if done.is_sparse and class_of(step) not in _SELECTORS:
             raise Unsupported(f"{type(step).__name__} has no compiled form for a sparse matrix")
-        done = _COMPILERS[class_of(step)](step, done.features)
+        made = COMPILERS[class_of(step)](step, done.features)
+        widest = max(done.inner_width, made.inner_width, len(done.features))
+        done = replace(made, is_sparse=done.is_sparse or made.is_sparse, inner_width=widest)
         runs.append(done.run)
-    return Transform(runs[0] if len(runs) == 1 else partial(_in_turn, runs), done.features, done.is_sparse)
+    return replace(done, run=runs[0] if len(runs) == 1 else partial(_in_turn, runs))
 
 
 def _in_turn(runs: Sequence[Step], matrix: Array) -> Array:
@@ -84,7 +101,45 @@ def _column_transformer(step: Any, features: Sequence[Feature]) -> Transform:
         lambda matrix: np.concatenate([part.run(matrix[:, taken]) for taken, part in parts], axis=1),
         [one for _, part in parts for one in part.features],
         step.sparse_output_,
+        max((part.inner_width for _, part in parts), default=0),
     )
+
+
+def _selector(step: Any, features: Sequence[Feature]) -> Transform:
+    mask = step.get_support()
+    require_numbers(features, len(mask))
+    kept, allows_missing = np.flatnonzero(mask), takes_missing(step.transform, len(mask))
+    dtype = np.result_type(*{one.dtype for one in features})
+
+    def run(matrix: Array) -> Array:
+        if not allows_missing:
+            decline_if(np.isnan(matrix))
+        return matrix[:, kept]
+
+    return Transform(run, [features[at].then(dtype) for at in kept.tolist()])
+
+
+def _function(step: Any, features: Sequence[Feature]) -> Transform:
+    if not is_element_wise(step) or step.func is np.reciprocal:  # which divides integers as such
+        raise Unsupported("FunctionTransformer has a compiled form only with an element-wise NumPy function")
+    types, dtype = {one.dtype.name for one in features}, precision_of(features)
+    if any(one.codes is not None for one in features) or not (types <= {"float64", "int64"} or types == {"float32"}):
+        raise Unsupported(f"FunctionTransformer has no compiled form for columns of {', '.join(sorted(types))}")
+
+    def apply(matrix: Array) -> Array:
+        with np.errstate(all="ignore"):
+            return np.asarray(step.func(matrix.astype(dtype)), float)
+
+    def run(matrix: Array) -> Array:
+        found = apply(matrix)
+        is_odd = ~(np.abs(found) < EXACT_MAX)  # the library warns, or its integers may overflow
+        decline_if(is_odd if step.validate else is_odd & ~np.isnan(matrix))
+        return found
+
+    values = SPREAD**5
+    for feature in features:
+        feature.probe_at(values[np.abs(apply(values)) < EXACT_MAX])
+    return Transform(run, [Feature(one.name, dtype=dtype) for one in features])
 
 
 # -- scalers and imputers --------------------------------------------------------------------------
@@ -202,6 +257,18 @@ def _ordinal_encoder(step: Any, features: Sequence[Feature]) -> Transform:
     return _recoded(lookups, features, np.dtype(step.dtype))
 
 
+def _target_encoder(step: Any, features: Sequence[Feature]) -> Transform:
+    means, lookups = np.atleast_1d(step.target_mean_), []  # with more than two classes, each has its own column
+    for at, encodings in enumerate(step.encodings_):
+        column, target = divmod(at, len(means))
+        values = dict(zip(step.categories_[column].tolist(), encodings.tolist(), strict=True))
+        lookups.append((column, _lookup(features[column], values, means[target])))
+    return Transform(
+        lambda matrix: np.array([look_up(matrix[:, column]) for column, look_up in lookups]).T,
+        [Feature() for _ in lookups],
+    )
+
+
 def booster_categories(booster: Booster, given: Transform) -> Transform:
     """`given`, and then the codes of the booster's pandas categoricals. Raises Unsupported."""
     if len(given.features) != booster.width:
@@ -245,11 +312,14 @@ def _one_hot_encoder(step: Any, features: Sequence[Feature]) -> Transform:
             encoded[rows, look_up(matrix[:, at]).astype(np.intp)] = 1
         return encoded[:, :width]
 
-    return Transform(run, [Feature(dtype=np.dtype(step.dtype)) for _ in range(width)], step.sparse_output)
+    is_sparse = step.sparse_output if hasattr(step, "sparse_output") else step.sparse  # its name until 1.2
+    return Transform(run, [Feature(dtype=np.dtype(step.dtype)) for _ in range(width)], is_sparse)
 
 
-_COMPILERS: Final[dict[str, Callable[[Any, Sequence[Feature]], Transform]]] = {
+COMPILERS: Final[dict[str, Callable[[Any, Sequence[Feature]], Transform]]] = {
+    **dict.fromkeys(_SELECTORS, _selector),
     "sklearn.ColumnTransformer": _column_transformer,
+    "sklearn.FunctionTransformer": _function,
     "sklearn.MaxAbsScaler": _scaler,
     "sklearn.MinMaxScaler": _min_max_scaler,
     "sklearn.OneHotEncoder": _one_hot_encoder,
@@ -257,4 +327,5 @@ _COMPILERS: Final[dict[str, Callable[[Any, Sequence[Feature]], Transform]]] = {
     "sklearn.RobustScaler": lambda step, features: _scaler(step, features, step.center_),
     "sklearn.SimpleImputer": _imputer,
     "sklearn.StandardScaler": _standard_scaler,
+    "sklearn.TargetEncoder": _target_encoder,
 }

@@ -25,6 +25,8 @@ class Use(enum.Flag):
     """By a vectorizer, or as a text feature of CatBoost."""
     UNKNOWN = enum.auto()
     """By code that may take anything."""
+    FUNCTION = enum.auto()
+    """By an element-wise NumPy function, whose precision depends on the column's exact type."""
 
 
 @dataclass(frozen=True, slots=True)

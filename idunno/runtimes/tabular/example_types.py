@@ -24,7 +24,8 @@ def is_opaque(walk: Walk, saved: SavedObject) -> bool:
     dates = {column.name for column in saved.columns if column.type == DATETIME}
     if walk.width is None or saved.container == "scipy":
         return True
-    return any(Use.UNKNOWN in column.use or (name in dates and column.use) for name, column in walk.columns.items())
+    opaque = Use.UNKNOWN | Use.FUNCTION
+    return any(column.use & opaque or (name in dates and column.use) for name, column in walk.columns.items())
 
 
 def like_example(saved: SavedObject, call: Callable[..., Any]) -> Predictor:

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from idunno.models.objects import SavedObject
-from idunno.runtimes.common.tables import class_of, library_of
+from idunno.runtimes.common.tables import class_of, is_element_wise, library_of
 from idunno.runtimes.tabular import custom_steps
 from idunno.runtimes.tabular.boosters import Booster, as_in_lightgbm, booster_of, predicting_library
 from idunno.runtimes.tabular.columns import (
@@ -228,7 +228,7 @@ class Walk:
     def _custom(self, step: Any, columns: Columns, later: Sequence[Any]) -> Columns:
         """A step may do anything to its columns. Those that the next steps know by the same name
         are probably the same ones."""
-        self._use(columns, UNKNOWN)
+        self._use(columns, TrainedColumn(Use.FUNCTION) if is_element_wise(step) else UNKNOWN)
         self.is_plain = False
         self.rounds_inputs = True
         if id(step) not in self._inside:  # its attributes may lead back to it

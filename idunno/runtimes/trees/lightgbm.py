@@ -11,7 +11,7 @@ from idunno.inputs.common.rows import Array
 from idunno.runtimes.trees.ensemble import Ensemble, Tree, UnusableTrees, below, edges_of, members_of, reading
 
 _ZERO: Final = float(np.float32(1e-35))
-"""LightGBM takes values up to this size for zero."""
+"""LightGBM takes values up to this size for zero: in dense rows, and where zero means missing."""
 _ZERO_EDGES: Final = np.array([below(np.array(-_ZERO)), _ZERO])
 _IS_CATEGORICAL: Final = 1
 _DEFAULT_LEFT: Final = 2
@@ -20,14 +20,14 @@ _NOTHING_MISSING: Final = 0
 _ZERO_MISSING: Final = 1
 
 
-def read(text: str) -> tuple[Mapping[str, str], Ensemble]:
-    """The header, and the trees. Raises UnusableTrees."""
+def read(text: str, *, is_sparse: bool = False) -> tuple[Mapping[str, str], Ensemble]:
+    """The header, and the trees. `is_sparse`: for sparse rows. Raises UnusableTrees."""
     with reading():
         header, *trees = map(_fields, text.partition("\nend of trees")[0].split("\nTree="))
         scores = int(header["num_tree_per_iteration"])
         if not 0 < scores <= len(trees):
             raise UnusableTrees("it has no trees")
-        groups = [list(map(_tree, trees[score::scores])) for score in range(scores)]
+        groups = [[_tree(one, is_sparse) for one in trees[score::scores]] for score in range(scores)]
         return header, Ensemble(groups, np.zeros(scores), int(header["max_feature_idx"]) + 1)
 
 
@@ -50,7 +50,7 @@ def _fields(block: str) -> dict[str, str]:
     return {name: value for name, _, value in (line.partition("=") for line in block.split("\n"))}
 
 
-def _tree(fields: Mapping[str, str]) -> Tree:
+def _tree(fields: Mapping[str, str], is_sparse: bool) -> Tree:
     def numbers(name: str, type_: type = np.int64) -> Array:
         return np.array(fields.get(name, "").split(), type_)
 
@@ -59,7 +59,8 @@ def _tree(fields: Mapping[str, str]) -> Tree:
     values, kinds, stored = numbers("leaf_value", float), numbers("decision_type"), numbers("threshold", float)
     left, right = (np.where(side < 0, len(kinds) + ~side, side) for side in map(numbers, ("left_child", "right_child")))
     is_categorical, missing = kinds & _IS_CATEGORICAL != 0, kinds >> 2 & 3
-    threshold = np.where((stored >= -_ZERO) & (stored < _ZERO), np.where(stored < 0, *_ZERO_EDGES), stored)
+    is_zero = (stored >= -_ZERO) & (stored < _ZERO) & ((missing == _ZERO_MISSING) | (not is_sparse))
+    threshold = np.where(is_zero, np.where(stored < 0, *_ZERO_EDGES), stored)
     zero_left = threshold >= 0
     missing_left = np.where(missing == _NOTHING_MISSING, zero_left, kinds & _DEFAULT_LEFT != 0)
 

@@ -1,0 +1,53 @@
+"""Runs the library for a comparison, without any effect that the model's code could see."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import warnings
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+LOCK: Final = threading.RLock()
+"""Held during a check."""
+thread = 0
+"""The thread that runs a check, whose calls are not accelerated."""
+
+
+class Warned(NamedTuple):
+    """A warning of the library, and where it is shown to come from."""
+
+    text: str
+    category: type[Warning]
+    file: str
+    line: int
+    module: str
+
+    def repeat(self) -> None:
+        warnings.warn_explicit(*self, vars(sys.modules[self.module]).setdefault("__warningregistry__", {}))
+
+
+@contextmanager
+def check() -> Iterator[list[Warned]]:
+    """Collects this thread's warnings. Forests add their trees in order, whatever their n_jobs."""
+    global thread
+    found: list[Warned] = []
+
+    def warn(message: Any, category: Any = None, stacklevel: int = 1, *more: Any, **keywords: Any) -> None:
+        if threading.get_ident() != thread:
+            return original(message, category, stacklevel + 1, *more, **keywords)
+        frame = sys._getframe(1)
+        origin = frame.f_code.co_filename, frame.f_lineno, frame.f_globals["__name__"]
+        return found.append(Warned(str(message), category or UserWarning, *origin))
+
+    joblib = sys.modules.get("joblib")
+    with LOCK, np.errstate(all="ignore"), joblib.parallel_backend("sequential") if joblib else nullcontext():
+        original, before = warnings.warn, thread
+        warnings.warn, thread = warn, threading.get_ident()
+        try:
+            yield found
+        finally:
+            warnings.warn, thread = original, before

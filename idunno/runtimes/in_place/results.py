@@ -1,0 +1,75 @@
+"""Puts computed values into the container that the library returns, and compares results."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeAlias
+
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+from idunno.runtimes.common.tables import class_of
+from idunno.runtimes.compiled.parts import Unsupported
+from idunno.runtimes.in_place.arguments import CSR
+
+Pack: TypeAlias = Callable[[Any, Any], Any]
+"""From the computed values and the call's argument to its result."""
+
+
+def packer_like(result: Any) -> Pack:
+    """For results of the same kind as this one of the library. Raises Unsupported."""
+    if type(result) is np.ndarray and result.ndim and result.flags.writeable:
+        return lambda values, given: _array_like(result, values.reshape(-1, *result.shape[1:]))
+    if class_of(result) in CSR:
+        return partial(_sparse_like, result)
+    if class_of(result) == "pandas.DataFrame" and hasattr(result, "_from_mgr"):
+        return partial(_frame_like, result)
+    raise Unsupported(f"it has no compiled form that returns this {type(result).__name__}")
+
+
+def _array_like(example: Array, values: Array) -> Array:
+    return np.array(values, example.dtype, order="F" if _is_by_column(example) else "C")
+
+
+def _is_by_column(array: Array) -> bool:
+    return array.ndim == 2 and min(array.shape) > 1 and array.strides[0] < array.strides[1]
+
+
+def _sparse_like(example: Any, values: Any, given: Any) -> Any:
+    made = values if type(values) is type(example) else type(example)(values)
+    for name in ("data", "indices", "indptr"):
+        setattr(made, name, getattr(made, name).astype(getattr(example, name).dtype, copy=False))
+    return made
+
+
+def _frame_like(example: Any, values: Array, given: Any) -> Any:
+    """With the same blocks: they decide the order of `to_numpy()`, and whether it is a copy."""
+    import pandas
+
+    index = given.index.view() if isinstance(given, pandas.DataFrame) else pandas.RangeIndex(len(values))
+    axes, manager = [example.columns.copy(deep=True), index], example._mgr
+    blocks = [one.make_block(_array_like(one.values, values.T[one.mgr_locs.indexer])) for one in manager.blocks]
+    return example._from_mgr(type(manager)(blocks, axes), axes)
+
+
+def csr_of(matrix: Array) -> Any:
+    """As `csr_matrix(matrix)`, in a quarter of the time."""
+    from scipy.sparse import csr_matrix
+
+    rows, columns = np.nonzero(matrix != 0)
+    starts = rows.searchsorted(np.arange(len(matrix) + 1))
+    return csr_matrix((matrix[rows, columns], columns.astype(np.int32), starts.astype(np.int32)), matrix.shape)
+
+
+def are_same(ours: Any, theirs: Any) -> bool:
+    """Whether two results have the same container and the same bits."""
+    if type(ours) is not type(theirs) or ours.shape != theirs.shape:
+        return False
+    if class_of(theirs) in CSR:
+        return all(are_same(getattr(ours, name), getattr(theirs, name)) for name in ("data", "indices", "indptr"))
+    if hasattr(theirs, "iloc"):
+        return bool(ours.equals(theirs))
+    if ours.dtype != theirs.dtype or _is_by_column(ours) != _is_by_column(theirs):
+        return False
+    return bool(ours.tolist() == theirs.tolist() if ours.dtype.hasobject else ours.tobytes() == theirs.tobytes())

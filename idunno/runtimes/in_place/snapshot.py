@@ -1,0 +1,101 @@
+"""Detects that an estimator has changed since it was compiled."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from itertools import chain, compress, repeat
+from operator import is_
+from typing import Any, Final
+
+import numpy as np
+
+from idunno.inputs.common.rows import Array
+from idunno.runtimes.common.tables import library_of
+from idunno.runtimes.compiled.parts import Unsupported
+from idunno.runtimes.in_place.hooks import LIBRARIES
+
+VALUES_MAX: Final = 100_000
+BYTES_MAX: Final = 1 << 20
+"""Of all arrays. Each call compares them."""
+_OPAQUE_NAMES: Final = """
+    nodes binned_left_cat_bitsets raw_left_cat_bitsets _decision_path_lengths _average_path_length_per_tree
+    vocabulary vocabulary_ feature_names_ idf_
+    _bin_mapper _evals_result _sample_weight coefs_paths_ cv_results_ evals_result_ mse_path_ oob_decision_function_
+    oob_prediction_ outliers_ sigma_ stop_words_ train_set valid_sets
+"""
+_OPAQUE: Final = frozenset(_OPAQUE_NAMES.split())
+"""Attributes whose content is not compared. By line: trees, what forms read at each call, and
+large records of the training."""
+_SCRATCH: Final = ("_transformers_feature_names_out", "_n_feature_outs")
+"""Attributes that the library itself assigns at each call."""
+
+
+class Snapshot:
+    """The identity of an estimator's attributes at any depth, and the bytes of its arrays. It does
+    not keep the estimator alive. `live`: more opaque attributes. Raises Unsupported."""
+
+    def __init__(self, model: Any, live: Collection[str] = ()) -> None:
+        self.ids = {id(model)}
+        """Of all objects in it."""
+        self._opaque, self._own = _OPAQUE.union(live), vars(model)
+        self._objects: list[Any] = []
+        self._views: list[Collection[Any]] = []
+        self._is_compared: list[bool] = []
+        self._arrays: list[Array] = []
+        self._stages: list[dict[str, Any]] = []
+        self._add_attributes(self._own)
+        if sum(one.nbytes for one in self._arrays) > BYTES_MAX:
+            raise Unsupported("its arrays are too large to be checked for changes at each call")
+        self._identities, self._contents = list(self._values()), self._content()
+
+    def is_current(self, model: Any) -> bool:
+        is_alike = vars(model) is self._own and self._content() == self._contents
+        return is_alike and all(map(is_, self._values(), self._identities))
+
+    def _values(self) -> chain[Any]:
+        return chain(
+            compress(chain.from_iterable(self._views), self._is_compared),
+            map(vars, self._objects),
+            map(type, self._objects),
+            map(dict.get, self._stages, repeat("tree_")),
+        )
+
+    def _content(self) -> list[Any]:
+        return [*map(len, self._views), *map(np.ndarray.tobytes, self._arrays)]
+
+    def _watch(self, view: Collection[Any], is_compared: list[bool] | None = None) -> None:
+        if len(self._is_compared) + len(view) > VALUES_MAX:
+            raise Unsupported("it has too many attributes to be checked for changes at each call")
+        self._views.append(view)
+        self._is_compared += is_compared or [True] * len(view)
+
+    def _add_attributes(self, attributes: dict[str, Any]) -> None:
+        items = list(attributes.items())
+        self._watch(attributes.values(), [name not in _SCRATCH for name, _ in items])
+        for name, value in items:
+            if name not in self._opaque and name not in _SCRATCH:
+                self._add(value)
+
+    def _add(self, value: Any) -> None:
+        if isinstance(value, str | int | float | None) or id(value) in self.ids:
+            return
+        self.ids.add(id(value))
+        if isinstance(value, np.ndarray):
+            self._add_array(value)
+        elif isinstance(value, dict):
+            self._watch(value.keys())
+            self._add_attributes(value)
+        elif isinstance(value, list | tuple):
+            self._watch(value)
+            for item in tuple(value):
+                self._add(item)
+        elif library_of(value) in LIBRARIES and type(getattr(value, "__dict__", None)) is dict:
+            self._objects.append(value)
+            self._add_attributes(vars(value))
+
+    def _add_array(self, array: Array) -> None:
+        self._arrays.append(array)
+        if array.dtype.kind == "O":
+            self._arrays.append(array.copy()[:0])  # its bytes are addresses, so the copy keeps them from being reused
+            # Gradient boosting reads nothing else of its trees, and is too fast for comparing more.
+            self._stages += [vars(one) for one in array.flat if hasattr(one, "tree_")]
