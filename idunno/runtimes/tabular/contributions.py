@@ -15,7 +15,7 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from idunno.runner.interface.contributions import Contributions, Explainer
-from idunno.runtimes.common.tables import labels_of
+from idunno.runtimes.common.tables import class_of, labels_of
 from idunno.runtimes.tabular.boosters import Booster, CatBoost, LightGBM, XGBoost, best_rounds
 from idunno.runtimes.tabular.columns import Offset
 from idunno.runtimes.tabular.walk import Walk, split_last
@@ -31,7 +31,7 @@ _Compute: TypeAlias = Callable[[Any], Any]
 
 def explainer_of(model: Any, walk: Walk, rounds: int = 0) -> Explainer:
     """For the batch that `model` takes. `rounds`: those that an XGBoost Booster uses; 0: all."""
-    steps, last = split_last(model)
+    steps, last = _split_scorer(model)
     booster, classes = walk.boosters.get(id(last)), labels_of(last)
     if isinstance(booster, LightGBM) and booster.has_linear_trees:
         return Explainer(why_not="LightGBM computes none for linear trees")
@@ -46,6 +46,18 @@ def explainer_of(model: Any, walk: Walk, rounds: int = 0) -> Explainer:
     own_names = booster.names if booster is not None else list(getattr(last, "feature_names_in_", ()))
     rows_min = _catboost_rows(last) if isinstance(booster, CatBoost) else 1
     return Explainer(_Steps(steps, compute, own_names, classes, walk.offset), size, rows_min)
+
+
+def _split_scorer(model: Any) -> tuple[list[Any], Any]:
+    """Like `split_last`, but looks into the wrappers that only act on an estimator's score."""
+    steps, last = split_last(model)
+    if class_of(last) in ("sklearn.TunedThresholdClassifierCV", "sklearn.FixedThresholdClassifier"):
+        inner, last = _split_scorer(getattr(last, "estimator_", last.estimator))  # it may have come fitted
+    elif class_of(last) == "sklearn.TransformedTargetRegressor":
+        inner, last = _split_scorer(last.regressor_)
+    else:
+        return steps, last
+    return steps + inner, last
 
 
 def _catboost_rows(model: Any) -> int:

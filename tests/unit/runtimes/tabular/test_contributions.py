@@ -96,6 +96,46 @@ def test_a_linear_pipeline_names_the_features_of_its_last_step(tmp_path, task):
     assert_close(values.sum(axis=2), getattr(model, "decision_function", model.predict)(TABLE))
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("scaler", ["none", "inside", "outside"])
+@pytest.mark.parametrize("wrapper", ["tuned", "fixed", "prefit", "target"])
+@pytest.mark.parametrize("library", ["linear", "xgboost", "lightgbm", "catboost"])
+def test_a_threshold_or_target_wrapper_has_those_of_its_estimator(tmp_path, library, wrapper, scaler):
+    import catboost
+    import lightgbm
+    import xgboost
+    from sklearn import compose, linear_model, model_selection, pipeline, preprocessing
+
+    quiet = {"verbose": 0, "allow_writing_files": False, "thread_count": 1}
+    classifier, regressor, options = {
+        "linear": (linear_model.LogisticRegression, linear_model.Ridge, {}),
+        "xgboost": (xgboost.XGBClassifier, xgboost.XGBRegressor, {"n_estimators": 3, "n_jobs": 1}),
+        "lightgbm": (lightgbm.LGBMClassifier, lightgbm.LGBMRegressor, {"n_estimators": 3, "n_jobs": 1, "verbose": -1}),
+        "catboost": (catboost.CatBoostClassifier, catboost.CatBoostRegressor, {"n_estimators": 3, **quiet}),
+    }[library]
+    model, target = (regressor if wrapper == "target" else classifier)(**options), TARGETS["binary"]
+    scale = preprocessing.StandardScaler().set_output(transform="pandas").fit(NUMBERS)
+    rows = scale.transform(NUMBERS) if scaler == "outside" else NUMBERS
+    model = pipeline.make_pipeline(scale, model) if scaler == "inside" else model
+    if wrapper == "target":
+        model = compose.TransformedTargetRegressor(model, func=np.log1p, inverse_func=np.expm1).fit(rows, target)
+    elif wrapper == "tuned":
+        model = model_selection.TunedThresholdClassifierCV(model, cv=2, thresholds=3).fit(rows, target)
+    else:
+        model = model_selection.FixedThresholdClassifier(model, threshold=0.3)
+        (model.estimator if wrapper == "prefit" else model).fit(rows, target)
+    if (wrapper, scaler) == ("prefit", "outside"):
+        model.fit(rows, target)  # a pipeline refuses an unfitted last step
+    model = pipeline.make_pipeline(scale, model) if scaler == "outside" else model
+
+    features, values = explained(pickled(tmp_path, model), NUMBERS)
+    assert features == list(NUMBERS)
+    if wrapper == "target":
+        assert_close(np.expm1(values.sum(axis=2)), model.predict(NUMBERS))
+    else:
+        assert_close(1 / (1 + np.exp(-values.sum(axis=2))), model.predict_proba(NUMBERS)[:, 1])
+
+
 def test_a_rejected_row_leaves_the_others_their_contributions(tmp_path):
     from sklearn.linear_model import Ridge
 
