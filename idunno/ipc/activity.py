@@ -1,5 +1,5 @@
 # Whether a model's process is serving an online request, in a shared memory page that the process
-# writes and its agent reads. The page also says whether the model's compiled form was turned off.
+# writes and its agent reads. The page also says which parts of the model run compiled.
 #
 # Why: online requests bypass the agent (inference.py). If the process hangs or dies, only this
 #      shows whether a request or the agent's task was the cause.
@@ -7,7 +7,12 @@ from __future__ import annotations
 
 import mmap
 import struct
+import zlib
 from typing import Final
+
+import msgspec
+
+from idunno.models.hosted.execution import ModelPart
 
 _FIELDS: Final = struct.Struct("<ddd")
 """When the current request began (0: there is none), the total time of requests, and when the last
@@ -16,6 +21,8 @@ _MISMATCH_AT: Final = _FIELDS.size
 _WEB_AT: Final = 32
 """The same fields for a web app's loop, which has its own thread. The first is when it last ran."""
 _BEGUN: Final = slice(56, 64)
+_PARTS_AT: Final = 64
+_PARTS_BYTES_MAX: Final = 32 * 1024
 _TIME: Final = struct.Struct("<d")
 SIZE: Final = mmap.PAGESIZE
 
@@ -74,6 +81,23 @@ class Activity:
     @property
     def has_mismatch(self) -> bool:
         return self._page[_MISMATCH_AT] != 0
+
+    def report_parts(self, parts: list[ModelPart]) -> None:
+        """Compressed, to fit and to have a checksum. What does not fit loses its cheapest parts."""
+        content = zlib.compress(text := msgspec.json.encode(parts))
+        if len(text) < _PARTS_BYTES_MAX and (end := _PARTS_AT + len(content)) <= SIZE:
+            self._page[_PARTS_AT:end] = content
+        else:
+            self.report_parts(sorted(parts, key=lambda one: one.cpu_s)[1:])
+
+    def parts(self) -> list[ModelPart]:
+        """The last report. Empty if it is half written or malformed: the model can write here."""
+        try:
+            text = zlib.decompressobj().decompress(self._page[_PARTS_AT:], _PARTS_BYTES_MAX)
+            parts = msgspec.json.decode(text, type=list[ModelPart])
+        except (zlib.error, msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+            return []
+        return [one for one in parts if all(0 <= n < 1e12 for n in (one.calls, one.compiled_calls, one.cpu_s))]
 
     def close(self) -> None:
         self._page.close()

@@ -37,6 +37,7 @@ from idunno.features.datasets.service.service import DatasetService
 from idunno.features.datasets.service.source import Inspectors
 from idunno.features.doctor.service import DoctorService
 from idunno.features.durable.service import DurableRequests
+from idunno.features.execution.service import serve_parts
 from idunno.features.gpus.service.checks import GpuChecks
 from idunno.features.gpus.service.uses import DeviceUses
 from idunno.features.locations.service.service import LocationService
@@ -273,6 +274,7 @@ class Parts:
         ModelLogService(
             self.coordinator, platform.channels, self.peers, self.server, self.membership.view, platform.now_ms
         )
+        serve_parts(self.machine, platform.channels, self.peers, self.server)
         self._make_datasets(stored)
         self.secret_keys = KeyRing(me, self.machine, self.disk, self.peers, self.server, platform.random_bytes)
         secrets = SecretService(

@@ -406,7 +406,7 @@ def main() -> None:
         runner.observer = _observer(page)
         packets, activity = Packets(inherited_socket(channel)), Activity(page)
         work.open(RequestHandler(packets, runner.model, activity, runner.observer))
-        runner.on_mismatch = activity.report_mismatch
+        runner.on_mismatch, runner.on_parts = activity.report_mismatch, activity.report_parts
         runner.on_web_app = partial(_serve_web, work, runner, packets, activity)
         os.close(page)
     responses.write(control.encode(Ready()))

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from idunno.features.accuracy.api import Accuracy
     from idunno.features.canary.api import CanaryReport
     from idunno.features.drift.api import Drift
+    from idunno.features.execution.api import ModelParts
     from idunno.models.signature import ImagePreprocessing, TensorSpec
 
 NAMES_SHOWN: Final = 8
@@ -33,13 +34,14 @@ def show_signature(model: str, *, as_toml: bool) -> None:
     from idunno.base.ids import APPLICATION_PREFIX
     from idunno.cli.commands.applications import show_application
     from idunno.cli.common.quorum import with_quorum
+    from idunno.client.serving.signatures import parts_of
 
     application = model.removeprefix(APPLICATION_PREFIX) or model
     urls: list[str] = []
 
     async def body(
         cluster: Cluster,
-    ) -> tuple[ModelSignature, Drift | None, Accuracy | None, CanaryReport | None, list[str]] | None:
+    ) -> tuple[ModelSignature, Drift | None, Accuracy | None, CanaryReport | None, list[str], ModelParts | None] | None:
         try:
             found = await with_quorum(cluster, cluster.signature(model))
         except NotFound:
@@ -47,26 +49,28 @@ def show_signature(model: str, *, as_toml: bool) -> None:
                 return None
             raise
         if as_toml:
-            return found, None, None, None, []
+            return found, None, None, None, [], None
         urls.extend(await web_urls(cluster, found.model, found.kind))
-        by_worker = (await cluster.status()).mismatched if found.execution.startswith(COMPILED) else {}
+        may_differ = found.in_place or found.execution.startswith(COMPILED)
+        by_worker = (await cluster.status()).mismatched if may_differ else {}
         mismatched = sorted(node for node, models in by_worker.items() if found.model in models)
         days, scores = await drift.if_allowed(cluster, model), await accuracy.if_allowed(cluster, model)
-        return found, days, scores, await cluster.canary(model), mismatched
+        return found, days, scores, await cluster.canary(model), mismatched, await parts_of(cluster, found)
 
     if (shown := work(body)) is None:
         show_application(application)
         return
-    found, days, scores, judged, mismatched = shown
+    found, days, scores, judged, mismatched, parts = shown
     if as_toml:
         from idunno.models.model_toml import write
 
         text = write(found)
         result(text, lambda: click.echo(text, nl=False))
         return
-    page = _page(found, days, mismatched, scores, judged, urls)
+    page = _page(found, days, mismatched, scores, judged, urls, parts)
     document = _json(found) | {"quality": days, "accuracy": scores and scores.document(), "canary": judged}
     document |= {"urls": urls} if urls else {}
+    document |= {"parts": parts.parts, "parts_complete": parts.is_complete} if parts else {}
     result(document, lambda: click.echo("\n".join(map(render.printable, page))))
 
 
@@ -129,6 +133,7 @@ def _page(
     scores: Accuracy | None = None,
     judged: CanaryReport | None = None,
     urls: Sequence[str] = (),
+    parts: ModelParts | None = None,
 ) -> Iterator[str]:
     """`mismatched`: the workers that have turned off the model's compiled form."""
     from idunno.client.serving.signatures import HOW_TO_MERGE, could_merge
@@ -183,8 +188,8 @@ def _page(
     yield f"  {'each step of a row' if found.stepwise else 'a call'} may take {call_timeout_s(found):g} s"
     if policy.size:
         yield f"  a call takes exactly {render.counted(policy.size, 'row')}"
-    if found.execution:
-        yield from ("execution", f"  {found.execution}")
+    if (execution := list(_execution(found, parts))) or mismatched:
+        yield from ("execution", *execution)
     if mismatched:
         yield f"  turned off on {', '.join(mismatched)}: it differed from the library on real rows"
     yield from _devices(found)
@@ -192,6 +197,22 @@ def _page(
     yield from drift.lines(days)
     yield from accuracy.lines(scores)
     yield f"`idunno models {found.model} --toml` prints this as a model.toml, which you can edit"
+
+
+def _execution(found: ModelSignature, report: ModelParts | None) -> Iterator[str]:
+    parts = report.parts if report and any(one.how or one.why_not for one in report.parts) else []
+    if found.execution and found.in_place:
+        yield f"  parts may be compiled as they are called, but not the whole: {found.execution.split(': ', 1)[-1]}"
+    elif found.execution:
+        yield f"  {found.execution}"
+    total_s = sum(one.cpu_s for one in parts) or 1.0
+    for part in parts:
+        how = part.how if part.compiled_calls else part.why_not and f"by its library: {part.why_not}"
+        if 0 < part.compiled_calls < 0.9 * part.calls:  # the first calls always go to the library
+            how += f" in {part.compiled_calls / part.calls:.0%} of calls{part.why_not and f'; others: {part.why_not}'}"
+        yield f"  {part.cpu_s / total_s:4.0%} of CPU time  {part.name}{how and f': {how}'}"
+    if report and not report.is_complete and (parts or found.execution):
+        yield "  some statistics are missing: a node is slow, down or not upgraded; see `idunno members`"
 
 
 def _about_columns(found: ModelSignature) -> Iterator[str]:

@@ -11,12 +11,13 @@ from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import InvalidArgument, NotFound
+from idunno.base.errors import Incompatible, InvalidArgument, NotFound
 from idunno.base.structs import AsDataclass
 from idunno.client.connection.base import Base, Deadline, new_request
 from idunno.client.files.files import read_file
 from idunno.connectors.registry import scheme_of
 from idunno.features.drift.api import QUALITY, SET_REFERENCE, Drift, PutReference
+from idunno.features.execution.api import MODEL_PARTS, ModelParts
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.features.gpus.core.devices import DeviceUse
 from idunno.features.machines.api import CPU
@@ -36,6 +37,7 @@ from idunno.models.signature import (
     takes_files,
     takes_raw,
 )
+from idunno.scheduler.api.applications import ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, VERSIONS, ByModel, Deployment, GetModel, ModelInfo
 
 HOW_TO_MERGE: Final = (
@@ -136,6 +138,14 @@ async def stored_signature(client: Base, model: str, version: int, deadline: Dea
         return decode(await read_file(client, signature_name(model, version), deadline))
     except NotFound:
         return None
+
+
+async def parts_of(client: Base, found: ModelSignature) -> ModelParts:
+    request = ByVersion(found.model, found.version)
+    try:
+        return await client._call(MODEL_PARTS, request) if found.in_place else ModelParts()
+    except Incompatible:
+        return ModelParts(is_complete=False)
 
 
 async def takes_any_file(client: Base, info: ModelInfo, deadline: Deadline) -> bool:

@@ -2,11 +2,14 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
+from idunno.features.execution.api import ModelParts
 from idunno.models import model_toml
+from idunno.models.hosted.execution import ModelPart
 from idunno.models.signature import ImagePreprocessing, Signature, TensorSpec, encode, signature_name
 from idunno.runner.interface.model import BatchRejected
 from tests.support.fake_cluster import model
@@ -53,6 +56,35 @@ def test_the_page_says_what_is_done_to_inputs_and_who_says_so(idunno: Terminal) 
         "  a call may take 60 s",
         "`idunno models dog --toml` prints this as a model.toml, which you can edit",
     ]
+
+
+def test_each_part_has_its_share_of_the_time_and_how_it_ran(idunno: Terminal, monkeypatch) -> None:
+    with_signature(idunno, msgspec.structs.replace(SIGNATURE, in_place=True))
+    parts = [ModelPart("other code", cpu_s=4.0)]
+    monkeypatch.setattr("idunno.client.serving.signatures.parts_of", AsyncMock(return_value=ModelParts(parts)))
+    assert "execution" not in idunno.ok("models", "dog").out
+    parts += [
+        ModelPart("A.predict", 100, 99, 3.0, "compiled", "it is new"),
+        ModelPart("B.predict", 100, 25, 2.0, "compiled", "it got NaN"),
+        ModelPart("C.predict", 100, 0, 1.0, "", "it is odd"),
+    ]
+    assert idunno.ok("models", "dog").out.splitlines()[-6:-1] == [
+        "execution",
+        "   40% of CPU time  other code",
+        "   30% of CPU time  A.predict: compiled",
+        "   20% of CPU time  B.predict: compiled in 25% of calls; others: it got NaN",
+        "   10% of CPU time  C.predict: by its library: it is odd",
+    ]
+    parts[0].name = "\x1b]0;title\x07"
+    assert "\x1b" not in idunno.ok("models", "dog").out
+
+
+def test_a_node_without_the_report_of_parts_still_shows_the_page(idunno: Terminal) -> None:
+    with_signature(idunno, msgspec.structs.replace(SIGNATURE, in_place=True, execution="by its library: X is odd"))
+    page = idunno.ok("models", "dog").out
+    assert "X is odd" in page
+    assert "not upgraded" in page
+    assert "by its library" not in page
 
 
 def test_deploy_says_if_the_model_failed_on_all_synthetic_inputs(idunno: Terminal, tmp_path: Path) -> None:

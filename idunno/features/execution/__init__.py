@@ -1,0 +1,1 @@
+"""Which estimators of a model are compiled in place, and where its CPU time goes."""
