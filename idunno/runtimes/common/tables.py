@@ -33,9 +33,8 @@ def is_element_wise(step: Any) -> bool:
     """Whether it is a FunctionTransformer of a NumPy function from one number to another."""
     if class_of(step) != "sklearn.FunctionTransformer" or step.kw_args:
         return False
-    return (
-        isinstance(step.func, np.ufunc) and vars(np).get(step.func.__name__) is step.func and "d->d" in step.func.types
-    )
+    func = step.func
+    return isinstance(func, np.ufunc) and "d->d" in func.types and vars(np).get(func.__name__) is func
 
 
 def methods_of(model: Any, api: str) -> Mapping[str, str]:

@@ -196,6 +196,10 @@ def _imputer(step: Any, features: Sequence[Feature]) -> Transform:
     dtype = precision_of(features)
     if dtype == FLOAT32 or getattr(step, "_fill_dtype", FLOAT64) == FLOAT32:
         fills = fills.astype(FLOAT32).astype(float)
+    markers = markers.astype(dtype).astype(float)
+    for feature in features:
+        if marker == marker and feature.codes is None:
+            feature.probe_at(np.append(SPREAD, [marker] * len(SPREAD)))
     kept = np.flatnonzero(~np.isnan(fills))  # the library drops a column that it never saw filled
     flagged = step.indicator_.features_ if step.add_indicator else ()
 

@@ -1,4 +1,4 @@
-"""Decides for each call whether a compiled form or the library runs it, and keeps the figures.
+"""Decides for each call whether a compiled form or the library runs it, and counts the calls.
 
 Rule 1: whatever goes wrong before a form has an effect, the library gets the call. So all errors
         are the library's own, and the report has the reason.
@@ -167,7 +167,7 @@ class Accelerator:
             if record.debt_s > 0:
                 self._lost_s[record.kind] = self._lost_s.get(record.kind, 0.0) + record.debt_s
             if len(self._short_lives) < PARTS_MAX:
-                self._short_lives[record.kind] += record.calls <= CALLS_MIN
+                self._short_lives[record.kind] += record.calls <= CALLS_MIN and not record.forms
 
     def _form(
         self, record: _Record, library: Method, model: Any, given: Any, keywords: Mapping[str, Any]

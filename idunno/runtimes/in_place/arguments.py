@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -18,13 +18,14 @@ from idunno.runtimes.compiled.parts import Feature, Unsupported, decline_if
 
 NUMBERS: Final = frozenset(map(np.dtype, "?bhilBHILfd"))
 CSR: Final = ("scipy.csr_matrix", "scipy.csr_array")
+_FEW_ROWS: Final = 1_000
 _OBJECT: Final = np.dtype(object)
 
 
 class Rows:
     """The argument of one call."""
 
-    def __init__(self, given: Any, count: int, *kind: Hashable) -> None:
+    def __init__(self, given: Any, count: int, *kind: object) -> None:
         if not count:
             raise Unsupported("it got no rows")
         self.given, self.count = given, count
@@ -41,7 +42,7 @@ class Matrix(Rows):
 
     is_sparse = False
 
-    def __init__(self, given: Any, values: Any, *kind: Hashable) -> None:
+    def __init__(self, given: Any, values: Any, *kind: object) -> None:
         if values.ndim != 2 or values.dtype not in NUMBERS:
             raise Unsupported("it got an array that is not a matrix of numbers")
         super().__init__(given, values.shape[0], values.dtype, values.shape[1], *kind)
@@ -153,6 +154,9 @@ def _codes(cells: Any, codes: Mapping[Any, float]) -> Array:
         found: Array = np.array([*known, math.nan])[cells.codes]
         if not known or (UNKNOWN in known and UNKNOWN not in found):  # XGBoost rejects both
             raise Unsupported("it got a categorical with no categories, or with an unused one that it does not know")
+    elif len(cells) > _FEW_ROWS and cells.dtype != _OBJECT:  # strings in Arrow need not become objects
+        positions, distinct = cells.factorize(use_na_sentinel=False)
+        found = np.array([_code(codes, one) for one in distinct.tolist()])[positions]
     else:
         found = np.array(map_distinct(partial(_code, codes), np.asarray(cells, object).tolist()))
     decline_if(found == math.inf)

@@ -18,7 +18,7 @@ from idunno.runtimes.compiled.guard import Sampling
 from idunno.runtimes.compiled.model import SPARSE_WIDTH_MAX
 from idunno.runtimes.compiled.parts import FLOAT64, Unsupported
 from idunno.runtimes.in_place.arguments import CSR, NUMBERS, Rows, Table
-from idunno.runtimes.in_place.checking import check
+from idunno.runtimes.in_place.checking import check, is_busy
 from idunno.runtimes.in_place.forms import Form, Library
 from idunno.runtimes.in_place.programs import of_transformer
 from idunno.runtimes.in_place.results import are_same, csr_of
@@ -63,7 +63,9 @@ class Branches(Form):
         self._rest = self._with(dict.fromkeys(self._custom, "drop"), is_dense=True)
         super().__init__(of_transformer(self._rest, rows), library, self._rest, rows)
         self.how += f", but for the branches {', '.join(self._custom)}"
-        self._stacking, self._stacks_alike = Sampling(), True
+        self._stacking = Sampling()
+        self._stacks_alike: bool | None = None
+        """Whether it joins the branches' results as the library does; None: not compared yet."""
 
     def _compiles(self, label: str, rows: Table) -> bool:
         try:
@@ -80,7 +82,7 @@ class Branches(Form):
         return made
 
     def prepare(self, model: Any, rows: Rows) -> Any:
-        if self._stacks_alike:
+        if self._stacks_alike is not False:
             compiled = super().prepare(self._rest, rows)
             if type(compiled) is np.ndarray and compiled.dtype == FLOAT64 and not self._warnings:
                 return compiled
@@ -101,10 +103,10 @@ class Branches(Form):
             self._stacks_alike = False
             return self._by_library(outcomes, rows)
         result = self._stacked([prepared[:, one] if isinstance(one, slice) else outcomes[one] for one in self._order])
-        if not self._stacking.is_due(rows.count):
+        if self._stacks_alike and (not self._stacking.is_due(rows.count) or is_busy()):
             return result
         with self._stacking.comparing(), check():
-            self._stacks_alike, expected = False, self._by_library(outcomes, rows)
+            expected = self._by_library(outcomes, rows)
             self._stacks_alike = are_same(result, expected)
         return expected
 

@@ -30,6 +30,11 @@ class Warned(NamedTuple):
         warnings.warn_explicit(*self, vars(sys.modules[self.module]).setdefault("__warningregistry__", {}))
 
 
+def is_busy() -> bool:
+    """Whether a check would have to wait for another one, which may take seconds."""
+    return thread != 0
+
+
 @contextmanager
 def check() -> Iterator[list[Warned]]:
     """Collects this thread's warnings. Forests add their trees in order, whatever their n_jobs."""

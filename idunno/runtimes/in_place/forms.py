@@ -11,7 +11,7 @@ import numpy as np
 from idunno.runtimes.compiled.guard import Sampling
 from idunno.runtimes.compiled.parts import Declined, Unsupported
 from idunno.runtimes.in_place.arguments import Rows, rows_of
-from idunno.runtimes.in_place.checking import check
+from idunno.runtimes.in_place.checking import check, is_busy
 from idunno.runtimes.in_place.programs import Program
 from idunno.runtimes.in_place.results import are_same, packer_like
 
@@ -53,7 +53,7 @@ class Form:
     def prepare(self, model: Any, rows: Rows) -> Any:
         """The part of a call that has no effects. If it raises, the library must get the call."""
         result = self._result(rows)
-        if self._sampling.is_due(rows.count):
+        if self._sampling.is_due(rows.count) and not is_busy():
             with self._sampling.comparing(), check():
                 self._compare(model, rows_of(rows.sample()))
         return result

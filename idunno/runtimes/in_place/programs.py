@@ -163,7 +163,7 @@ def _exact_steps(model: Any) -> list[Any]:
     for step in (found := list(map(copy, found))):
         if not getattr(step, "copy", True):
             raise Unsupported(f"{type(step).__name__} changes its input, since it has copy=False")
-        has_code = any(callable(vars(step).get(key)) for key in ("transform", "importance_getter", "feature_names_out"))
+        has_code = any(callable(vars(step).get(key)) for key in ("importance_getter", "feature_names_out"))
         if has_code or library_of(vars(step).get("estimator_", step)) not in LIBRARIES:
             raise Unsupported(f"{type(step).__name__} calls custom code")
         if class_of(step) == "sklearn.OneHotEncoder" and (step.handle_unknown == "warn" or step.drop is not None):

@@ -72,4 +72,6 @@ def are_same(ours: Any, theirs: Any) -> bool:
         return bool(ours.equals(theirs))
     if ours.dtype != theirs.dtype or _is_by_column(ours) != _is_by_column(theirs):
         return False
-    return bool(ours.tolist() == theirs.tolist() if ours.dtype.hasobject else ours.tobytes() == theirs.tobytes())
+    return bool(
+        repr(ours.tolist()) == repr(theirs.tolist()) if ours.dtype.hasobject else ours.tobytes() == theirs.tobytes()
+    )

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from itertools import chain, compress, repeat
-from operator import is_
+from collections.abc import Callable, Collection
+from functools import partial
+from itertools import chain, compress
+from operator import call, is_
 from typing import Any, Final
 
 import numpy as np
@@ -12,7 +13,8 @@ import numpy as np
 from idunno.inputs.common.rows import Array
 from idunno.runtimes.common.tables import library_of
 from idunno.runtimes.compiled.parts import Unsupported
-from idunno.runtimes.in_place.hooks import LIBRARIES
+from idunno.runtimes.in_place.hooks import LIBRARIES, METHODS
+from idunno.runtimes.tabular import boosters
 
 VALUES_MAX: Final = 100_000
 BYTES_MAX: Final = 1 << 20
@@ -42,8 +44,16 @@ class Snapshot:
         self._views: list[Collection[Any]] = []
         self._is_compared: list[bool] = []
         self._arrays: list[Array] = []
-        self._stages: list[dict[str, Any]] = []
+        self._getters: list[Callable[[], Any]] = []
         self._add_attributes(self._own)
+        for one in (model, *self._objects):
+            # What idunno itself has put there converts the input before the class's method gets it.
+            if any(
+                getattr(vars(one)[name], "__globals__", 0) is not vars(boosters) for name in vars(one).keys() & METHODS
+            ):
+                raise Unsupported(f"code has replaced a method of its {type(one).__name__}")
+        classes = {type(model), *map(type, self._objects)}
+        self._getters += [partial(vars(one).get, name) for one in classes for name in METHODS if hasattr(one, name)]
         if sum(one.nbytes for one in self._arrays) > BYTES_MAX:
             raise Unsupported("its arrays are too large to be checked for changes at each call")
         self._identities, self._contents = list(self._values()), self._content()
@@ -57,7 +67,7 @@ class Snapshot:
             compress(chain.from_iterable(self._views), self._is_compared),
             map(vars, self._objects),
             map(type, self._objects),
-            map(dict.get, self._stages, repeat("tree_")),
+            map(call, self._getters),
         )
 
     def _content(self) -> list[Any]:
@@ -98,4 +108,4 @@ class Snapshot:
         if array.dtype.kind == "O":
             self._arrays.append(array.copy()[:0])  # its bytes are addresses, so the copy keeps them from being reused
             # Gradient boosting reads nothing else of its trees, and is too fast for comparing more.
-            self._stages += [vars(one) for one in array.flat if hasattr(one, "tree_")]
+            self._getters += [partial(vars(one).get, "tree_") for one in array.flat if hasattr(one, "tree_")]

@@ -20,7 +20,7 @@ import numpy as np
 from idunno.base.errors import InvalidArgument
 from idunno.models import model_toml
 from idunno.models.columns import listed
-from idunno.runtimes.common.tables import catboost_loss, has_only_raw_scores
+from idunno.runtimes.common.tables import catboost_loss, class_of, has_only_raw_scores
 from idunno.runtimes.tabular.columns import NUMBER, UNKNOWN, TrainedColumn, Use, categorical
 from idunno.runtimes.tabular.pairing import Pairing, features_of, value_of
 from idunno.runtimes.trees.lightgbm import link_of
@@ -208,6 +208,8 @@ class LightGBM(Booster):
     def adapt(self, threads: int) -> None:
         if self.pairing.lists:
             _wrap(self._booster, ("predict",), self.with_categoricals)
+            if class_of(self._model).startswith("lightgbm.LGBM"):  # its compiled form does not call the Booster
+                _wrap(self._model, ("predict", "predict_proba", "decision_function"), self.with_categoricals)
 
     def predict_from(self, offsets: Any, table: Any, method: str) -> Any:
         """LightGBM leaves the offset, and so the link, to its caller."""
