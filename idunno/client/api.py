@@ -2,6 +2,7 @@
 #
 # Rule 1: each group of methods extends Base, and no other group. Groups share functions that take
 #         a Base. Only `apply` and `export` use the whole client.
+# Rule 2: what reads projects and cluster files is imported on use. It would slow every command.
 from __future__ import annotations
 
 import asyncio
@@ -20,7 +21,6 @@ from idunno.client.admin.operations import Operations
 from idunno.client.connection.base import Deadline
 from idunno.client.connection.locate import Place, locate
 from idunno.client.connection.session import Dial, Session
-from idunno.client.declarations import declarations
 from idunno.client.declarations.steps import Change
 from idunno.client.files.files import Files
 from idunno.client.files.folders import Folders
@@ -120,6 +120,8 @@ class Cluster(
         >>> await cluster.export("cluster.toml")
         >>> await cluster.apply("cluster.toml", dry_run=True)
         """
+        from idunno.client.declarations import declarations
+
         return await declarations.apply(
             self, Path(path), prune=prune, dry_run=dry_run, keep_owner=keep_owner, agreed=agreed, told=told
         )
@@ -136,6 +138,8 @@ class Cluster(
 
         >>> text = await cluster.export()
         """
+        from idunno.client.declarations import declarations
+
         return await declarations.export(self, path, models)
 
     async def close(self) -> None:

@@ -14,7 +14,6 @@ from idunno.connectors.registry import connector_of
 from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
-from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
 
 
@@ -40,6 +39,8 @@ async def fetched_model(
     url: str, api: str, choices: Choices, progress: Progress | None, project: ProjectOptions | None = None
 ) -> AsyncIterator[FoundModel]:
     """The model in a bucket. Its files exist until the block ends."""
+    from idunno.models.projects.find import find_project
+
     connector, bucket = connector_of(url), "/".join(url.split("/")[:3])
     assert connector is not None
     with local_copy(bucket) as folder:

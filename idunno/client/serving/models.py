@@ -59,9 +59,7 @@ from idunno.models.hosted.web import WEB
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.repositories import Choices
-from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
-from idunno.models.projects.sending import summary
 from idunno.scheduler.api.applications import (
     CONFIGURE,
     PROMOTE,
@@ -210,6 +208,8 @@ class Models(Base):
 
         >>> await cluster.deploy("digits", "digits.onnx")
         """
+        from idunno.models.projects.sending import summary
+
         check_label("model", model)
         if canary and shadow:
             raise InvalidArgument("a version is either a canary or a shadow: choose one")
@@ -417,6 +417,8 @@ class Models(Base):
         report: Callable[[str], None],
         downloaded: Callable[[int, int], None] | None,
     ) -> FoundModel:
+        from idunno.models.projects.find import find_project
+
         if upstream.is_source(path) or source_of(path) is not None:
             project.refuse_for("a model of the hub, or a server")
         if upstream.is_source(path):

@@ -20,7 +20,6 @@ from idunno.models.kinds.folders import ENTRY
 from idunno.models.kinds.ignore_file import IGNORE
 from idunno.models.kinds.launch import launch_in
 from idunno.models.kinds.repositories import Choices
-from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
 from idunno.scheduler.api.applications import STORED_MODEL, ByVersion
 from idunno.scheduler.api.calls import GET_MODEL, GetModel
@@ -58,6 +57,8 @@ def plan_deploy(
 
     >>> idunno.plan_deploy("iris", "example:iris").files
     """
+    from idunno.models.projects.find import find_project
+
     if ":" in str(local := example_or_path(path)) and not local.exists():
         raise InvalidArgument("a dry run reads a file or folder on this machine: download the model first")
     listed, secret = (Path(one) if one else None for one in (requirements, env_file))

@@ -1,13 +1,17 @@
 # Servers that the user runs, as `deploy` and cluster files name them (docs/guides/own-servers.md).
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import msgspec
 
 from idunno.base.errors import InvalidArgument
-from idunno.client.serving.cluster_file import ModelEntry
 from idunno.models.kinds import FoundModel, upstream
 from idunno.models.kinds.files import made_file
 from idunno.models.kinds.repositories import Choices
+
+if TYPE_CHECKING:
+    from idunno.client.serving.cluster_file import ModelEntry
 
 
 def servers(source: str, api: str, choices: Choices) -> FoundModel:

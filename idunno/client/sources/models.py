@@ -24,7 +24,6 @@ from idunno.client.sources.provenance import Resolved, fingerprint_of_files, fin
 from idunno.connectors.registry import without_secrets
 from idunno.models.kinds import FoundModel
 from idunno.models.kinds.repositories import Choices
-from idunno.models.projects.find import find_project
 from idunno.models.projects.options import ProjectOptions
 
 _STORED: Final = re.compile(r"(?:sdfs:|idunno://)/*(.*)", re.DOTALL)
@@ -68,6 +67,8 @@ async def fetched(
     client: Base, resolved: Resolved, api: str, choices: Choices, progress: Progress | None, project: ProjectOptions
 ) -> AsyncIterator[FoundModel]:
     """A model that `is_remote`. Its files exist until the block ends."""
+    from idunno.models.projects.find import find_project
+
     url = str(resolved.path)
     if is_in_bucket(url):
         async with fetched_model(url, api, choices, progress, project) as found:
