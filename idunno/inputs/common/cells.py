@@ -5,6 +5,7 @@ import math
 import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from operator import eq
 from typing import Any, Final
 
 MISSING: Final = frozenset(("", "na", "n/a", "nan", "null", "none", "#n/a", "#nv", "<na>", "nat", "\\n"))
@@ -70,6 +71,16 @@ def map_distinct(function: Callable[[Any], Any], cells: list[Any]) -> list[Any]:
     if not types <= _KEYS or len(types & {bool, int, float}) > 1:  # True and 1 are equal keys
         return list(map(function, cells))
     return list(map({cell: function(cell) for cell in set(cells)}.__getitem__, cells))
+
+
+def keeps_strings(function: Callable[[Any], Any], cells: list[Any]) -> bool:
+    """Whether all cells are strings that `function` leaves as they are. That is usual, and takes a
+    fraction of the time of making a new column."""
+    try:
+        distinct = set(cells)
+    except TypeError:  # lists or dicts
+        return False
+    return set(map(type, distinct)) == {str} and all(map(eq, map(function, distinct), distinct))
 
 
 # -- decimal commas and thousands ------------------------------------------------------------------

@@ -25,9 +25,16 @@ CELLS_AT_ONCE: Final = 2_000_000
 """The limit of table cells in one chunk. Each is about 60 bytes in Python, 4 in a tensor."""
 HEAD_ROWS: Final = 1000
 """The format of the whole input is detected from this many rows."""
+CHECK_ROWS: Final = 16
+"""The most real rows in one batch-invariance check."""
 
 Array: TypeAlias = npt.NDArray[Any]
 RowId: TypeAlias = str | int
+
+
+def sample_indices(count: int) -> range:
+    """Evenly spaced rows for a check. Adjacent rows often share the key that a model sorts by."""
+    return range(0, count, -(-count // CHECK_ROWS))
 
 
 class NoRows(InvalidArgument):

@@ -8,16 +8,24 @@ import json
 import mmap
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import accumulate, pairwise
 from typing import IO, Any, Final
 
 from idunno.base.errors import InvalidArgument, Unavailable
 from idunno.formats.detection import ARROW_STREAM, HEAD_BYTES
 from idunno.inputs.common.column_matching import ColumnSpec, match_columns
-from idunno.inputs.common.rows import CELLS_AT_ONCE, EXPANSION_BYTES_MAX, ArrowRows, Budget, Chunk, NoRows
+from idunno.inputs.common.rows import (
+    CELLS_AT_ONCE,
+    EXPANSION_BYTES_MAX,
+    ArrowRows,
+    Budget,
+    Chunk,
+    NoRows,
+    sample_indices,
+)
 from idunno.inputs.tables.objects import Objects
-from idunno.inputs.tables.row_groups import BUFFER_BYTES, batches_of_group
+from idunno.inputs.tables.row_groups import BATCH_ROWS, BUFFER_BYTES, batches_of_group
 from idunno.models.plans import Index, Plan
 from idunno.models.signature import TEXT, Signature, takes_frame, takes_raw
 
@@ -82,6 +90,9 @@ class Columnar:
         self._columns = [name for name in dict.fromkeys([*self.used, *self._kept]) if name not in self._constants]
         self._decoded: tuple[int, list[Any]] = (0, [])  # the batches that were read last, and their first row
         self._later: Iterator[Any] | None = None  # those after them
+        is_scanned = takes_frame(signature) and self._parquet is not None and self.count() > BATCH_ROWS
+        self._samples: dict[int, Any] = dict.fromkeys(sample_indices(self.count()) if is_scanned else ())
+        """A job's check reads these rows after the scan for types, and would decode all again."""
 
     @contextmanager
     def _input_errors(self) -> Iterator[None]:
@@ -140,6 +151,8 @@ class Columnar:
     def _table(self, first: int, last: int) -> Any:
         import pyarrow
 
+        if last == first + 1 and (sample := self._samples.get(first)) is not None:
+            return sample
         last = min(last, self.count(), first + max(1, CELLS_AT_ONCE // max(1, len(self._columns))))
         start, batches = self._decoded
         end, part = start + sum(map(len, batches)), bisect_right(self._starts, first) - 1
@@ -159,6 +172,10 @@ class Columnar:
         table = pyarrow.Table.from_batches(batches).slice(first - start, last - first)
         for name, value in self._constants.items():
             table = table.append_column(name, pyarrow.repeat(value, len(table)))
+        for row, sample in self._samples.items():
+            if sample is None and first <= row < last:
+                with suppress(pyarrow.ArrowNotImplementedError):  # the row is decoded again then
+                    self._samples[row] = table.slice(row - first, 1).take([0])  # a slice would keep its batch
         return table
 
     def read_arrow(self, first: int, last: int, budget: Budget) -> Chunk:

@@ -20,7 +20,7 @@ import numpy as np
 
 from idunno.formats.detection import HEAD_BYTES, kind_of_bytes
 from idunno.inputs.common import values
-from idunno.inputs.common.cells import BOOLEANS, map_distinct
+from idunno.inputs.common.cells import BOOLEANS, keeps_strings, map_distinct
 from idunno.inputs.common.rows import Array, ArrowRows, Bad, Chunk, Converted, EncodedImage, Origin, Table
 from idunno.inputs.common.values import RowError
 from idunno.inputs.images.preprocessing import preprocess
@@ -115,8 +115,12 @@ def _feeds(chunk: Chunk, signature: Signature) -> tuple[list[Group], dict[int, B
             respell = partial(_respell, markers=markers, spec=spec, is_empty_null=is_empty_null)
             for group in groups:
                 arrays = group.shared if spec.batch_axis is None else group.rows
-                cells = map_distinct(respell, arrays[spec.name].reshape(-1).tolist())
-                arrays[spec.name] = np.fromiter(cells, object, len(cells)).reshape(arrays[spec.name].shape)
+                array = arrays[spec.name]
+                cells = array.reshape(-1).tolist()
+                if array.dtype != object or not keeps_strings(respell, cells):
+                    arrays[spec.name] = np.fromiter(map_distinct(respell, cells), object, len(cells)).reshape(
+                        array.shape
+                    )
     if signature.training is not None and chunk.origin is not None:
         for group in groups:
             group.shared[ORIGIN] = np.array(chunk.origin)

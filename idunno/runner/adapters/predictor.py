@@ -46,8 +46,8 @@ from idunno.runner.interface.web import WebApp
 
 FILES_MAX: Final = 16
 """The limit of images or files in one batch. Their size is unknown."""
-FAST_ROWS_MAX: Final = 16_384
-"""For a compiled model. With a quarter of this, XGBoost takes a third longer on two cores."""
+TABLE_ROWS_MAX: Final = 16_384
+"""For a model of tables. With a quarter of this, XGBoost takes a third longer on two cores."""
 COLLECTED_MAX: Final = 1_000_000
 """The limit of chunks collected into one response. An endless stream must not take all memory."""
 
@@ -106,7 +106,8 @@ class PredictorModel(Model):
         if self.predictor.stepwise:
             return stepwise.task_rows(signature)
         rows = FILES_MAX if self.predictor.form in (*IMAGE_FORMS, "bytes") else super().rows_max(signature)
-        return FAST_ROWS_MAX if self.predictor.fast is not None and rows == ROWS_MAX else rows
+        is_table = self.predictor.fast is not None or self._restore is not None or self.predictor.form == "frame"
+        return TABLE_ROWS_MAX if is_table and rows == ROWS_MAX else rows
 
     # -- one call ----------------------------------------------------------------------------------
 

@@ -20,6 +20,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
+from idunno.inputs.common.rows import CHECK_ROWS, sample_indices
 from idunno.inputs.tensors.feeds import Group
 from idunno.models.batching import BatchPolicy, Mode, Reason
 from idunno.models.openai import Call, Steps
@@ -27,7 +28,7 @@ from idunno.models.plans import FOUND_LATE
 from idunno.models.signature import Signature, declares_tensors
 from idunno.runner.batching import missing_values, one_call, rejections
 from idunno.runner.batching.comparison import Baseline
-from idunno.runner.batching.invariance import CHECK_ROWS, Check, sample_indices
+from idunno.runner.batching.invariance import Check
 from idunno.runner.batching.joining import Part, join
 from idunno.runner.interface.model import BatchRejected, CallContext, Model, Resized, Results, Unit
 from idunno.runner.interface.outputs import json_row

@@ -26,18 +26,11 @@ from idunno.runner.batching.rejections import is_oom
 from idunno.runner.interface.model import BatchRejected
 from idunno.runner.interface.outputs import split_rows
 
-CHECK_ROWS: Final = 16
-"""The most real rows in one check."""
 ALONE_S: Final = 0.5
 """The time for running rows alone. Up to three more runs of them follow."""
 
 Run: TypeAlias = Callable[[Group], list[Any]]
 """One call. It returns the outputs unsplit, in the signature's order. Raises ModelFailed."""
-
-
-def sample_indices(count: int) -> range:
-    """Evenly spaced rows for a check. Adjacent rows often share the key that a model sorts by."""
-    return range(0, count, -(-count // CHECK_ROWS))
 
 
 @dataclass(frozen=True, slots=True)

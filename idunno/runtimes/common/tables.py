@@ -18,6 +18,15 @@ _MOST_PROBABLE: Final = frozenset(
     f"sklearn.{name}Classifier" for name in ("DecisionTree", "ExtraTree", "ExtraTrees", "RandomForest")
 )
 """Their `predict` takes the argmax of `predict_proba`. That of SVC, for one, does not."""
+_TIE_BREAKING: Final = frozenset(
+    [
+        f"sklearn.{name}Classifier"
+        for name in ("Bagging", "GradientBoosting", "HistGradientBoosting", "KNeighbors", "Voting")
+    ]
+    + ["sklearn.CalibratedClassifierCV", "sklearn.LogisticRegression", "sklearn.LogisticRegressionCV"]
+)
+"""These too predict the most probable class, but may decide a tie by scores before rounding."""
+_TIE: Final = 1e-6
 
 
 def library_of(model: Any) -> str:
@@ -99,7 +108,12 @@ def _classify_once(model: Any) -> Callable[[Any], Any]:
     if class_of(model) == "sklearn.Pipeline":
         steps = [step for _, step in model.steps[:-1] if step not in (None, "passthrough")]
         return partial(_after_steps, steps, _classify_once(model.steps[-1][1]))
-    return partial(_classify, model, model.classes_ if _predicts_most_probable(model) else None)
+    if class_of(model) in ("sklearn.GridSearchCV", "sklearn.RandomizedSearchCV"):
+        return _classify_once(model.best_estimator_)
+    last = model.final_estimator_ if class_of(model) == "sklearn.StackingClassifier" else model
+    if class_of(last) in _TIE_BREAKING:
+        return partial(_classify_unless_tied, model)
+    return partial(_classify, model, model.classes_ if _predicts_most_probable(last) else None)
 
 
 def _after_steps(steps: Sequence[Any], call: Callable[[Any], Any], batch: Any) -> Any:
@@ -113,6 +127,14 @@ def _classify(model: Any, classes: Any, batch: Any) -> dict[str, Any]:
         return {"label": model.predict(batch), "probabilities": model.predict_proba(batch)}
     probabilities = model.predict_proba(batch)
     return {"label": classes.take(probabilities.argmax(axis=1)), "probabilities": probabilities}
+
+
+def _classify_unless_tied(model: Any, batch: Any) -> dict[str, Any]:
+    probabilities = model.predict_proba(batch)
+    best = probabilities.argmax(axis=1)
+    beaten = probabilities < np.take_along_axis(probabilities, best[:, None], axis=1) - _TIE
+    is_clear = np.count_nonzero(beaten) == beaten.size - len(best)
+    return {"label": model.classes_.take(best) if is_clear else model.predict(batch), "probabilities": probabilities}
 
 
 def _predicts_most_probable(model: Any) -> bool:

@@ -295,10 +295,11 @@ class CatBoost(Booster):
         )
 
     def _as_array(self, table: Any) -> Any:
-        """For a DataFrame of floats. One row takes a fifth of the time then."""
+        """For floats, or a few rows with strings too. One row takes a fifth of the time then."""
         if not hasattr(table, "iloc") or table.ndim != 2 or table.columns.tolist() != self.names:
             return table
-        return table.to_numpy() if set(table.dtypes) == {np.dtype(float)} else table
+        types = {np.dtype(float), np.dtype(object)} if len(table) <= _CATBOOST_BLOCK_ROWS else {np.dtype(float)}
+        return table.to_numpy() if set(table.dtypes) <= types else table
 
 
 def booster_of(model: Any, named: Sequence[str] = ()) -> Booster | None:

@@ -9,15 +9,18 @@ from __future__ import annotations
 
 import math
 from functools import cached_property, partial
-from typing import Any
+from typing import Any, Final
 from unicodedata import normalize
 
 import numpy as np
 
-from idunno.inputs.common.cells import BOOLEANS, map_distinct, number
+from idunno.inputs.common.cells import BOOLEANS, keeps_strings, map_distinct, number
 from idunno.models.columns import MISSING_MARKERS, listed, new_categories
 from idunno.models.kinds.interface import RowsRejected
 from idunno.runtimes.tabular.columns import EXACT_MAX, Name, TrainedColumn, Use, is_missing
+
+_FEW_CELLS: Final = 256
+"""Of more, pandas finds the distinct strings faster than it makes an object of each."""
 
 
 class _Ambiguous(str):
@@ -51,7 +54,10 @@ class Categories:
         needs_objects = self._holds_text or self._column.markers or (self._holds_booleans and kind != "b")
         if kind in "biuf" and not needs_objects and not (self._is_exact and kind == "f"):
             return cells
-        found = map_distinct(partial(self._category, is_text=is_text), cells.tolist())
+        category, given = partial(self._category, is_text=is_text), cells.tolist()
+        if cells.dtype == object and keeps_strings(category, given):
+            return cells
+        found = map_distinct(category, given)
         types = set(map(type, found))
         if _Ambiguous in types:
             raise RowsRejected({row: str(why) for row, why in enumerate(found) if type(why) is _Ambiguous})
@@ -115,13 +121,15 @@ class Categories:
 
     def _respelled(self, cells: Any) -> Any:
         """For a column that a custom step may change in any way: only blanks and accents."""
-        given = cells.tolist() if cells.dtype.kind == "O" else []
-        unknown = {cell for cell in given if isinstance(cell, str)} - self._known
+        if cells.dtype.kind != "O":
+            return cells
+        distinct = cells.unique() if cells.dtype.type is str and len(cells) > _FEW_CELLS else cells
+        unknown = {cell for cell in distinct.tolist() if isinstance(cell, str)} - self._known
         fixed = {cell: self._by_bare[bare(cell)] for cell in unknown if bare(cell) in self._by_bare}
         if not fixed:
             return cells
         return np.fromiter(
-            (fixed.get(cell, cell) if isinstance(cell, str) else cell for cell in given), object, len(given)
+            (fixed.get(cell, cell) if isinstance(cell, str) else cell for cell in cells.tolist()), object, len(cells)
         )
 
     def note(self, restored: Any) -> str:

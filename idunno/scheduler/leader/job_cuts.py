@@ -53,11 +53,14 @@ class JobCuts:
         results.costs.append(Cost.of_task(timing.count, timing.sum_us, record.call_us))
         if results.count >= RESULTS_MIN << results.cuts:
             cost = median_low(results.costs)
-            if is_far_off(cut.task_queries, best_queries(cost)):
+            if is_far_off(cut.task_queries, best_queries(cost, is_alone=self._is_alone(record))):
                 self._cut(record, cut.task_queries, cost)
 
     def job_ended(self, job: str) -> None:
         self._results.pop(job, None)
+
+    def _is_alone(self, record: JobRecord) -> bool:
+        return self._cluster.machine.ledger.pending_models() <= {record.model}
 
     def _may_be_cut(self, record: JobRecord) -> bool:
         if record.state != "running" or record.batch_size or record.whole or not record.kept_ms:
@@ -72,7 +75,7 @@ class JobCuts:
         rest = self._cluster.machine.ledger.rest(record.job, dispatch.queues.last_taken(record.job) + 1)
         if not rest.queries:
             return
-        size = task_queries(0, rest.queries, cost, dispatch.loaded_count(record.model))
+        size = task_queries(0, rest.queries, cost, dispatch.loaded_count(record.model), is_alone=self._is_alone(record))
         size = max(size, least_queries(rest.queries, rest.numbers))
         if rest.numbers and is_far_off(size_now, size):
             took_ms = (cost.call_us + size_now * cost.query_us) / 1000

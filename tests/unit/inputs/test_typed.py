@@ -15,7 +15,7 @@ from pandas.testing import assert_frame_equal
 
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common import record_file
-from idunno.inputs.common.rows import Budget
+from idunno.inputs.common.rows import Budget, sample_indices
 from idunno.inputs.formats import open_source
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.options import Options
@@ -291,3 +291,15 @@ def test_a_sheets_date_in_a_column_of_strings_is_iso_text(tmp_path, cell):
         book.add_worksheet().write_column(0, 0, ["since", cell])
     (chunk,) = read_all(path, replace(VALUES, schema=(Column("since", "text"),), route="/predict"))
     assert list(chunk.rows) == [{"since": cell.isoformat()}]
+
+
+def test_the_rows_of_a_jobs_check_are_not_decoded_again(tmp_path, monkeypatch):
+    table = pd.DataFrame({"x": range(40_000), "word": ["a", None, "b", "c"] * 10_000}).astype({"word": "category"})
+    table.to_parquet(tmp_path / "input")
+    source = open_source(str(tmp_path / "input"), "parquet", rules="2", signature=FRAME, options=Options())
+    source.plan()
+    monkeypatch.delattr(pq.ParquetFile, "iter_batches")
+    rows = sample_indices(len(table))
+    found = frame_of([source.read(row, row + 1, Budget()) for row in rows])
+    source.close()
+    assert_frame_equal(found, table.iloc[rows].reset_index(drop=True))

@@ -62,6 +62,13 @@ async def test_tasks_grow_if_the_time_of_a_call_was_taken_for_that_of_a_query():
         assert (await world.call(OUTPUTS, JobRequest("j1", first=outputs[-3].first))).outputs == outputs[-3:]
 
 
+@pytest.mark.parametrize(("call_us", "tasks"), [(0, 80), (12_000, 43)])
+async def test_the_only_job_of_a_table_model_gets_long_tasks_and_keeps_them(call_us, tasks):
+    async with World() as world:
+        await begin(world, 400_000, query_us=50, call_us=call_us)
+        assert len(await work(world, lambda lease: call_us + 50 * (lease.last - lease.first))) <= tasks
+
+
 async def test_tasks_shrink_if_later_queries_cost_more():
     async with World() as world:
         await begin(world, 8_000, query_us=1_000)

@@ -19,8 +19,12 @@ CALL_RATIO: Final = 4
 most."""
 AMORTIZED_US_MAX: Final = 4_000_000
 """The longest that a task is made for CALL_RATIO, because other models wait meanwhile."""
+ALONE_CALL_RATIO: Final = 25
+"""While no other model waits, TASK_US grows by this many times that overhead, to at most twice."""
+STORED_QUERIES: Final = 1_024
+"""The output of more rows takes about 10 ms to store, which is too much for a task of CHEAP_US."""
 CALL_QUERIES: Final = 4_096
-"""The most rows in one model call (ROWS_MAX in runner/interface/model.py)."""
+"""The usual limit of rows in one model call (ROWS_MAX in runner/interface/model.py)."""
 QUERIES_UNMEASURED: Final = 32
 """The size before the first measurement: less than half a second for models that take up to 15 ms a
 row, and a start for slower ones."""
@@ -50,8 +54,8 @@ def best_queries(cost: Cost, *, is_alone: bool = False) -> int:
     row_us = cost.query_us + cost.call_us / CALL_QUERIES
     worth_a_call = min(CALL_QUERIES, min(CALL_RATIO * cost.call_us, AMORTIZED_US_MAX) / cost.query_us)
     size = max(min(TASK_US / row_us, CHEAP_QUERIES), CHEAP_US / row_us, worth_a_call)
-    if is_alone and size > CALL_QUERIES:  # so large an output takes 10 ms to store
-        size = TASK_US / row_us
+    if is_alone and size > STORED_QUERIES:
+        size = max(size, min(TASK_US + ALONE_CALL_RATIO * cost.call_us, 2 * TASK_US) / row_us)
     return max(1, min(QUERIES_MAX, int(size)))
 
 

@@ -65,5 +65,6 @@ def test_categories_behind_a_custom_step_are_respelled_or_reported(tmp_path, ser
     served = serve(tmp_path / "m.joblib")
     assert served([{"city": normalize("NFD", "São Paulo")}, {"city": " Rio"}]) == pytest.approx([1, 3])
     assert not served.note
+    assert served(b"city\n" + b"Rio\n" * 5_000 + b"Rio \n", "csv")[-1] == pytest.approx(3)
     assert served([{"city": "RIO."}]) == pytest.approx([2])
     assert "RIO." in served.note
