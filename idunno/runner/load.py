@@ -87,11 +87,12 @@ def _load(
         if model_kind.runs_code and getattr(loaded, "form", "") == "frame":
             import pandas  # noqa: F401 - a deploy fails without it, not the first row
     model = adapt(loaded, path)
-    if in_place := in_place and getattr(loaded, "fast", None) is None:
+    if in_place and on_parts is not None:
         from idunno.runtimes.in_place.accelerator import Accelerator
 
-        assert on_parts is not None
-        hooks.accelerator = Accelerator(setup.on_mismatch, on_parts, eager=bool(getattr(loaded, "execution", "")))
+        # A model file's objects last. If it is compiled whole, they get only the declined calls.
+        eager = isinstance(loaded, Predictor) and bool(loaded.execution) and loaded.fast is None
+        hooks.accelerator = Accelerator(setup.on_mismatch, on_parts, eager=eager)
     if signature is None:
         signature = (
             infer_signature(model_kind.name, model, setup) if isinstance(model, PredictorModel) else model.describe()

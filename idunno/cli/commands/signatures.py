@@ -201,7 +201,7 @@ def _page(
 
 def _execution(found: ModelSignature, report: ModelParts | None) -> Iterator[str]:
     parts = report.parts if report and any(one.how or one.why_not for one in report.parts) else []
-    if found.execution and found.in_place:
+    if found.execution and found.in_place and not found.execution.startswith(COMPILED):
         yield f"  parts may be compiled as they are called, but not the whole: {found.execution.split(': ', 1)[-1]}"
     elif found.execution:
         yield f"  {found.execution}"

@@ -25,6 +25,7 @@ from idunno.runtimes.compiled.guard import Arrays, Guard, difference
 from idunno.runtimes.compiled.inputs import Inputs, Layout, Types
 from idunno.runtimes.compiled.model import CompiledModel, steps_to_compile, take
 from idunno.runtimes.compiled.parts import Unsupported
+from idunno.runtimes.in_place import hooks
 from idunno.runtimes.tabular.predictor import TablePredictor
 from idunno.runtimes.trees import library
 from idunno.runtimes.trees.ensemble import UnusableTrees
@@ -117,12 +118,17 @@ class _Forms:
             for rows in (slice(None), *(slice(at, at + 1) for at in range(4))):
                 if why := difference(compiled(take(probes, rows)) or {}, take(expected, rows)):
                     raise Unsupported(f"its compiled form failed the check: {why}")
-        self._guards[types] = Guard(compiled, self._library, self._on_mismatch)
+        self._guards[types] = Guard(compiled, self._library, self._on_difference)
         how = f"{COMPILED}, on the tree kernel" if compiled.has_trees else COMPILED
         return f"{how}: it equals its library on {len(probes[self.layout.input])} rows made to test it"
 
+    def _on_difference(self) -> None:
+        hooks.accelerator = None  # its forms may have the same fault
+        self._on_mismatch()
+
     def _library(self, arrays: Arrays) -> Arrays:
-        result = self._predictor.predict(batch_of(self._predictor.form, self._specs, arrays))
+        with hooks.bypassed():
+            result = self._predictor.predict(batch_of(self._predictor.form, self._specs, arrays))
         return {name: np.asarray(one) for name, one in (result if isinstance(result, dict) else {"": result}).items()}
 
 
@@ -130,7 +136,7 @@ class _Forms:
 def _compiling() -> Iterator[None]:
     """Raises only Unsupported and Missing: another release of a library has other attributes."""
     try:
-        with _COMPILING, warnings.catch_warnings(action="ignore"):  # about the unknown categories of the check
+        with _COMPILING, hooks.bypassed(), warnings.catch_warnings(action="ignore"):  # about unknown categories
             yield
     except (Unsupported, library.Missing):
         raise

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from functools import wraps
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from idunno.runtimes.in_place.checking import check
 
 if TYPE_CHECKING:
     from idunno.runtimes.in_place.accelerator import Accelerator
@@ -38,6 +41,11 @@ def install() -> None:
     for name, module in list(sys.modules.items()):
         if name.partition(".")[0] in LIBRARIES and module is not None:
             _wrap_classes(module)
+
+
+def bypassed() -> AbstractContextManager[object]:
+    """Within it, this thread's calls go to the library."""
+    return nullcontext() if accelerator is None else check()
 
 
 class _Loader(SourceFileLoader):
