@@ -26,7 +26,9 @@ COUNT = 400
 
 def make(name, **settings):
     """An estimator or a transformer by its class name."""
-    modules = "linear_model ensemble tree svm preprocessing impute discriminant_analysis decomposition feature_selection"
+    modules = (
+        "linear_model ensemble tree svm preprocessing impute discriminant_analysis decomposition feature_selection"
+    )
     for module in (*(f"sklearn.{one}" for one in modules.split()), "xgboost", "lightgbm", "catboost"):
         if hasattr(import_module(module), name):
             made = getattr(import_module(module), name)(**settings)

@@ -1,0 +1,146 @@
+"""When objects are compiled, and in which processes."""
+
+import pickle
+import subprocess
+import sys
+
+import numpy as np
+import pytest
+from msgspec import structs
+
+from idunno.runner.load import load_model
+from idunno.runtimes.compiled import guard
+from idunno.runtimes.in_place import accelerator, hooks
+from idunno.runtimes.in_place.accelerator import CALLS_MIN, RELOADED, Accelerator
+from tests.support.python_models import serve  # noqa: F401
+from tests.unit.runtimes.tabular.test_compiled_models import NUMBERS, WORDS, deploy, make, training  # noqa: F401
+
+# ruff: noqa: F811
+ROWS = np.random.default_rng(0).normal(size=(60, 3))
+
+
+@pytest.fixture
+def start(monkeypatch):
+    """Turns acceleration on, and returns the list that gets an item for each mismatch."""
+    hooks.install()
+    monkeypatch.setattr(hooks, "accelerator", None)
+    monkeypatch.setattr(accelerator, "WORK_S", 0)
+
+    def started(**settings):
+        mismatches = []
+        hooks.accelerator = Accelerator(lambda: mismatches.append(1), lambda parts: None, **settings)
+        return mismatches
+
+    return started
+
+
+def parts():
+    return {part.name: part for part in hooks.accelerator.parts()}
+
+
+def compiled():
+    return {name.partition(".")[0] for name, part in parts().items() if part.compiled_calls}
+
+
+def tree():
+    return make("DecisionTreeRegressor").fit(ROWS, ROWS[:, 0])
+
+
+@pytest.mark.parametrize(("work_s", "expected"), [(0, 10 - CALLS_MIN), (3600, 0)])
+def test_an_object_is_compiled_after_enough_calls_and_work(start, monkeypatch, work_s, expected):
+    monkeypatch.setattr(accelerator, "WORK_S", work_s)
+    model, _ = tree(), start()
+    for _ in range(10):
+        model.predict(ROWS)
+    assert parts()["DecisionTreeRegressor.predict"].compiled_calls == expected
+
+
+def test_a_model_that_is_loaded_for_each_call_is_never_compiled_and_gets_a_note(start):
+    saved, _ = pickle.dumps(tree()), start()
+    for _ in range(20):
+        pickle.loads(saved).predict(ROWS)
+    assert (compiled(), parts()["DecisionTreeRegressor.predict"].why_not) == (set(), RELOADED)
+
+
+def test_compiling_stops_for_objects_that_end_before_they_repay_it(start):
+    saved, _ = pickle.dumps(tree()), start()
+    for model in map(pickle.loads, [saved] * 60):
+        for _ in range(CALLS_MIN + 1):
+            model.predict(ROWS)
+    assert 1 <= parts()["DecisionTreeRegressor.predict"].compiled_calls < 30
+
+
+def test_edited_tree_nodes_are_found_by_the_next_comparison(start, monkeypatch):
+    monkeypatch.setattr(guard, "TIME_SHARE", np.inf)
+    model, mismatches = tree(), start(eager=True)
+    model.predict(ROWS)
+    model.tree_.value[:] = 7
+    assert set(model.predict(ROWS.repeat(10, axis=0))) == set(model.predict(ROWS[:1])) == {7}
+    assert len(mismatches) == 1
+
+
+@pytest.mark.parametrize("limit", ["OBJECTS_MAX", "FORMS_MAX"])
+def test_beyond_a_limit_the_library_runs(start, monkeypatch, limit):
+    monkeypatch.setattr(accelerator, limit, 1)
+    models, _ = [tree(), tree()], start(eager=True)
+    for model in models:
+        for rows in (ROWS, ROWS[:1]):
+            assert model.predict(rows).tolist() == rows[:, 0].tolist()
+    assert parts()["DecisionTreeRegressor.predict"].compiled_calls == 2
+
+
+def test_the_branches_beside_a_text_are_compiled_with_the_linear_model_behind_them(start):
+    from sklearn.compose import make_column_transformer
+    from sklearn.feature_extraction.text import TfidfVectorizer
+    from sklearn.pipeline import make_pipeline
+
+    table, values = training("two")
+    branches = (make("StandardScaler"), NUMBERS), (TfidfVectorizer(), "city"), (make("OneHotEncoder"), WORDS)
+    model = make_pipeline(make_column_transformer(*branches, sparse_threshold=1), make("LogisticRegression"))
+    expected = model.fit(table, values).predict_proba(table)
+    start(eager=True)
+    assert all(model.predict_proba(table).tobytes() == expected.tobytes() for _ in range(3))
+    assert compiled() - {"Pipeline"} == {"ColumnTransformer", "TfidfVectorizer", "LogisticRegression"}
+
+
+@pytest.mark.parametrize("name", ["LGBMRegressor", "XGBRegressor"])
+def test_a_wrapped_booster_of_a_model_file_is_compiled_with_its_categories(start, deploy, name):
+    from sklearn.compose import TransformedTargetRegressor
+
+    table, values = training("positive")
+    typed = table.astype(dict.fromkeys(WORDS, "category"))
+    booster = make(name, **({"enable_categorical": True} if name == "XGBRegressor" else {}))
+    model = TransformedTargetRegressor(booster, func=np.log, inverse_func=np.exp).fit(typed, values)
+    served, expected = deploy(model), model.predict(typed)
+    start(eager=True)
+    np.testing.assert_array_equal(np.array(served(table.to_dict("records")), expected.dtype), expected)
+    assert compiled() == {name}
+
+
+def test_only_new_versions_that_allow_it_are_compiled_in_place(start, deploy):
+    def load(folder, signature=None, **settings):
+        hooks.accelerator = None
+        loaded = load_model("sklearn", folder, 1, signature, on_parts=lambda parts: None, **settings)
+        assert loaded.signature.in_place == (hooks.accelerator is not None)
+        return loaded.signature
+
+    model = make("BaggingRegressor", n_estimators=2).fit(ROWS, ROWS[:, 0])
+    new = load(folder := str(deploy(model).work / "model"))
+    assert new.in_place
+    assert load(folder, new).in_place
+    assert not load(folder, structs.replace(new, in_place=False)).in_place
+    assert not load(folder, prove=False).in_place
+    assert not load(str(deploy(model, "accelerate = false").work / "model")).in_place
+
+
+@pytest.mark.slow
+def test_no_class_is_changed_in_a_callers_process(tmp_path):
+    (tmp_path / "m.pkl").write_bytes(pickle.dumps(make("BaggingRegressor").fit(ROWS, ROWS[:, 0])))
+    program = """
+import idunno, sys
+from sklearn.tree import DecisionTreeRegressor as Tree
+before = Tree.predict
+idunno.load("m.pkl").predict([[1, 2, 3]])
+sys.exit(Tree.predict is not before)
+"""
+    assert subprocess.run([sys.executable, "-c", program], cwd=tmp_path, timeout=120).returncode == 0
