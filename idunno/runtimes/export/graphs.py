@@ -105,13 +105,38 @@ def export(
             opset_version=OPSET,
             dynamo=False,  # the other exporter takes eight times as long
         )
+    graph = onnx.load(path, load_external_data=False)
+    _fold_lengths(graph)
     if any(other != path for other in path.parent.iterdir()):
-        _join_weights(path)
+        _join_weights(graph, path)
+    path.write_bytes(graph.SerializeToString())
 
 
-def _join_weights(path: Path) -> None:
+def _fold_lengths(model: onnx.ModelProto) -> None:
+    """Replace each read of a fixed axis's length with a constant. onnxruntime then computes at load
+    what depends only on those and on weights. By itself, it folds no shape with a batch axis."""
+    made_by, shapes = {name: node for node in model.graph.node for name in node.output}, _shapes(model)
+    for node in model.graph.node:
+        match node.op_type, [made_by.get(name) for name in node.input]:
+            case "Gather", [onnx.NodeProto(op_type="Shape") as shape, onnx.NodeProto(op_type="Constant") as index]:
+                axes, at = shapes.get(shape.input[0]), onnx.numpy_helper.to_array(index.attribute[0].t)
+                if axes and not shape.attribute and at.ndim == 0 and (length := axes[int(at)].dim_value) > 0:
+                    value = onnx.numpy_helper.from_array(np.array(length, np.int64))
+                    node.CopyFrom(onnx.helper.make_node("Constant", [], node.output, value=value))
+
+
+def _shapes(model: onnx.ModelProto) -> dict[str, Any]:
+    """The inferred axes of each tensor. Weights become inputs for this, so they are not copied."""
+    weights = [onnx.helper.make_tensor_value_info(one.name, one.data_type, one.dims) for one in model.graph.initializer]
+    graph = onnx.helper.make_graph(model.graph.node, "shapes", [*model.graph.input, *weights], [])
+    bare = onnx.helper.make_model(graph, opset_imports=model.opset_import)
+    graph = onnx.shape_inference.infer_shapes(bare, data_prop=True).graph
+    return {one.name: one.type.tensor_type.shape.dim for one in (*graph.input, *graph.value_info)}
+
+
+def _join_weights(graph: onnx.ModelProto, path: Path) -> None:
     """Above 2 GB, PyTorch writes a file for each tensor. A model may have only 1,000 files."""
-    graph, name = onnx.load(path, load_external_data=False), f"{path.name}.data"
+    name = f"{path.name}.data"
     with open(path.with_name(name), "wb") as joined:
         for tensor in filter(onnx.external_data_helper.uses_external_data, graph.graph.initializer):
             own = path.with_name(onnx.external_data_helper.ExternalDataInfo(tensor).location)
@@ -122,7 +147,6 @@ def _join_weights(path: Path) -> None:
             del tensor.external_data[:]
             for key, value in {"location": name, "offset": offset, "length": joined.tell() - offset}.items():
                 tensor.external_data.add(key=key, value=str(value))
-    path.write_bytes(graph.SerializeToString())
 
 
 def check(path: Path, cases: Sequence[Case]) -> None:

@@ -8,6 +8,7 @@ from importlib import import_module
 from importlib.util import find_spec
 
 import numpy as np
+import onnx
 import onnxruntime as ort
 import pytest
 from PIL import Image
@@ -246,6 +247,15 @@ def test_an_image_classifier_gives_what_the_pipeline_gives(model_type, tmp_path)
     served = Served(tmp_path / "given", tmp_path)
     assert (served.signature.task, served.signature.batched) == ("image-classification", True)
     assert_as_pipeline(served, pipeline)
+
+
+def test_what_depends_on_no_pixel_is_not_computed_in_each_run(tmp_path):
+    image_model(tmp_path / "given", "dinov2")  # it resizes its table of positions
+    Served(tmp_path / "given", tmp_path)
+    options = ort.SessionOptions()
+    options.optimized_model_filepath = str(tmp_path / "loaded.onnx")
+    ort.InferenceSession(tmp_path / "model/model.onnx", options)
+    assert "Resize" not in {node.op_type for node in onnx.load(tmp_path / "loaded.onnx").graph.node}
 
 
 TIMM_MODELS = (

@@ -53,7 +53,7 @@ REASON_S: Final = 0.5
 """The timeout for a worker to report why its training is slow."""
 NO_TEXT: Final = 1 << 62
 """An offset beyond all that a script prints."""
-CONVERTERS: Final = 2
+CONVERTERS: Final = 3
 """Raise this when a converter makes other files, so that earlier results are not used again."""
 WAITS_FOR: Final = (
     "it waits for a machine that runs no other {}, with a worker that is not paused, and has a sandbox "
