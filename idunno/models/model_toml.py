@@ -109,6 +109,7 @@ EXPECTED: Final = {
     "mean": "one number, or a list with one for each channel: subtracted after scaling",
     "std": "one number above 0, or a list with one for each channel: the divisor after that",
     "layout": "the order of the axes, if the input's shape does not show it",
+    "reduce_jpeg": "true or false: decode large JPEGs at a reduced size, which is faster but changes outputs",
 }
 """Each key's description, for errors, the comments of a written file, and the reference."""
 
@@ -469,7 +470,7 @@ def _steps(rule: ImagePreprocessing) -> Iterable[tuple[str, Any]]:
     """The preprocessing steps, defaults included: a config beside the model may specify others."""
     sized = rule.shortest_edge or rule.longest_edge or rule.size or rule.letterbox
     defaults = ImagePreprocessing()
-    unused = {"resample": not sized, "fill": not rule.letterbox, "crop_down": not rule.crop}
+    unused = {"resample": not sized, "fill": not rule.letterbox, "crop_down": not rule.crop, "reduce_jpeg": True}
     for key in _IMAGE_KEYS:
         value = getattr(rule, key)
         if value not in (None, "") and not (unused.get(key) and value == getattr(defaults, key)):

@@ -46,3 +46,8 @@ class Parts(msgspec.Struct, frozen=True, omit_defaults=True):
     categories: tuple[str, ...] = ()  # the columns of a LightGBM model that were pandas categoricals
     env: dict[str, str] = {}  # environment variables
     needs: StatedNeeds = StatedNeeds()  # read at deploy; workers obey only the version's record
+
+    @property
+    def machine_version(self) -> int:
+        """The state machine version from which no worker would ignore the image settings."""
+        return 8 if "reduce_jpeg" in self.image else 0

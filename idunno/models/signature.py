@@ -100,6 +100,7 @@ class ImagePreprocessing(msgspec.Struct, AsDataclass, frozen=True, omit_defaults
     mean: tuple[float, ...] = ()  # then subtract, by channel
     deviation: tuple[float, ...] = ()  # then divide, by channel; the stored name of `std`
     layout: str = ""  # CHW | HWC | HW | flat; "": inferred from the input's shape
+    reduce_jpeg: bool = False  # before all steps, decode a large JPEG at a reduced size
 
     @property
     def std(self) -> tuple[float, ...]:

@@ -49,6 +49,7 @@ DEFINE_ALIASES = {
     "idunno/models/batching.py": "made-up",
     "idunno/models/signature.py": "picture",
     "idunno/runner/interface/signature.py": "picture",
+    "idunno/runtimes/onnx/load.py": "picture",
     "idunno/runtimes/encoder/tokens.py": "processors",  # a module of tokenizers
     "idunno/runtimes/encoder/answers.py": "questions",  # the input of question answering
     "idunno/runtimes/export/text_side.py": "processors",

@@ -246,6 +246,8 @@ def _names(names: Sequence[str]) -> str:
 
 def image_steps(rule: ImagePreprocessing) -> Iterator[str]:
     """The preprocessing steps, in order."""
+    if rule.reduce_jpeg:
+        yield "large JPEGs decoded at a reduced size"
     if rule.channels:
         yield {"L": "converted to greyscale", "BGR": "channels in the order blue, green, red"}.get(
             rule.channels, "as RGB"

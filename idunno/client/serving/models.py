@@ -269,8 +269,8 @@ class Models(Base):
                 checks.append(expectation.check)
             await plans.check_keeps_app(self, model, found)
             found = await asyncio.to_thread(provisions.checked, found)
-            if found.machine_version:
-                await self._check_upgraded(found.machine_version, "a web app" if found.runtime == WEB else "this model")
+            if needed := max(found.machine_version, (await asyncio.to_thread(found.settings)).machine_version):
+                await self._check_upgraded(needed, "a web app" if found.runtime == WEB else "this model")
             stated = await needs.of_model(
                 self, model, given, found, inherit=resolved.inherits_needs, is_remote=sources.is_remote(resolved.path)
             )

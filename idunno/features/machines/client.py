@@ -10,7 +10,6 @@ from idunno.client.connection.base import Base, Deadline
 from idunno.features.gpus.api import MODEL_DEVICES, AskDevices
 from idunno.features.gpus.core.devices import why_not_on_gpu
 from idunno.features.machines.api import CPU, GPU, NEEDS_SINCE, Needs, StatedNeeds
-from idunno.models import model_toml
 from idunno.models.kinds import FoundModel
 from idunno.scheduler.api.calls import CHECK_NEEDS, CheckNeeds, ModelInfo
 
@@ -30,11 +29,7 @@ async def of_model(
 ) -> StatedNeeds:
     """`given`, which was checked, with what model.toml adds. Raises as `check` does, and
     InvalidArgument. `is_remote`: others may have written the files."""
-    stated = given
-    for file in found.files:
-        if file.name == model_toml.NAME:
-            content = file.content if file.path is None else await asyncio.to_thread(file.path.read_bytes)
-            stated = given.before(model_toml.read(content).needs)
+    stated = given.before((await asyncio.to_thread(found.settings)).needs)
     if stated.device == GPU and (why := why_not_on_gpu(found.runtime)):
         raise InvalidArgument(why)
     if stated.device == GPU and given.device != GPU and is_remote:

@@ -29,6 +29,8 @@ STRIP_PIXELS: Final = 4 * 1024 * 1024
 
 Resize: TypeAlias = Callable[[int, int], tuple[int, int]]
 """The (width, height) that an image of (width, height) gets."""
+_Draft: TypeAlias = tuple[tuple[int, int], tuple[float, float, float, float]]
+"""The size that a reduced JPEG must get, and the box that the original fills in it."""
 
 _ORIENTATION: Final = 0x0112  # EXIF's tags
 _SUBFILE: Final = 0x00FE
@@ -75,25 +77,33 @@ _NON_IMAGES: Final = (
 """The magic bytes of files that users mistake for images, and a workaround for each."""
 
 
-def decode(content: bytes, mode: str, resize: Resize | None = None) -> Image.Image:
-    """The image in `mode`, which is L (grey) or RGB.
+def decode(
+    content: bytes, mode: str, resize: Resize | None = None, resample: int = 0, *, reduce: bool = False
+) -> Image.Image:
+    """The image in `mode`, which is L (grey) or RGB, resized with Pillow's filter `resample`.
 
-    One with more than PIXELS_MAX pixels is decoded at a reduced size, if `resize` makes it much
-    smaller anyway. Raises RowError.
+    With `reduce`, or above PIXELS_MAX pixels, a JPEG is decoded at a reduced size if `resize` makes
+    it much smaller anyway. Raises RowError.
     """
     try:
         opened = _open(content)
-        if opened.width * opened.height > PIXELS_MAX:
-            _reduce(opened, content, resize)
+        draft = _reduce(opened, content, resize) if reduce or opened.width * opened.height > PIXELS_MAX else None
         opened.load()
         turn, image = _find_transpose(opened), _eight_bits(opened, mode)
-        return image if turn is None else image.transpose(turn)
+        if reduce and draft is not None:  # the reduced size is rounded up, which must not move a crop or a letterbox
+            size, box = draft
+            image, resize = image.resize(size, resample, box), None
+        image = image if turn is None else image.transpose(turn)
     except UnidentifiedImageError:
         raise RowError(_why_unreadable(content)) from None
     except Image.DecompressionBombError:
         raise RowError(f"has more than {PIXELS_MAX} pixels: make it smaller") from None
     except _DECODE_ERRORS as error:
         raise RowError(f"is an image that cannot be decoded: {error}") from None
+    size = image.size if resize is None else resize(*image.size)
+    if size[0] * size[1] > PIXELS_MAX:
+        raise RowError(f"has {image.width} x {image.height} pixels and would become {size[0]} x {size[1]}: crop it")
+    return image if image.size == size else image.resize(size, resample)
 
 
 def _open(content: bytes) -> Image.Image:
@@ -123,29 +133,32 @@ def _open_boxes(content: bytes) -> Image.Image:
     return Image.open(io.BytesIO(content), formats=("HEIF",))
 
 
-def _reduce(image: Image.Image, content: bytes, resize: Resize | None) -> None:
+def _reduce(image: Image.Image, content: bytes, resize: Resize | None) -> _Draft | None:
     """Have a large JPEG decoded at a half, a quarter or an eighth of its size. Raises RowError if
     it would still be too large, or not look the same."""
-    width, height = image.size
+    (width, height), draft = image.size, None
     if (
         isinstance(image, JpegImagePlugin.JpegImageFile)
         and resize is not None
         and width * height <= JPEG_PIXELS_MAX
-        and _one_scan(image, content)
+        and _is_reducible(image, content)
     ):
         needed = resize(height, width)[::-1] if _find_transpose(image) in _SIDEWAYS else resize(width, height)
-        image.draft(None, (needed[0] * OVERSAMPLING, needed[1] * OVERSAMPLING))
+        draft = image.draft(None, (needed[0] * OVERSAMPLING, needed[1] * OVERSAMPLING))
     if image.width * image.height > PIXELS_MAX:
         raise RowError(f"has {width} x {height} pixels, more than {PIXELS_MAX}: make it smaller")
+    return (needed, draft[1]) if draft and image.width < width else None
 
 
-def _one_scan(image: JpegImagePlugin.JpegImageFile, content: bytes) -> bool:
-    """Whether a JPEG can be decoded line by line. In others (progressive ones, or with a scan for
-    each colour) the decoder holds 6 bytes for each pixel, however small the result is."""
+def _is_reducible(image: JpegImagePlugin.JpegImageFile, content: bytes) -> bool:
+    """Whether a JPEG can be decoded at a reduced size, which a lossless one cannot. Above
+    PIXELS_MAX it must have one scan: in others (progressive ones, or with a scan for each colour)
+    the decoder holds 6 bytes for each pixel, however small the result is."""
     assert image.fp is not None
     end = image.fp.tell()  # of the first scan's header, which begins with its number of colours
-    colours = content[end - 4 - 2 * image.layers]
-    return colours == image.layers and not image.info.get("progressive")
+    has_one_scan = content[end - 4 - 2 * image.layers] == image.layers and not image.info.get("progressive")
+    is_lossless = content[end - 3] != 0  # its predictor, in place of the first coefficient's number
+    return not is_lossless and (has_one_scan or image.width * image.height <= PIXELS_MAX)
 
 
 def _find_transpose(image: Image.Image) -> Image.Transpose | None:

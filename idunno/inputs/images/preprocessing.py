@@ -18,7 +18,7 @@ from PIL import Image
 from idunno.base.errors import InvalidArgument
 from idunno.inputs.common.rows import Array
 from idunno.inputs.common.values import RowError
-from idunno.inputs.images.decoding import PIXELS_MAX, decode
+from idunno.inputs.images.decoding import decode
 from idunno.models.signature import RESAMPLES, ImagePreprocessing, TensorSpec
 
 CHANNELS: Final = {"RGB": 3, "BGR": 3, "L": 1}
@@ -55,6 +55,8 @@ def settle(rule: ImagePreprocessing, spec: TensorSpec) -> ImagePreprocessing:
     if (rule.shortest_edge or rule.longest_edge or size or rule.letterbox or rule.crop) is None and (height or width):
         size = (height or 0, width or 0)
     settled = msgspec.structs.replace(rule, channels=channels, layout=layout, size=size)
+    if rule.reduce_jpeg and not (rule.shortest_edge or rule.longest_edge or size or rule.letterbox):
+        raise InvalidArgument("reduce_jpeg is for images that are resized: give a size in [image], or omit it")
     _check_size(settled, height, width, spec)
     _factors(settled, spec)
     return settled
@@ -131,12 +133,8 @@ def preprocess(content: bytes, spec: TensorSpec, rule: ImagePreprocessing) -> Ar
     Raises RowError, and InvalidArgument for a rule that cannot fit the input.
     """
     rule = _complete_rule(rule, spec)
-    image = decode(content, "L" if rule.channels == "L" else "RGB", partial(_target_size, rule))
-    size = _target_size(rule, image.width, image.height)
-    if size[0] * size[1] > PIXELS_MAX:
-        raise RowError(f"has {image.width} x {image.height} pixels and would become {size[0]} x {size[1]}: crop it")
-    if image.size != size:
-        image = image.resize(size, Image.Resampling(RESAMPLES.index(rule.resample)))
+    mode, resample = "L" if rule.channels == "L" else "RGB", RESAMPLES.index(rule.resample)
+    image = decode(content, mode, partial(_target_size, rule), resample, reduce=rule.reduce_jpeg)
     if rule.letterbox is not None:
         image = _center_crop(image, rule.letterbox, rule.fill)
     if rule.crop is not None:

@@ -27,6 +27,7 @@ from idunno.models.kinds.interface import Kind, ModelFile
 from idunno.models.kinds.releases import preferring
 from idunno.models.kinds.repositories import CONFIG, Choices, Conversion, Repository, Selection
 from idunno.models.kinds.unknown import incomplete, refusal, unsupported
+from idunno.models.parts import Parts
 
 GROUP: Final = "idunno.kinds"
 WITHOUT_CODE: Final = frozenset(("xgboost", "lightgbm", "catboost", "onnx", "sparkml"))
@@ -78,6 +79,11 @@ class FoundModel:
     def local(self) -> list[ModelFile]:
         """The user's own files, without generated ones."""
         return [file for file in self.files if file.path is not None]
+
+    def settings(self) -> Parts:
+        """Those of its model.toml. Raises InvalidArgument, OSError."""
+        file = next((file for file in self.files if file.name == model_toml.NAME), None)
+        return Parts() if file is None else model_toml.read(file.path.read_bytes() if file.path else file.content)
 
     def origin(self) -> Origin:
         """Only for a model that `assemble` has made."""
@@ -222,8 +228,9 @@ def _selected(path: Path, api: str, choices: Choices) -> FoundModel | None:
 def _exported(path: Path) -> FoundModel | None:
     """The files of a deployed version, as `idunno export` fetches them. They have been selected and
     converted already."""
-    name = origin_of((path / ENTRY).read_bytes()).kind if (path / ENTRY).is_file() else ""
-    return FoundModel(name, files_in(path)) if name and kind(name).select is not None else None
+    origin = origin_of((path / ENTRY).read_bytes()) if (path / ENTRY).is_file() else Origin()
+    name, version = origin.kind, 8 if "reduce_jpeg" in origin.choices.options else 0
+    return FoundModel(name, files_in(path), machine_version=version) if name and kind(name).select is not None else None
 
 
 def select(repository: Repository, choices: Choices) -> tuple[Kind, Selection] | None:

@@ -322,8 +322,9 @@ def _image_rule(
     """The image preprocessing. None: the model takes no images, or `sources` has the reason."""
     spec = next((spec for spec in signature.inputs if spec.meaning == IMAGE), signature.inputs[0])
     rule = default_rule(spec) or ImagePreprocessing()
-    if settings.image:
-        sources[IMAGE] = model_toml.NAME
+    steps = settings.image.keys() - {"reduce_jpeg"}  # which alone lifts no refusal, nor the warning of a default
+    if steps or (settings.image and not configs.refusal):
+        sources[IMAGE] = model_toml.NAME if steps or configs.image else DEFAULT
         rule = _override(rule, configs.image if spec.meaning == IMAGE else {}, settings.image)
     elif spec.meaning != IMAGE or not (configs.image or configs.refusal):
         sources[IMAGE] = DEFAULT

@@ -54,6 +54,10 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
         function, settings = "classifier", _classifier_settings(choices)
     else:
         function, settings = "embedder", _embedder_settings(choices, () if is_timm else poolings(model_type))
+    if (reduces := choices.options.get("reduce_jpeg")) is not None:
+        if reduces.lower() not in ("true", "false"):
+            raise InvalidArgument(f"reduce_jpeg is true or false, not {reduces[:40]!r}")
+        settings["image"] = {"reduce_jpeg": reduces.lower() == "true"}
     described, weights = _config_files(repository), weight_files(repository)
     needs = (*REQUIREMENTS, "pillow", *(TIMM if is_timm else ()))
     note = (
@@ -64,7 +68,7 @@ def select(repository: Repository, choices: Choices) -> Selection | None:
         {"task": task, **settings},
         notes=[note] if model_type in TWO_SIDED else [],
         conversion=Conversion(f"idunno.runtimes.export.images:{function}", needs, weights, WHY),
-        machine_version=7 if task == EMBEDDING_TASK else 0,
+        machine_version=8 if reduces else 7 if task == EMBEDDING_TASK else 0,
     )
 
 
@@ -97,7 +101,7 @@ def _task(repository: Repository, config: dict[str, Any], is_timm: bool, chosen:
 
 
 def _classifier_settings(choices: Choices) -> dict[str, Any]:
-    choices.check_options("top_k")
+    choices.check_options("top_k", "reduce_jpeg")
     if not re.fullmatch("[0-9]{1,6}", top_k := choices.options.get("top_k", str(TOP_K))):
         raise InvalidArgument(f"top_k is {top_k[:20]!r}: give the number of labels to return, or 0 for all scores")
     return {"top_k": int(top_k)}
@@ -105,8 +109,8 @@ def _classifier_settings(choices: Choices) -> dict[str, Any]:
 
 def _embedder_settings(choices: Choices, modes: tuple[str, ...]) -> dict[str, Any]:
     allowed = {"normalize": ("true", "false"), **({"pooling": modes} if modes else {})}
-    choices.check_options(*allowed)
-    given = {name: value.lower() for name, value in choices.options.items()}
+    choices.check_options(*allowed, "reduce_jpeg")
+    given = {name: value.lower() for name, value in choices.options.items() if name in allowed}
     for name, value in given.items():
         if value not in allowed[name]:
             raise InvalidArgument(f"{name} is {' or '.join(allowed[name])} for this model, not {value[:40]!r}")

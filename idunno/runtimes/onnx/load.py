@@ -114,6 +114,8 @@ class OnnxModel(SelfDescribing):
         policy = stored.batching
         if policy.merged is None:
             stored = stored.with_batching(replace(policy, merged=policy.mode is not Mode.ALONE))
+        if stored.image is not None:
+            stored = replace(stored, picture=replace(stored.image, **self._setup.settings.get("image", {})))
         task = self._setup.settings.get("task")  # it was exported from a repository
         return replace(stored, task=task, source=self._setup.source) if task else stored
 

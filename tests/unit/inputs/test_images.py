@@ -204,6 +204,45 @@ def test_a_large_jpeg_is_decoded_at_a_reduced_size(monkeypatch: pytest.MonkeyPat
         preprocess(saved(photo, "JPEG"), port(3, None, None), ImagePreprocessing())
 
 
+def change_by_reducing(content: bytes, **steps: Any) -> float:
+    """The largest of any pixel."""
+    rules = (ImagePreprocessing(**steps, reduce_jpeg=reduces) for reduces in (False, True))
+    exact, reduced = (preprocess(content, port(None, None, None), rule) for rule in rules)
+    assert exact.shape == reduced.shape
+    return float(np.abs(exact - reduced).max())
+
+
+def patches(width: int, height: int) -> Image.Image:
+    """With gradients so steep that a shift by a tenth of a resized pixel shows."""
+    return Image.fromarray(np.random.default_rng(0).integers(0, 256, (9, 11), np.uint8)).resize((width, height))
+
+
+@pytest.mark.parametrize("turned", range(1, 9))
+@pytest.mark.parametrize(
+    "steps",
+    [{"shortest_edge": 16}, {"shortest_edge": 16, "crop": (13, 13)}, {"letterbox": (30, 30)}, {"size": (9, 20)}],
+)
+def test_reduce_jpeg_leaves_everything_in_its_place(turned: int, steps: dict[str, Any]) -> None:
+    exif = Image.Exif()
+    exif[0x0112] = turned
+    photo = patches(777, 385)  # an eighth is rounded up to other proportions
+    assert 0 < change_by_reducing(saved(photo, "JPEG", exif=exif), **steps) <= 4
+
+
+@pytest.mark.parametrize(("mode", "progressive"), [("RGB", False), ("RGB", True), ("CMYK", False)])
+def test_reduce_jpeg_takes_other_kinds_of_jpeg(mode: str, progressive: bool) -> None:
+    content = saved(patches(777, 385).convert(mode), "JPEG", progressive=progressive)
+    assert 0 < change_by_reducing(content, size=(16, 16)) <= 4
+
+
+def test_reduce_jpeg_changes_no_other_image() -> None:
+    header = bytes.fromhex(f"ffd8 ffc3000b080100010001011100 ffc400140001{'00' * 16} ffda0008010100010000")
+    lossless = header + bytes(256 * 256 // 8) + b"\xff\xd9"
+    small = [saved(patches(*size), "JPEG") for size in ((300, 95), (1, 1))]
+    for content in (lossless, saved(patches(300, 200), "PNG"), *small):
+        assert change_by_reducing(content, size=(16, 16)) == 0
+
+
 @pytest.mark.parametrize(
     ("row", "kind", "layout", "shape"),
     [

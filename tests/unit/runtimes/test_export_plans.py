@@ -6,7 +6,7 @@ import json
 import pytest
 
 from idunno.base.errors import InvalidArgument
-from idunno.models.kinds import select
+from idunno.models.kinds import assemble, find_model, select
 from idunno.models.kinds.repositories import Choices, Repository
 from idunno.runtimes.export.plans import text_export
 
@@ -68,6 +68,17 @@ def test_an_image_classifier_is_served_as_onnx_without_packages(files, has_timm)
     assert any(line.startswith("timm") for line in selection.conversion.requirements) == has_timm
 
 
+@pytest.mark.parametrize("task", ["", "embeddings"])
+def test_reduce_jpeg_waits_for_the_upgrade_also_in_an_exported_version(task, tmp_path):
+    choices = Choices(task, options={"reduce_jpeg": "True"})
+    kind, selection = select(repository(IMAGES), choices)
+    assert (selection.settings["image"], selection.machine_version) == ({"reduce_jpeg": True}, 8)
+    for file in assemble(kind, selection, [], choices=choices).files:
+        (tmp_path / file.name).write_bytes(file.content)
+    (tmp_path / "model.onnx").write_bytes(b"graph")
+    assert find_model(tmp_path).machine_version == 8
+
+
 @pytest.mark.parametrize(
     ("changed", "choices", "told"),
     [
@@ -85,6 +96,7 @@ def test_an_image_classifier_is_served_as_onnx_without_packages(files, has_timm)
         ({}, {"task": "text-classification"}, "omit --task"),
         ({}, {"quantize": "int8"}, "omit --quantize"),
         ({}, {"options": {"top_k": "-1"}}, "top_k is '-1'"),
+        ({}, {"options": {"reduce_jpeg": "4"}}, "true or false"),
         ({}, {"options": {"pooling": "mean"}}, "no option"),
     ],
 )

@@ -15,7 +15,6 @@ from idunno.client.connection.base import Base
 from idunno.features.secrets import api
 from idunno.features.secrets.client.env_files import read_env_file
 from idunno.features.secrets.core.variables import READ_AT_START, check_name, checked_variables
-from idunno.models import model_toml
 from idunno.models.hosted.access import Access, checked_ports
 from idunno.models.kinds import FoundModel, kind
 from idunno.models.projects.options import ProjectOptions
@@ -45,10 +44,7 @@ class Provisions:
 
     def checked(self, found: FoundModel) -> FoundModel:
         """The model, with notes on its variables. Raises InvalidArgument, OSError."""
-        variables = dict(self.project.env)
-        for file in found.files:
-            if file.name == model_toml.NAME:
-                variables = model_toml.read(file.path.read_bytes() if file.path else file.content).env | variables
+        variables = {**found.settings().env, **self.project.env}
         if not (names := [*checked_variables(variables), *self.access.secret_names]):
             return found
         if found.conversion is not None or not kind(found.runtime).runs_code:

@@ -14,9 +14,9 @@ import msgspec
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.features.machines.api import StatedNeeds
 from idunno.features.training.api import CONVERSION, ENDED, Printed
 from idunno.models import model_toml
+from idunno.models.parts import Parts
 from idunno.scheduler.api.calls import FileVersion
 from idunno.sdfs.core.training_names import given_folder, printed_name, record_name, records_folder
 from idunno.worker.storage import stored_files
@@ -107,13 +107,13 @@ class Records:
                 log.info("file of a training not removed", extra={"file": name, "error": str(error)})
         return ended
 
-    async def stated_needs(self, training: Training) -> StatedNeeds:
+    async def settings(self, training: Training) -> Parts:
         """Those in the model.toml that its script has written."""
         for file in training.made:
             if file.path == model_toml.NAME:
                 content, _ = await stored_files.read(self._files, file.name)
-                return (await asyncio.to_thread(model_toml.read, content)).needs
-        return StatedNeeds()
+                return await asyncio.to_thread(model_toml.read, content)
+        return Parts()
 
     async def printed(self, training: str) -> Printed:
         try:

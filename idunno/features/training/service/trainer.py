@@ -180,14 +180,16 @@ class Trainer:
 
     async def _deploy(self, training: Training) -> int:
         """Returns the version once it is serving. It inherits the previous version's settings."""
-        machine = self._cluster.machine
+        machine, settings = self._cluster.machine, await self._records.settings(training)
+        if (needed := settings.machine_version) > machine.roster.machine_version:
+            raise ModelFailed(f"its model.toml needs state machine version {needed}: run `idunno upgrade`")
         request = DeployModel(
             training.model,
             training.kind,
             training.made,
             request=training.training,
             keep_owner=training.keep_owner,
-            needs=await self._records.stated_needs(training),
+            needs=settings.needs,
         )
         if (old := machine.registry.find(training.model)) is not None:
             request = msgspec.structs.replace(

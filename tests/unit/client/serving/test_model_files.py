@@ -196,3 +196,10 @@ def test_a_scheduler_that_lacks_a_built_in_kind_is_called_outdated(folder: Path)
 def test_a_name_of_the_hub_without_its_prefix_is_a_missing_path() -> None:
     with pytest.raises(FileNotFoundError, match="write hf:org/name"):
         play(FakeCluster(), lambda cluster: cluster.deploy("dog", "org/name"))
+
+
+@pytest.mark.parametrize(("line", "version"), [("crop = 8", 0), ("reduce_jpeg = true", 8)])
+def test_a_setting_that_old_workers_would_ignore_waits_for_the_upgrade(tmp_path: Path, line: str, version: int) -> None:
+    (tmp_path / "dog.onnx").write_bytes(onnx_model([]).SerializeToString())
+    (tmp_path / "dog.toml").write_text(f"[image]\n{line}")
+    assert find_model(tmp_path / "dog.onnx").settings().machine_version == version

@@ -136,6 +136,28 @@ def test_a_model_toml_changes_only_what_it_says_of_a_configuration(tmp_path: Pat
     assert (rule.channels, rule.shortest_edge, rule.crop, rule.resample) == ("BGR", 8, (8, 8), "nearest")
 
 
+REDUCE = {"model.toml": "[image]\nreduce_jpeg = true"}
+
+
+@pytest.mark.parametrize(
+    "files", [REDUCE, {"idunno-entry.json": '{"entry": "", "api": "", "settings": {"image": {"reduce_jpeg": true}}}'}]
+)
+def test_reduce_jpeg_adds_to_a_configuration(tmp_path: Path, files: dict[str, str]) -> None:
+    exact = signature(tmp_path, IMAGES, {"preprocessor_config.json": json.dumps(CONFIG)})
+    assert "reduce_jpeg" not in model_toml.write(exact)  # which 0.4.0 would refuse
+    found = signature(tmp_path, IMAGES, files)
+    assert found.image == msgspec.structs.replace(exact.image, reduce_jpeg=True)
+    assert model_toml.read(model_toml.write(found).encode()).image["reduce_jpeg"]
+
+
+def test_reduce_jpeg_alone_is_no_preprocessing(tmp_path: Path) -> None:
+    with pytest.raises(InvalidArgument, match="images that are resized"):
+        signature(tmp_path, IMAGES, REDUCE)
+    fixed = IMAGES.replace("H,W", "8,8")
+    assert signature(tmp_path, fixed, REDUCE).sources["picture"] == "default"
+    assert signature(tmp_path, fixed, {"preprocessor_config.json": "garbage"}).image is None
+
+
 def test_labels_that_fit_no_output_are_left_out_if_only_a_configuration_has_them(tmp_path: Path) -> None:
     found = signature(tmp_path, ROWS, {"config.json": json.dumps({"id2label": {"0": "cat", "1": "dog"}})})
     assert (found.labels, "labels" in found.sources) == ((), False)
