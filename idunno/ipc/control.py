@@ -104,6 +104,7 @@ class Run(msgspec.Struct, frozen=True, tag="run"):
     plan: bytes = b""  # as Counted returned it
     split: Scoring | None = None  # as in Count; the output is a part
     skipped: Skipped | None = None  # set in a stage, whose output is blocks even for a split
+    threads: int = 0  # a limit for this task; 0: as in Load
 
 
 class Inspect(msgspec.Struct, frozen=True, tag="inspect"):

@@ -76,6 +76,7 @@ from idunno.runner.batching.rejections import is_oom
 from idunno.runner.interface.model import CallContext, Observer
 from idunno.runner.interface.tracebacks import Tracebacks
 from idunno.runner.interface.web import WebApp
+from idunno.runner.jobs import threads
 from idunno.runner.jobs.planning import plan_job, survey
 from idunno.runner.jobs.sources import InThread
 from idunno.runner.jobs.tasks import Tasks
@@ -412,7 +413,8 @@ def main() -> None:
     responses.write(control.encode(Ready()))
     responses.flush()
     for request in work.requests():
-        responses.write(control.encode(runner.handle(request)))
+        with threads.at_most(request.threads if isinstance(request, Run) else 0):
+            responses.write(control.encode(runner.handle(request)))
         responses.flush()
     if runner.web is not None:
         runner.web.close()

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import InvalidArgument
 from idunno.base.text import NOTE_CHARACTERS_MAX, one_line
-from idunno.inputs.common.rows import HEAD_ROWS, Budget, Chunk, Planned, Reader
+from idunno.inputs.common.rows import CELLS_AT_ONCE, HEAD_ROWS, Budget, Chunk, Planned, Reader
 from idunno.inputs.formats import has_index
 from idunno.inputs.tensors.feeds import Group, feeds
 from idunno.ipc.control import EDGE_BYTES, Count, Counted, Survey, Surveyed
@@ -54,8 +54,9 @@ def survey(model: BatchedModel, request: Survey, sources: Sources, in_thread: In
 
 
 def _head(model: BatchedModel, count: int) -> range:
-    """The rows that the model's warnings are about."""
-    return range(min(count, HEAD_ROWS, model.chunk_rows(model.policy)))
+    """The rows that the model's warnings are about. The job waits until they are fetched."""
+    fitting = max(1, CELLS_AT_ONCE // row_width(Plan(), model.signature))
+    return range(min(count, HEAD_ROWS, fitting, model.chunk_rows(model.policy)))
 
 
 def plan_job(model: BatchedModel, request: Count, sources: Sources, in_thread: InThread) -> Counted:

@@ -82,6 +82,13 @@ class ModelProcesses:
         self.idle.remove(runner)
         return runner
 
+    def take_for_task(self, runner: Runner) -> Runner:
+        """Take this idle process. Beside others, the main one gets only its share of threads."""
+        self.idle.remove(runner)
+        shares = runner is self._main and self.count > len(self.idle) + 1
+        runner.task_threads = self._cores.threads_of_next(self._cores_used, is_first=False) if shares else 0
+        return runner
+
     def forget(self, runner: Runner) -> None:
         """The caller closes it."""
         self.count -= 1

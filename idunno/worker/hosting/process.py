@@ -165,7 +165,7 @@ class ChildRunner:
         channels: ProcessChannels | None = None,
         gpu: Gpu | None = None,
     ) -> None:
-        self._gpu = gpu
+        self._gpu, self.task_threads = gpu, 0
         self._sandbox, self._files, pipes = sandbox, SharedFiles(sandbox), sandbox.pipes
         self._transport, self._exited, self._channels = sandbox.transport, pipes.exited, channels or ProcessChannels()
         self._channel = channel  # None once the process has ended
@@ -328,6 +328,7 @@ class ChildRunner:
             plan,
             split,
             skipped,
+            self.task_threads,
         )
         ran = await self._call(request, Ran, "finish a task", timeout_s)
         if len(ran.content) < ran.size and not await self._files.take_output(out_path, ran.size):

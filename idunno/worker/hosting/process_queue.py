@@ -64,8 +64,7 @@ class ProcessQueue:
             while self._is_ready():
                 free = [runner for runner in self._processes.idle if runner is not self._withdrawn]
                 if free and self._turns[0] is turn:
-                    self._processes.idle.remove(free[-1])
-                    return free[-1]
+                    return self._processes.take_for_task(free[-1])
                 if self.may_grow:
                     self._tasks.begin(self._grow_if_needed(), f"grow model {self._key[0]}")
                 await self._loader.wait_for_change()  # a task or a load ends

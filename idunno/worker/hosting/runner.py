@@ -50,6 +50,8 @@ class Runner(Protocol):
     process died, ModelFailed if it timed out and was killed, and any error that the child returned:
     InvalidArgument for an unreadable input, ModelFailed with the model's own message."""
 
+    task_threads: int  # as in Run
+
     @property
     def alive(self) -> bool: ...
 

@@ -103,3 +103,11 @@ def test_a_damaged_footer_is_refused_as_in_the_whole_file(serve, tmp_path):  # n
     refused = runner.handle(Survey(Sparse(tmp_path / "sparse", content).path, "parquet", "2"))
     assert isinstance(refused, Refused)
     assert refused == runner.handle(Count(str(tmp_path / "whole"), "parquet", "2"))
+
+
+def test_few_of_an_arrays_large_rows_are_fetched_for_its_plan(serve, tmp_path, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(planning, "CELLS_AT_ONCE", 20)
+    monkeypatch.setattr(numpy_files, "PART_BYTES", 80)
+    runner = serve(add_one(tmp_path / "net") / "model.onnx").child
+    ranges = runner.handle(Survey(Sparse(tmp_path / "sparse", npy(ROWS[:10_000])).path, "npy", "2")).ranges
+    assert max(end for _, end in ranges) < 1_000

@@ -122,7 +122,7 @@ class FakeRunner:
 
     def __init__(self, world: Processes) -> None:
         self.world, self.alive = world, True
-        self.last_request_s, self.cores_used = 0.0, world.cores_used
+        self.last_request_s, self.cores_used, self.task_threads = 0.0, world.cores_used, 0
         self.ending: asyncio.Future[Ran] | None = None
 
     @property

@@ -8,6 +8,7 @@ from unittest.mock import patch
 import numpy as np
 import pytest
 
+from idunno.runner.jobs import threads
 from idunno.runtimes.common.tables import predict_of
 from idunno.runtimes.tabular.boosters import CatBoost
 from idunno.runtimes.tabular.categories import Categories
@@ -82,3 +83,15 @@ def test_a_job_gives_quick_code_larger_frames_than_a_request_has(tmp_path, serve
     assert served([{"x": 1}, {"x": 2}]) == [1, 2]
     model = served.child.model()
     assert model.chunk_rows(model.policy) == 16_384
+
+
+@pytest.mark.parametrize(("limit", "expected"), [(0, 3), (1, 1), (8, 3)])
+def test_a_task_can_only_lower_the_threads_and_only_while_it_runs(limit, expected):
+    import sklearn.ensemble  # noqa: F401
+    from threadpoolctl import ThreadpoolController
+
+    pools = ThreadpoolController().select(user_api="openmp")
+    with pools.limit(limits=3):
+        with threads.at_most(limit):
+            assert {pool["num_threads"] for pool in pools.info()} == {expected}
+        assert {pool["num_threads"] for pool in pools.info()} == {3}

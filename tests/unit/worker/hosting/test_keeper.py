@@ -45,6 +45,12 @@ async def test_tasks_get_as_many_processes_as_fill_the_cores(tmp_path: Path, use
         w.scheduler.lend(*(w.lease(task, model="a") for task in range(9)))
         await until(lambda: len(processes.running) == at_once and len(held_tasks(w.agent)) == at_once + 1)
         assert processes.threads == [4] + [round(used)] * (at_once - 1)
+        main = processes.runners[-at_once]
+        main.task_threads = None
+        processes.finish(main, 10)  # its next task runs beside the others
+        await until(
+            lambda: len(processes.running) == at_once and main.task_threads == (round(used) if at_once > 1 else 0)
+        )
         processes.automatic = True  # else the agent waits for its tasks when it stops
         for runner in processes.runners[-at_once:]:
             processes.finish(runner, 10)

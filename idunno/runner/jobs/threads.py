@@ -1,0 +1,21 @@
+"""Limits OpenMP's threads while other processes of the model use the other cores.
+
+Threads that wait for each other after each tree take up to three times as long there as one thread.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+
+@contextmanager
+def at_most(threads: int) -> Iterator[None]:
+    """0: no limit. It needs threadpoolctl 3, which scikit-learn imports."""
+    controller = getattr(sys.modules.get("threadpoolctl"), "ThreadpoolController", None)
+    with ExitStack() as undo:
+        for pool in controller().select(user_api="openmp").lib_controllers if controller and threads else ():
+            undo.callback(pool.set_num_threads, before := pool.get_num_threads())
+            pool.set_num_threads(min(threads, before))
+        yield
