@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import msgspec
 import pytest
@@ -77,6 +77,12 @@ def test_each_part_has_its_share_of_the_time_and_how_it_ran(idunno: Terminal, mo
     ]
     parts[0].name = "\x1b]0;title\x07"
     assert "\x1b" not in idunno.ok("models", "dog").out
+
+
+def test_a_part_that_differed_from_its_library_is_shown(idunno: Terminal, monkeypatch) -> None:
+    with_signature(idunno, msgspec.structs.replace(SIGNATURE, in_place=True))
+    monkeypatch.setattr("idunno.client.api.Cluster.status", AsyncMock(return_value=Mock(mismatched={"n2": ["dog"]})))
+    assert "execution\n  turned off on n2" in idunno.ok("models", "dog").out
 
 
 def test_a_node_without_the_report_of_parts_still_shows_the_page(idunno: Terminal) -> None:
