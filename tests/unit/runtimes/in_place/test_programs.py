@@ -1,0 +1,49 @@
+# Generated programs observe the same with and without acceleration.
+#
+# IDUNNO_PROGRAMS=100 runs that many programs for each kind of model.
+from __future__ import annotations
+
+import os
+
+import pytest
+from threadpoolctl import threadpool_limits
+
+from tests.support.seeds import seeds
+from tests.unit.runtimes.in_place.observations import accelerated, difference
+from tests.unit.runtimes.in_place.random_models import RECIPES
+from tests.unit.runtimes.in_place.random_programs import Program
+
+pytestmark = pytest.mark.slow
+
+SEEDS = range(int(os.environ.get("IDUNNO_PROGRAMS", "0"))) or seeds(30)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _one_thread():
+    with threadpool_limits(1):
+        yield
+
+
+def compiled_share(programs, rounds) -> float:
+    """Run each program both ways, and compare."""
+    parts = []
+    for recipe, seed in programs:
+        expected = Program(recipe, seed).run(rounds)
+        with accelerated() as accelerator:
+            program = Program(recipe, seed)
+            for at, ((_, wanted), (_, seen)) in enumerate(zip(expected, program.run(rounds), strict=True)):
+                if found := difference(wanted, seen):
+                    statements = [statement for statement, _ in expected[: at + 1]]
+                    pytest.fail("\n".join([f"{recipe}, seed {seed}: {program.model}", *statements, found]))
+        parts += accelerator.parts()
+    return sum(part.compiled_calls for part in parts) / sum(part.calls for part in parts)
+
+
+@pytest.mark.smoke
+def test_short_programs_cannot_tell_that_they_are_accelerated():
+    assert compiled_share([(recipe, -1) for recipe in RECIPES], rounds=2) > 0.25
+
+
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_long_programs_cannot_tell_that_they_are_accelerated(recipe):
+    assert compiled_share([(recipe, seed) for seed in SEEDS], rounds=5) > 0.05

@@ -1,0 +1,133 @@
+# Programs that the generator is unlikely to write. Each yields its calls.
+from __future__ import annotations
+
+import gc
+import pickle
+import weakref
+from functools import partial
+from unittest import mock
+
+import numpy as np
+import pandas as pd
+import pytest
+from sklearn.compose import make_column_transformer
+from sklearn.feature_selection import VarianceThreshold
+from sklearn.impute import SimpleImputer
+from sklearn.linear_model import LogisticRegression
+from sklearn.pipeline import make_pipeline
+from sklearn.preprocessing import FunctionTransformer, MinMaxScaler, OneHotEncoder, StandardScaler
+
+from tests.unit.runtimes.in_place.observations import accelerated, described, difference, observed
+from tests.unit.runtimes.in_place.random_models import RECIPES
+from tests.unit.runtimes.in_place.random_programs import Program
+
+X = np.random.default_rng(0).normal(size=(60, 3))
+Y = (X[:, 0] > 0).astype(int)
+FRAME = pd.DataFrame({"size": X[:, 0], "rooms": np.arange(60) % 5, "is_new": X[:, 1] > 0, "city": list("abc") * 20})
+SCENARIOS = []
+scenario = SCENARIOS.append
+
+
+@scenario
+def booleans_and_integers_pass_through_as_objects():
+    model = make_column_transformer((OneHotEncoder(), ["city"]), remainder="passthrough").fit(FRAME)
+    yield partial(model.transform, FRAME)
+
+
+@scenario
+def a_marker_of_missing_values_is_rounded_to_float32():
+    rows = X.astype(np.float32)
+    model = SimpleImputer(missing_values=-999.9).fit(rows)
+    yield partial(model.transform, rows)
+    rows[50, 0] = -999.9
+    yield partial(model.transform, rows)
+
+
+@scenario
+def a_fraction_is_imputed_into_integers():
+    model = make_pipeline(SimpleImputer(missing_values=-999, strategy="most_frequent"), StandardScaler()).fit(X)
+    yield partial(model.transform, np.array([[1, 2, 3]]))
+    yield partial(model.transform, np.array([[1, -999, 3]]))
+
+
+@scenario
+def the_columns_have_a_name_only_at_first():
+    frame = FRAME[["size", "rooms"]]
+    model = make_pipeline(VarianceThreshold().set_output(transform="pandas"), FunctionTransformer(np.abs)).fit(frame)
+    yield partial(model.transform, frame.rename_axis(columns="feature"))
+    yield partial(model.transform, frame)
+
+
+@scenario
+def an_object_overrides_a_method_that_another_one_calls():
+    model = LogisticRegression().fit(X, Y)
+    scores = model.decision_function
+    model.decision_function = lambda rows: np.where(rows[:, 0] > 100, -9, scores(rows))
+    yield partial(model.predict, X)
+    yield partial(model.predict, X + 200)
+
+
+@scenario
+def the_class_of_a_step_is_patched():
+    model = make_pipeline(MinMaxScaler(), StandardScaler()).fit(X)
+    yield partial(model.transform, X)
+    with mock.patch.object(StandardScaler, "transform", lambda self, rows: rows):
+        yield partial(model.transform, X)
+
+
+@scenario
+def a_bound_method_is_pickled():
+    model = make_pipeline(StandardScaler(), LogisticRegression()).fit(X, Y)
+    yield partial(model.predict_proba, X)
+    yield lambda: pickle.loads(pickle.dumps(model.predict_proba))(X=X)
+
+
+@scenario
+@partial(pytest.param, marks=pytest.mark.xfail(reason="the pipeline's form skips the patch"))
+def a_class_is_patched_before_the_first_call():
+    def clipped(self, rows, transform=StandardScaler.transform):
+        return transform(self, rows).clip(max=1e6)
+
+    model = make_pipeline(MinMaxScaler(), StandardScaler()).fit(X)
+    with mock.patch.object(StandardScaler, "transform", clipped):
+        yield partial(model.transform, X)
+        yield partial(model.transform, X * 1e9)
+
+
+@scenario
+def a_custom_branch_has_only_zeros_at_first():
+    own = FunctionTransformer(lambda rows: rows.clip(lower=0))
+    branches = (OneHotEncoder(), ["city"]), (own, ["size"])
+    model = make_column_transformer(*branches, sparse_threshold=1).fit(FRAME)
+    for size in (-1.0, 2.0, np.nan, np.inf):
+        yield partial(model.transform, FRAME.assign(size=size))
+
+
+@scenario
+def a_large_batch_has_missing_and_unknown_strings():
+    model = OneHotEncoder(handle_unknown="ignore").fit(pd.DataFrame({"city": ["a", "b", None]}))
+    for dtype in (None, object, "string", "category"):
+        yield partial(model.transform, pd.DataFrame({"city": ["a", "b"] * 600 + [None, "z"]}, dtype=dtype))
+
+
+@pytest.mark.parametrize("calls", SCENARIOS)
+def test_a_program_cannot_tell_that_it_is_accelerated(calls):
+    def trace():
+        return [observed(lambda call=call: described(call())) for call in calls()]
+
+    expected = trace()
+    with accelerated():
+        found = difference(expected, trace())
+    assert not found, found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_a_form_does_not_keep_its_model_alive(recipe):
+    with accelerated():
+        program = Program(recipe, 0)
+        program.run(rounds=0)
+        model = weakref.ref(program.model)
+        del program
+        gc.collect()
+        assert model() is None
