@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -27,10 +27,11 @@ from idunno.runner.adapters.predictor import PredictorModel
 from idunno.runner.batching.batched_model import BatchedModel
 from idunno.runner.interface.model import Model, SelfDescribing
 from idunno.runner.interface.tracebacks import print_traceback
+from idunno.runner.patching import hooks
 from idunno.runner.signatures.example import example_of, with_example
 from idunno.runner.signatures.inferred import infer_signature
-from idunno.runtimes.in_place import hooks
 
+ACCELERATOR: Final = "idunno.runtimes.in_place.accelerator:Accelerator"
 OnParts: TypeAlias = Callable[[list[ModelPart]], None]
 
 
@@ -87,12 +88,10 @@ def _load(
         if model_kind.runs_code and getattr(loaded, "form", "") == "frame":
             import pandas  # noqa: F401 - a deploy fails without it, not the first row
     model = adapt(loaded, path)
-    if in_place and on_parts is not None:
-        from idunno.runtimes.in_place.accelerator import Accelerator
-
+    if in_place:
         # A model file's objects last. If it is compiled whole, they get only the declined calls.
         eager = isinstance(loaded, Predictor) and bool(loaded.execution) and loaded.fast is None
-        hooks.accelerator = Accelerator(setup.on_mismatch, on_parts, eager=eager)
+        hooks.accelerator = import_object(ACCELERATOR)(setup.on_mismatch, on_parts, eager=eager)
     if signature is None:
         signature = (
             infer_signature(model_kind.name, model, setup) if isinstance(model, PredictorModel) else model.describe()

@@ -206,7 +206,10 @@ def _execution(found: ModelSignature, report: ModelParts | None) -> Iterator[str
     elif found.execution:
         yield f"  {found.execution}"
     total_s = sum(one.cpu_s for one in parts) or 1.0
+    calls_min = max((one.calls for one in parts), default=0) / 100
     for part in parts:
+        if part.calls < calls_min and part.cpu_s < total_s / 100:  # as a step of what has been compiled since
+            continue
         how = part.how if part.compiled_calls else part.why_not and f"by its library: {part.why_not}"
         if 0 < part.compiled_calls < 0.9 * part.calls:  # the first calls always go to the library
             how += f" in {part.compiled_calls / part.calls:.0%} of calls{part.why_not and f'; others: {part.why_not}'}"

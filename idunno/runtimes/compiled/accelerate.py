@@ -21,11 +21,11 @@ from idunno.models.signature import COMPILED, TensorSpec
 from idunno.runner.adapters.batches import batch_of
 from idunno.runner.adapters.signature import signature_for
 from idunno.runner.interface.signature import metadata_files
+from idunno.runner.patching import hooks
 from idunno.runtimes.compiled.guard import Arrays, Guard, difference
 from idunno.runtimes.compiled.inputs import Inputs, Layout, Types
 from idunno.runtimes.compiled.model import CompiledModel, steps_to_compile, take
 from idunno.runtimes.compiled.parts import Unsupported
-from idunno.runtimes.in_place import hooks
 from idunno.runtimes.tabular.predictor import TablePredictor
 from idunno.runtimes.trees import library
 from idunno.runtimes.trees.ensemble import UnusableTrees

@@ -18,14 +18,15 @@ from typing import Any, Final
 
 from idunno.base.malloc import give_back_free_memory
 from idunno.models.hosted.execution import ModelPart
+from idunno.runner.patching import checking
+from idunno.runner.patching.hooks import Method
 from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled.estimators import LINEAR
 from idunno.runtimes.compiled.parts import Declined, Unsupported
-from idunno.runtimes.in_place import checking, programs
+from idunno.runtimes.in_place import programs
 from idunno.runtimes.in_place.arguments import Matrix, Rows, Table, rows_of
 from idunno.runtimes.in_place.branches import Branches
 from idunno.runtimes.in_place.forms import Form, Library, Mismatch, Postponed
-from idunno.runtimes.in_place.hooks import Method
 from idunno.runtimes.in_place.snapshot import Snapshot
 from idunno.runtimes.in_place.vectorizers import VECTORIZERS
 from idunno.runtimes.trees.ensemble import UnusableTrees
@@ -34,6 +35,8 @@ from idunno.runtimes.trees.library import Missing
 WORK_S: Final = 0.03
 CALLS_MIN: Final = 3
 """What the library must have done for an object before each compilation."""
+WAIT_S: Final = 5.0
+"""For another thread's compilation, which calls of the library would starve of the GIL."""
 OBJECTS_MAX: Final = 1_024
 FORMS_MAX: Final = 64
 """Of one object."""
@@ -183,9 +186,10 @@ class Accelerator:
         key = library, rows.kind, *keywords.items(), *(sklearn.get_config().values() if sklearn else ())
         if (found := record.forms.get(key)) is None and len(record.forms) >= FORMS_MAX:
             raise Unsupported("it got too many kinds of input")
-        if found is None and is_due and checking.LOCK.acquire(blocking=False):  # other threads do not wait for it
+        if found is None and is_due and checking.LOCK.acquire(timeout=WAIT_S):
             try:
-                found = record.forms[key] = self._compile(record, partial(library, **keywords), model, rows)
+                if (found := record.forms.get(key)) is None:
+                    found = record.forms[key] = self._compile(record, partial(library, **keywords), model, rows)
             finally:
                 checking.LOCK.release()
             found = found if self._record(model) is record else "it changed while it was compiled"

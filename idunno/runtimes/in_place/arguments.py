@@ -63,7 +63,7 @@ class Matrix(Rows):
 
     def like(self, places: Sequence[int], columns: Any) -> Any:
         """An argument of this kind that has these columns at these places."""
-        matrix = np.array(columns, self.values.dtype).T
+        matrix = np.array(columns, getattr(self.given, "dtype", self.values.dtype)).T
         return matrix.tolist() if type(self.given) is list else matrix
 
 
@@ -175,7 +175,9 @@ def rows_of(given: Any) -> Rows:
     if kind == "pandas.DataFrame":
         return Table(given)
     if kind == "numpy.ndarray" and given.ndim == 2 and min(given.strides) >= 0:
-        return Matrix(given, given, given.strides[0] < given.strides[1], len(given) > 1 and 0 in given.strides)
+        is_boxed = given.dtype.kind == "O" and set(map(type, given.flat)) <= {float, int, bool}  # as from a mixed table
+        order = given.strides[0] < given.strides[1], len(given) > 1 and 0 in given.strides
+        return Matrix(given, given.astype(float) if is_boxed else given, is_boxed, order)
     if kind in CSR:
         return Sparse(given, given, given.indices.dtype, given.indptr.dtype)
     if kind == "xgboost.DMatrix" and hasattr(given, "get_data"):

@@ -13,12 +13,12 @@ from typing import Any
 
 import numpy as np
 
+from idunno.runner.patching.checking import check, is_busy
 from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled.guard import Sampling
 from idunno.runtimes.compiled.model import SPARSE_WIDTH_MAX
 from idunno.runtimes.compiled.parts import FLOAT64, Unsupported
 from idunno.runtimes.in_place.arguments import CSR, NUMBERS, Rows, Table
-from idunno.runtimes.in_place.checking import check, is_busy
 from idunno.runtimes.in_place.forms import Form, Library
 from idunno.runtimes.in_place.programs import of_transformer
 from idunno.runtimes.in_place.results import are_same, csr_of

@@ -8,10 +8,10 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
+from idunno.runner.patching.checking import check, is_busy
 from idunno.runtimes.compiled.guard import Sampling
 from idunno.runtimes.compiled.parts import Declined, Unsupported
 from idunno.runtimes.in_place.arguments import Rows, rows_of
-from idunno.runtimes.in_place.checking import check, is_busy
 from idunno.runtimes.in_place.programs import Program
 from idunno.runtimes.in_place.results import are_same, packer_like
 
@@ -39,7 +39,7 @@ class Form:
         except Exception as error:
             raise Postponed(f"the library rejected the input with {type(error).__name__}") from error
         for warning in self._warnings:
-            if " fitted with" not in warning.text:  # that about feature names depends on no value
+            if not warning.is_repeatable:
                 raise Postponed(f"the library gave a {warning.category.__name__}")
         self._pack, probes = packer_like(expected), program.probes(rows)
         with self._sampling.comparing(), check() as warned:

@@ -12,6 +12,7 @@ import numpy as np
 
 from idunno.inputs.common.rows import Array
 from idunno.models.signature import COMPILED
+from idunno.runner.patching.hooks import LIBRARIES
 from idunno.runtimes.common.tables import class_of, library_of
 from idunno.runtimes.compiled import boosters, estimators, steps
 from idunno.runtimes.compiled.inputs import probe_columns
@@ -30,7 +31,6 @@ from idunno.runtimes.compiled.parts import (
     unchanged,
 )
 from idunno.runtimes.in_place.arguments import Matrix, Rows, Table, rows_of
-from idunno.runtimes.in_place.hooks import LIBRARIES
 from idunno.runtimes.in_place.results import csr_of
 from idunno.runtimes.tabular.boosters import Booster, XGBoost
 from idunno.runtimes.tabular.columns import EXACT_MAX
@@ -119,7 +119,9 @@ def _method(methods: Mapping[str, Step], name: str) -> Step:
 
 def of_transformer(model: Any, rows: Matrix) -> Program:
     all_steps = _exact_steps(model)
-    if rows.is_sparse or all(class_of(one) == "sklearn.FunctionTransformer" for one in all_steps):
+    if rows.is_sparse or (type(rows.given) is np.ndarray and rows.given.dtype.kind == "O"):
+        raise Unsupported("it has no compiled form for a sparse matrix, or an array of objects")
+    if all(class_of(one) == "sklearn.FunctionTransformer" for one in all_steps):
         raise Unsupported("it would not be faster")
     features = {at: rows.feature(at) for at in _used_columns(all_steps[0], rows)}
     made, compiler = steps.compile_steps(all_steps, list(features.values())), Compiler({}, 0)

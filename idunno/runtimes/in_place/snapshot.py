@@ -11,10 +11,9 @@ from typing import Any, Final
 import numpy as np
 
 from idunno.inputs.common.rows import Array
+from idunno.runner.patching.hooks import LIBRARIES, METHODS
 from idunno.runtimes.common.tables import library_of
 from idunno.runtimes.compiled.parts import Unsupported
-from idunno.runtimes.in_place.hooks import LIBRARIES, METHODS
-from idunno.runtimes.tabular import boosters
 
 VALUES_MAX: Final = 100_000
 BYTES_MAX: Final = 1 << 20
@@ -46,13 +45,10 @@ class Snapshot:
         self._arrays: list[Array] = []
         self._getters: list[Callable[[], Any]] = []
         self._add_attributes(self._own)
-        for one in (model, *self._objects):
-            # What idunno itself has put there converts the input before the class's method gets it.
-            if any(
-                getattr(vars(one)[name], "__globals__", 0) is not vars(boosters) for name in vars(one).keys() & METHODS
-            ):
-                raise Unsupported(f"code has replaced a method of its {type(one).__name__}")
         classes = {type(model), *map(type, self._objects)}
+        owners = (model, *self._objects, *(base for one in classes for base in one.__mro__))
+        if any(_is_custom(vars(one)[name]) for one in owners for name in vars(one).keys() & METHODS):
+            raise Unsupported("code has replaced one of its methods")
         self._getters += [partial(vars(one).get, name) for one in classes for name in METHODS if hasattr(one, name)]
         if sum(one.nbytes for one in self._arrays) > BYTES_MAX:
             raise Unsupported("its arrays are too large to be checked for changes at each call")
@@ -109,3 +105,9 @@ class Snapshot:
             self._arrays.append(array.copy()[:0])  # its bytes are addresses, so the copy keeps them from being reused
             # Gradient boosting reads nothing else of its trees, and is too fast for comparing more.
             self._getters += [partial(vars(one).get, "tree_") for one in array.flat if hasattr(one, "tree_")]
+
+
+def _is_custom(method: Any) -> bool:
+    """What idunno has put on a booster converts the input before the class's method gets it."""
+    module = getattr(getattr(method, "fn", method), "__globals__", {}).get("__name__", "")
+    return module.partition(".")[0] not in (*LIBRARIES, "idunno")

@@ -12,7 +12,7 @@ import numpy as np
 import pandas as pd
 from scipy import sparse
 
-from idunno.runtimes.in_place import hooks
+from idunno.runner.patching import hooks
 from idunno.runtimes.in_place.accelerator import Accelerator
 
 _thread = threading.local()

@@ -9,11 +9,12 @@ import pytest
 from msgspec import structs
 
 from idunno.runner.load import load_model
+from idunno.runner.patching import hooks
 from idunno.runtimes.compiled import guard
-from idunno.runtimes.in_place import accelerator, hooks
+from idunno.runtimes.in_place import accelerator
 from idunno.runtimes.in_place.accelerator import CALLS_MIN, RELOADED, Accelerator
 from tests.support.python_models import serve  # noqa: F401
-from tests.unit.runtimes.tabular.test_compiled_models import NUMBERS, WORDS, deploy, make, training  # noqa: F401
+from tests.support.samples.compiled_models import NUMBERS, WORDS, deploy, make, training  # noqa: F401
 
 # ruff: noqa: F811
 ROWS = np.random.default_rng(0).normal(size=(60, 3))

@@ -83,7 +83,6 @@ def a_bound_method_is_pickled():
 
 
 @scenario
-@partial(pytest.param, marks=pytest.mark.xfail(reason="the pipeline's form skips the patch"))
 def a_class_is_patched_before_the_first_call():
     def clipped(self, rows, transform=StandardScaler.transform):
         return transform(self, rows).clip(max=1e6)

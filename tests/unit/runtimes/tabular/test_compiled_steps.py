@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from tests.support.python_models import serve  # noqa: F401
-from tests.unit.runtimes.tabular.test_compiled_models import (
+from tests.support.samples.compiled_models import (
     NUMBERS,
     WORDS,
     arrays_of,

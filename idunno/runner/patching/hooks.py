@@ -8,12 +8,9 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import wraps
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import FunctionType, ModuleType
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
-from idunno.runtimes.in_place.checking import check
-
-if TYPE_CHECKING:
-    from idunno.runtimes.in_place.accelerator import Accelerator
+from idunno.runner.patching.checking import check
 
 Method: TypeAlias = Callable[..., Any]
 METHODS: Final = ("predict", "predict_proba", "decision_function", "score_samples", "inplace_predict", "transform")
@@ -29,7 +26,16 @@ _MUTATORS: Final = {
 """By library: the methods that change a model's native memory, which no snapshot sees."""
 LIBRARIES: Final = frozenset(_MUTATORS)
 
-accelerator: Accelerator | None = None
+
+class Handler(Protocol):
+    """What the wrapped methods call."""
+
+    def call(self, library: Method, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Any: ...
+
+    def on_change(self, changed: Any) -> None: ...
+
+
+accelerator: Handler | None = None
 """None: the wrappers only pass their calls on."""
 _wrapped: set[type] = set()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 import threading
 import warnings
@@ -26,6 +27,12 @@ class Warned(NamedTuple):
     line: int
     module: str
 
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether it depends neither on the values of the rows nor on the caller."""
+        is_constant = " fitted with" in self.text or issubclass(self.category, DeprecationWarning | FutureWarning)
+        return is_constant and not self.module.startswith("idunno.")
+
     def repeat(self) -> None:
         warnings.warn_explicit(*self, vars(sys.modules[self.module]).setdefault("__warningregistry__", {}))
 
@@ -39,14 +46,17 @@ def is_busy() -> bool:
 def check() -> Iterator[list[Warned]]:
     """Collects this thread's warnings. Forests add their trees in order, whatever their n_jobs."""
     global thread
-    found: list[Warned] = []
+    found, filters = list[Warned](), list(warnings.filters)
 
     def warn(message: Any, category: Any = None, stacklevel: int = 1, *more: Any, **keywords: Any) -> None:
         if threading.get_ident() != thread:
             return original(message, category, stacklevel + 1, *more, **keywords)
-        frame = sys._getframe(1)
+        frame, category = sys._getframe(max(1, stacklevel)), category or UserWarning
         origin = frame.f_code.co_filename, frame.f_lineno, frame.f_globals["__name__"]
-        return found.append(Warned(str(message), category or UserWarning, *origin))
+        silenced = (one for one in warnings.filters if one[0] == "ignore" and one not in filters)  # by the library
+        if not any(issubclass(category, one[2]) and re.match(one[1] or "", str(message)) for one in silenced):
+            found.append(Warned(str(message), category, *origin))
+        return None
 
     joblib = sys.modules.get("joblib")
     with LOCK, np.errstate(all="ignore"), joblib.parallel_backend("sequential") if joblib else nullcontext():

@@ -1,0 +1,1 @@
+"""Hooks into the libraries of a model's own process, for runtimes/in_place."""
