@@ -3,6 +3,7 @@ from __future__ import annotations
 
 import gc
 import pickle
+import warnings
 import weakref
 from functools import partial
 from unittest import mock
@@ -11,6 +12,7 @@ import numpy as np
 import pandas as pd
 import pytest
 from sklearn.compose import make_column_transformer
+from sklearn.ensemble import RandomForestClassifier
 from sklearn.feature_selection import VarianceThreshold
 from sklearn.impute import SimpleImputer
 from sklearn.linear_model import LogisticRegression
@@ -118,6 +120,36 @@ def test_a_program_cannot_tell_that_it_is_accelerated(calls):
     with accelerated():
         found = difference(expected, trace())
     assert not found, found
+
+
+def compiled_calls(function, inputs) -> int:
+    """Also compares each call with the library's."""
+
+    def trace():
+        return [observed(lambda rows=rows: described(function(rows))) for rows in inputs]
+
+    expected = trace()
+    with accelerated() as accelerator:
+        found = difference(expected, trace())
+    assert not found, found
+    return sum(part.compiled_calls for part in accelerator.parts())
+
+
+def test_a_deprecation_at_every_call_is_repeated_by_the_form(monkeypatch):
+    def deprecated(*arguments):
+        warnings.warn("it will be removed", FutureWarning, stacklevel=2)
+
+    model = StandardScaler().fit(X)
+    monkeypatch.setattr("sklearn.preprocessing._data.check_is_fitted", deprecated)
+    assert observed(partial(model.transform, X))["warnings"]
+    assert compiled_calls(model.transform, [X, X]) == 2
+
+
+def test_trees_take_an_array_of_objects_that_are_numbers():
+    rows = FRAME[["size", "rooms", "is_new"]].to_numpy()
+    model = RandomForestClassifier(2, random_state=0).fit(rows, Y)
+    odd = [np.vstack([rows, np.array([value, 1, True], object)]) for value in (None, "1.5", "a", 10**400, np.inf)]
+    assert compiled_calls(model.predict_proba, [rows, rows[:1], *odd]) >= 2
 
 
 @pytest.mark.slow
