@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
+from copy import copy
+from functools import cache, partial
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -53,13 +54,24 @@ def _frame_like(example: Any, values: Array, given: Any) -> Any:
     return example._from_mgr(type(manager)(blocks, axes), axes)
 
 
-def csr_of(matrix: Array) -> Any:
-    """As `csr_matrix(matrix)`, in a quarter of the time."""
+def csr(data: Array, columns: Array, starts: Array, width: int) -> Any:
+    """A CSR matrix of valid arrays. Its constructor's checks take longer than a small call."""
+    made = copy(_empty_csr())
+    made.data, made.indices, made.indptr = data, columns.astype(np.int32), starts.astype(np.int32)
+    made._shape = len(starts) - 1, width
+    return made
+
+
+@cache
+def _empty_csr() -> Any:
     from scipy.sparse import csr_matrix
 
+    return csr_matrix((1, 1))
+
+
+def csr_of(matrix: Array) -> Any:
     rows, columns = np.nonzero(matrix != 0)
-    starts = rows.searchsorted(np.arange(len(matrix) + 1))
-    return csr_matrix((matrix[rows, columns], columns.astype(np.int32), starts.astype(np.int32)), matrix.shape)
+    return csr(matrix[rows, columns], columns, rows.searchsorted(np.arange(len(matrix) + 1)), matrix.shape[1])
 
 
 def are_same(ours: Any, theirs: Any) -> bool:

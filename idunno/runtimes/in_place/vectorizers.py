@@ -13,6 +13,7 @@ from idunno.inputs.common.rows import Array
 from idunno.runtimes.compiled.parts import Unsupported
 from idunno.runtimes.in_place.arguments import Rows, rows_of
 from idunno.runtimes.in_place.programs import Program
+from idunno.runtimes.in_place.results import csr
 
 _PROBED_WORDS: Final = 600
 _CELLS: Final = frozenset((str, int, float, bool, type(None), np.int64, np.float64))
@@ -86,11 +87,8 @@ def _places(rows: Iterable[Sequence[Any]], vocabulary: dict[Any, int]) -> Array:
 
 def _csr(places: Array, values: Array, count: int, width: int) -> Any:
     """`places`: sorted, so those of unknown words come first."""
-    from scipy.sparse import csr_matrix
-
-    starts = places.searchsorted(np.arange(count + 1) * width).astype(np.int32)
-    columns = (places[starts[0] :] % width).astype(np.int32)
-    return csr_matrix((values[starts[0] :], columns, starts - starts[0]), (count, width))
+    starts = places.searchsorted(np.arange(count + 1) * width)
+    return csr(values[starts[0] :], places[starts[0] :] % width, starts - starts[0], width)
 
 
 VECTORIZERS: Final[dict[str, Callable[[Any], Program]]] = {
