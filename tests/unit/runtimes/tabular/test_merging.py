@@ -44,10 +44,12 @@ def models():
         (True, CalibratedClassifierCV(SVC(), cv=2)),
         (True, GradientBoostingRegressor(n_estimators=2)),
         (True, RandomForestClassifier(2)),
-        (False, make_pipeline(FunctionTransformer(np.tanh), Ridge())),
+        (True, make_pipeline(FunctionTransformer(np.tanh), Ridge())),
+        (False, make_pipeline(FunctionTransformer(np.flipud), Ridge())),
         (False, make_pipeline(make_column_transformer((make_pipeline(Own()), [0])), Ridge())),
         (False, CalibratedClassifierCV(make_pipeline(Own(), SVC()), cv=2)),
-        (False, TransformedTargetRegressor(Ridge(), func=np.log1p, inverse_func=np.expm1)),
+        (True, TransformedTargetRegressor(Ridge(), func=np.log1p, inverse_func=np.expm1)),
+        (False, TransformedTargetRegressor(Ridge(), func=np.flipud, inverse_func=np.flipud)),
         (False, SVC(kernel=np.inner)),
     ]
 
