@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
 from copy import deepcopy
+from functools import lru_cache
 from types import NoneType
 from typing import Any
 
@@ -45,6 +46,8 @@ class Frame:
         """A copy, which the model may modify."""
         import pandas
 
+        if hasattr(pandas.api, "internals") and self.columns and all(map(_is_plain, self.columns.values())):
+            return _of_blocks(self.columns, len(self))
         # pandas would infer a type for objects, from these rows alone.
         columns = {
             name: pandas.Series(_copy_of(column), dtype=object) if _has_objects(column) else column
@@ -86,6 +89,29 @@ def concatenate(parts: Sequence[Any]) -> Any:
         columns = {name: concatenate([part.columns[name] for part in parts]) for name in first.columns}
         return Frame(columns, sum(map(len, parts)))
     return np.concatenate(parts) if isinstance(first, np.ndarray) else first._concat_same_type(parts)
+
+
+def _is_plain(column: Any) -> bool:
+    return type(column) is np.ndarray and column.ndim == 1 and column.dtype.kind in "biufO"
+
+
+def _of_blocks(columns: dict[str | int, Array], count: int) -> Any:
+    """For pandas 3, whose constructor takes longer than a compiled model for a few rows."""
+    import pandas
+
+    arrays, places = [_copy_of(one) if _has_objects(one) else one for one in columns.values()], dict[Any, list[int]]()
+    for at, array in enumerate(arrays):
+        places.setdefault(array.dtype, []).append(at)
+    blocks = [(np.stack([arrays[at] for at in some]), np.array(some)) for some in places.values()]
+    labels = _labels(tuple(columns)).copy(deep=True)
+    return pandas.api.internals.create_dataframe_from_blocks(blocks, pandas.RangeIndex(count), labels)
+
+
+@lru_cache(maxsize=4)
+def _labels(names: tuple[str | int, ...]) -> Any:
+    import pandas
+
+    return pandas.DataFrame(dict.fromkeys(names, np.empty(0))).columns
 
 
 def _copy_of(column: Array) -> Array:

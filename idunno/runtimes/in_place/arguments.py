@@ -105,9 +105,9 @@ class Table(Matrix):
     """A DataFrame of pandas."""
 
     def __init__(self, given: Any) -> None:
-        if given.attrs or not given.flags.allows_duplicate_labels or not given.columns.is_unique:
-            raise Unsupported("it got a DataFrame with attrs, flags or duplicate columns")
         self.names, self.columns = given.columns.tolist(), list(given._iter_column_arrays())  # a Series takes 20 µs
+        if given.attrs or not given.flags.allows_duplicate_labels or len(set(self.names)) < len(self.names):
+            raise Unsupported("it got a DataFrame with attrs, flags or duplicate columns")
         types = [(one.categories.dtype,) if hasattr(one, "categories") else one.dtype for one in self.columns]
         strides = [getattr(one, "strides", None) for one in self.columns] if len(given) > 1 else ()
         Rows.__init__(self, given, len(given), *self.names, *map(type, self.names), *types, *strides)

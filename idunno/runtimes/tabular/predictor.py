@@ -11,6 +11,7 @@ import numpy as np
 from msgspec import structs
 
 from idunno.base.errors import InvalidArgument, ModelFailed
+from idunno.inputs.tables.frames import Frame
 from idunno.models import model_toml, objects
 from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
@@ -191,8 +192,11 @@ def _predictor(model: Any, walk: Walk, call: Callable[..., Any]) -> Predictor:
 
 def _in_order(call: Callable[..., Any], names: list[str], frame: Any, /, **params: Any) -> Any:
     """The columns that the model drops are filled with NaN. model.toml may have renamed all."""
-    given = list(frame.columns)
-    return call(frame.reindex(columns=names) if given != names and set(given) <= set(names) else frame, **params)
+    given = frame.columns.tolist()
+    if given != names and set(given) <= set(names):  # `reindex` takes longer than a compiled model
+        columns, absent = dict(zip(given, frame._iter_column_arrays(), strict=True)), np.full(len(frame), np.nan)
+        frame = Frame({name: columns.get(name, absent) for name in names}, len(frame)).to_pandas()
+    return call(frame, **params)
 
 
 def _input(name: Name, column: TrainedColumn) -> TensorSpec | None:
