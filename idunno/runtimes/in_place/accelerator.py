@@ -180,7 +180,7 @@ class Accelerator:
             raise Unsupported(record.why_off or "it has no compiled form of its own")
         has_earned = record.calls >= CALLS_MIN and record.work_s >= WORK_S + self._lost_s.get(record.kind, 0.0)
         is_due = (has_earned or self._eager) and record.calls >= record.retry_at
-        if not (is_due or record.forms):
+        if not (is_due or any(isinstance(one, Form) for one in record.forms.values())):
             raise Unsupported(record.why_later)
         rows, sklearn = rows_of(given), sys.modules.get("sklearn")
         key = library, rows.kind, *keywords.items(), *(sklearn.get_config().values() if sklearn else ())
@@ -193,6 +193,8 @@ class Accelerator:
             finally:
                 checking.LOCK.release()
             found = found if self._record(model) is record else "it changed while it was compiled"
+        if isinstance(found, str) and all(isinstance(one, str) for one in record.forms.values()):
+            record.work_s, record.why_later = 0.0, found  # reading each input would only slow the library's calls
         if not isinstance(found, Form):
             raise Unsupported(found or record.why_later)
         return found, rows
