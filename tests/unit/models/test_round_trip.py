@@ -71,6 +71,7 @@ IMAGES = {
     "resample": ['"nearest"', '"bilinear"', '"bicubic"', '"lanczos"', '"box"', '"hamming"'],
     "crop": ["8", "[8, 9]"],
     "crop_down": ["true", "false"],
+    "reduce_jpeg": ["true", "false"],
     "scale": ["1", "0.5", "0.00392156862745098"],
     "mean": ["[]", "0", "0.5", "[0.1, 0.2, 0.3]", "[103, 116, 123]"],
     "std": ["[]", "1", "0.5", "[0.1, 0.2, 0.3]"],
