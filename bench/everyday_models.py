@@ -118,7 +118,7 @@ class Contest:
             theirs = Server(f"http://127.0.0.1:{port}/models/{self.name}", process, self.body)
             theirs.burst(16, 2)  # until all its workers have started
             for case in cases:
-                ours.burst(CONNECTIONS[case], SETTLE_S // 2 if case == "web" else WARM_UP_S)
+                ours.burst(CONNECTIONS[case], SETTLE_S if case == "web" else WARM_UP_S)
                 bursts = in_turn([ours, theirs], CONNECTIONS[case], self.options.rounds, self.options.seconds)
                 figures = (f"{burst.per_s:,.0f}/s ({burst.cpu_us:,.0f} µs of CPU)" for burst in map(median, bursts))
                 yield Result(case, *figures, statistics.median(a.per_s / b.per_s for a, b in zip(*bursts, strict=True)))

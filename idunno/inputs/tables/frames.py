@@ -92,17 +92,23 @@ def concatenate(parts: Sequence[Any]) -> Any:
 
 
 def _is_plain(column: Any) -> bool:
-    return type(column) is np.ndarray and column.ndim == 1 and column.dtype.kind in "biufO"
+    if isinstance(column, np.ndarray):
+        return type(column) is np.ndarray and column.ndim == 1 and column.dtype.kind in "biufO"
+    return column.dtype.type is str
 
 
-def _of_blocks(columns: dict[str | int, Array], count: int) -> Any:
+def _of_blocks(columns: dict[str | int, Any], count: int) -> Any:
     """For pandas 3, whose constructor takes longer than a compiled model for a few rows."""
     import pandas
 
     arrays, places = [_copy_of(one) if _has_objects(one) else one for one in columns.values()], dict[Any, list[int]]()
+    blocks = []
     for at, array in enumerate(arrays):
-        places.setdefault(array.dtype, []).append(at)
-    blocks = [(np.stack([arrays[at] for at in some]), np.array(some)) for some in places.values()]
+        if isinstance(array, np.ndarray):
+            places.setdefault(array.dtype, []).append(at)
+        else:
+            blocks.append((array.copy(), np.array([at])))
+    blocks += [(np.concatenate([arrays[at][None] for at in some]), np.array(some)) for some in places.values()]
     labels = _labels(tuple(columns)).copy(deep=True)
     return pandas.api.internals.create_dataframe_from_blocks(blocks, pandas.RangeIndex(count), labels)
 

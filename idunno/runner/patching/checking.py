@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 LOCK: Final = threading.RLock()
-"""Held during a check."""
+"""Held during a check, which only computes. The model's timeout bounds a wait for it."""
 thread = 0
 """The thread that runs a check, whose calls are not accelerated."""
 

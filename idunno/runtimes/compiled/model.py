@@ -1,7 +1,7 @@
 # A whole compiled model: from a signature's arrays to the results of the library's methods.
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -173,19 +173,23 @@ class CompiledModel:
 
     def probes(self) -> dict[str, Array]:
         """The rows for the check, without those left to the library. Raises Unsupported."""
-        arrays = self._inputs.probes(self._probes)
-        while len(next(iter(arrays.values()))) >= BLOCK_ROWS_MIN // 4:
-            try:
-                self._scores(arrays)
-            except Declined as declined:
-                arrays = take(arrays, np.flatnonzero(~declined.rows))  # a Frame takes no mask
-                continue
-            return arrays
-        raise Unsupported("it rejects too many synthetic rows to be checked")
+        return accepted_probes(self._inputs.probes(self._probes), self._scores)
 
     def _scores(self, arrays: Mapping[str, Array]) -> Array:
         """Raises Declined."""
         return self._estimator.scores_of(self._inputs.matrix(arrays))
+
+
+def accepted_probes(arrays: dict[Any, Array], run: Callable[[dict[Any, Array]], object]) -> dict[Any, Array]:
+    """The rows of these arrays that `run` does not decline. Raises Unsupported."""
+    while len(next(iter(arrays.values()))) >= BLOCK_ROWS_MIN // 4:
+        try:
+            run(arrays)
+        except Declined as declined:
+            arrays = take(arrays, np.flatnonzero(~declined.rows))  # a Frame takes no mask
+            continue
+        return arrays
+    raise Unsupported("it rejects too many synthetic rows to be checked")
 
 
 def take(arrays: Mapping[str, Array], rows: slice | Array) -> dict[str, Array]:

@@ -1,4 +1,4 @@
-"""Decides for each call whether a compiled form or the library runs it, and counts the calls.
+"""Decides for each call whether a compiled form or the library runs it.
 
 Rule 1: whatever goes wrong before a form has an effect, the library gets the call. So all errors
         are the library's own, and the report has the reason.
@@ -23,12 +23,14 @@ from idunno.runner.patching.hooks import Method
 from idunno.runtimes.common.tables import class_of
 from idunno.runtimes.compiled.estimators import LINEAR
 from idunno.runtimes.compiled.parts import Declined, Unsupported
-from idunno.runtimes.in_place import programs
+from idunno.runtimes.in_place import catboost_rows, programs
 from idunno.runtimes.in_place.arguments import Matrix, Rows, Table, rows_of
 from idunno.runtimes.in_place.branches import Branches
 from idunno.runtimes.in_place.forms import Form, Library, Mismatch, Postponed
 from idunno.runtimes.in_place.snapshot import Snapshot
+from idunno.runtimes.in_place.usage import PARTS_MAX, Usage
 from idunno.runtimes.in_place.vectorizers import VECTORIZERS
+from idunno.runtimes.tabular.boosters import catboost_threads
 from idunno.runtimes.trees.ensemble import UnusableTrees
 from idunno.runtimes.trees.library import Missing
 
@@ -40,8 +42,6 @@ WAIT_S: Final = 5.0
 OBJECTS_MAX: Final = 1_024
 FORMS_MAX: Final = 64
 """Of one object."""
-PARTS_MAX: Final = 64
-REPORT_S: Final = 1.0
 SHORT_LIVES: Final = 5
 """So many objects of a class that ended after a few calls show that the code keeps loading it."""
 RELOADED: Final = "it is loaded or trained again for each request: do that once, at start-up"
@@ -74,27 +74,20 @@ class _Record:
 class _Thread(threading.local):
     model: Any = None
     """Whose method is running."""
-    counted_s = 0.0
-    """The CPU time that parts have been charged with."""
 
 
 class Accelerator:
-    """`eager`: compile at the first call, for objects that live as long as the process."""
+    """The handler of a process's wrapped methods. `eager`: compile at the first call, for objects
+    that live as long as the process."""
 
     def __init__(
         self, on_mismatch: Callable[[], None], on_parts: Callable[[list[ModelPart]], None], *, eager: bool = False
     ) -> None:
-        self._on_mismatch, self._on_parts, self._eager = on_mismatch, on_parts, eager
+        self._on_mismatch, self._eager = on_mismatch, eager
         self._records: dict[int, _Record] = {}
         self._lost_s: dict[str, float] = {}
         self._short_lives = Counter[str]()
-        self._parts: dict[str, ModelPart] = {}
-        self._thread, self._report_s, self._uncounted_s = _Thread(), 0.0, 0.0
-
-    def parts(self) -> list[ModelPart]:
-        parts = list(self._parts.values())
-        other_s = time.process_time() - self._uncounted_s - sum(part.cpu_s for part in parts)
-        return [*parts, ModelPart("other code", cpu_s=max(0.0, other_s))]
+        self._thread, self.usage = _Thread(), Usage(on_parts)
 
     def on_change(self, changed: Any) -> None:
         """Drop the forms of this booster, and of all objects that hold it."""
@@ -108,28 +101,16 @@ class Accelerator:
         is_internal = outer is model or (outer is not None and not is_plain)  # as a forest calls its trees
         if is_internal or checking.thread == threading.get_ident():
             return library(*arguments, **keywords)
-        part = self._part(f"{type(model).__name__}.{library.__name__}")
-        thread.model, began_s = model, time.thread_time() - thread.counted_s
+        part = self.usage.part(f"{type(model).__name__}.{library.__name__}")
+        thread.model, began_s = model, self.usage.clock_s()
         try:
             if is_plain:
                 return self._run(part, library, model, arguments[1], keywords)
             part.why_not = "it is called with other arguments than its input"
             return library(*arguments, **keywords)
         finally:
-            own_s = time.thread_time() - thread.counted_s - began_s
-            thread.model, thread.counted_s = outer, thread.counted_s + own_s
-            part.calls += 1
-            part.cpu_s += own_s
-            if time.monotonic() >= self._report_s or part.calls.bit_count() == 1:
-                self._report_s = time.monotonic() + REPORT_S
-                self._on_parts(self.parts())
-
-    def _part(self, name: str) -> ModelPart:
-        if not self._parts:
-            self._uncounted_s = time.process_time()
-        if name not in self._parts and len(self._parts) < PARTS_MAX:
-            self._parts[name] = ModelPart(name)
-        return self._parts.get(name) or ModelPart(name)
+            thread.model = outer
+            self.usage.count(part, began_s)
 
     def _run(self, part: ModelPart, library: Method, model: Any, given: Any, keywords: Mapping[str, Any]) -> Any:
         record = self._record(model)
@@ -140,12 +121,15 @@ class Accelerator:
             is_reloaded = record.calls < CALLS_MIN and self._short_lives[record.kind] >= SHORT_LIVES
             part.why_not = RELOADED if is_reloaded else _reason(error)
             if isinstance(error, Mismatch) and self._record(model) is record:  # else another thread has changed it
-                record.why_off, self._report_s = str(error), 0.0
+                record.why_off = str(error)
+                self.usage.report_soon()
                 self._on_mismatch()
         else:
             part.how, record.debt_s = form.how, record.debt_s - record.call_s
             part.compiled_calls += 1
             return form.finish(prepared, rows)
+        if library.__module__.startswith("catboost."):
+            keywords = {**catboost_threads(given), **keywords}
         began_s = time.perf_counter()
         record.calls += 1
         result = library(model, given, **keywords)
@@ -216,8 +200,8 @@ class Accelerator:
                 give_back_free_memory()
             took_s = time.thread_time() - began_s
             record.work_s, record.debt_s = 0.0, record.debt_s + took_s
-            self._thread.counted_s += took_s
-            self._uncounted_s, self._report_s = self._uncounted_s + took_s, 0.0
+            self.usage.exclude(took_s)
+            self.usage.report_soon()
 
 
 def _is_supported(kind: str, method: str) -> bool:
@@ -233,6 +217,8 @@ def _form_of(library: Library, method: str, model: Any, rows: Rows, trees: progr
         raise Unsupported(f"it has no compiled form for this {type(rows.given).__name__}")
     elif kind in LINEAR:
         program = programs.of_linear(model, method, rows)
+    elif kind.startswith("catboost.") and model.get_cat_feature_indices() and isinstance(rows, Table):
+        program = catboost_rows.of_categories(library, model, rows)
     elif kind in programs.ESTIMATORS:
         program = programs.of_trees(model, method, rows, trees)
     else:

@@ -21,7 +21,7 @@ from idunno.runtimes.compiled.parts import FLOAT64, Unsupported
 from idunno.runtimes.in_place.arguments import CSR, NUMBERS, Rows, Table
 from idunno.runtimes.in_place.forms import Form, Library
 from idunno.runtimes.in_place.programs import of_transformer
-from idunno.runtimes.in_place.results import are_same, csr_of
+from idunno.runtimes.in_place.results import are_same, csr_hstack, csr_of
 
 
 @dataclass(eq=False)
@@ -105,6 +105,8 @@ class Branches(Form):
         result = self._stacked([prepared[:, one] if isinstance(one, slice) else outcomes[one] for one in self._order])
         if self._stacks_alike and (not self._stacking.is_due(rows.count) or is_busy()):
             return result
+        if is_busy():
+            return self._by_library(outcomes, rows)
         with self._stacking.comparing(), check():
             expected = self._by_library(outcomes, rows)
             self._stacks_alike = are_same(result, expected)
@@ -119,7 +121,7 @@ class Branches(Form):
         if not self._model.sparse_output_:
             return np.hstack([one.toarray() if sparse.issparse(one) else one for one in parts])
         runs = groupby(parts, sparse.issparse)
-        return sparse.hstack([one for is_csr, run in runs for one in (run if is_csr else [csr_of(np.hstack([*run]))])])
+        return csr_hstack([one for is_csr, run in runs for one in (run if is_csr else [csr_of(np.hstack([*run]))])])
 
 
 def _is_plain(result: Any, count: int) -> bool:

@@ -15,7 +15,7 @@ from idunno.runtimes.in_place.arguments import Rows, rows_of
 from idunno.runtimes.in_place.programs import Program
 from idunno.runtimes.in_place.results import are_same, packer_like
 
-Library: TypeAlias = Callable[[Any, Any], Any]
+Library: TypeAlias = Callable[..., Any]
 """The library's own method, which takes an estimator and its input."""
 
 

@@ -16,11 +16,10 @@ from idunno.runner.patching.hooks import LIBRARIES
 from idunno.runtimes.common.tables import class_of, library_of
 from idunno.runtimes.compiled import boosters, estimators, steps
 from idunno.runtimes.compiled.inputs import probe_columns
-from idunno.runtimes.compiled.model import BLOCK_CELLS, BLOCK_ROWS_MIN, Compiler
+from idunno.runtimes.compiled.model import BLOCK_CELLS, BLOCK_ROWS_MIN, Compiler, accepted_probes
 from idunno.runtimes.compiled.parts import (
     FLOAT64,
     SPREAD,
-    Declined,
     Estimator,
     Feature,
     Step,
@@ -204,13 +203,10 @@ class _Blocks:
 
     def probes(self, rows: Matrix) -> Rows:
         """Without those that are left to the library. Raises Unsupported."""
-        columns = probe_columns(list(self._features.values()), self._compiler.probe_rows, {})
-        while len(columns[0]) >= BLOCK_ROWS_MIN // 4:
-            made = rows_of(rows.like(list(self._features), columns))
-            try:
-                self._block(made, slice(0, made.count))
-            except Declined as declined:
-                columns = [one[~declined.rows] for one in columns]
-            else:
-                return made
-        raise Unsupported("it rejects too many synthetic rows to be checked")
+
+        def rows_with(columns: Mapping[int, Array]) -> Rows:
+            return rows_of(rows.like(list(columns), list(columns.values())))
+
+        count = self._compiler.probe_rows
+        columns = dict(zip(self._features, probe_columns(list(self._features.values()), count, {}), strict=True))
+        return rows_with(accepted_probes(columns, lambda some: self._block(rows_with(some), slice(0, count))))

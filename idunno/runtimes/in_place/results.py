@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from functools import cache, partial
+from itertools import accumulate
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -72,6 +73,18 @@ def _empty_csr() -> Any:
 def csr_of(matrix: Array) -> Any:
     rows, columns = np.nonzero(matrix != 0)
     return csr(matrix[rows, columns], columns, rows.searchsorted(np.arange(len(matrix) + 1)), matrix.shape[1])
+
+
+def csr_hstack(parts: list[Any]) -> Any:
+    """`scipy.sparse.hstack`, without its overhead for one row."""
+    from scipy import sparse
+
+    *firsts, width = accumulate((one.shape[1] for one in parts), initial=0)
+    is_plain = all(type(one) is sparse.csr_matrix and one.indices.dtype == np.int32 for one in parts)
+    if parts[0].shape[0] > 1 or not is_plain or width >= 2**31:
+        return sparse.hstack(parts)
+    columns = np.concatenate([one.indices + first for one, first in zip(parts, firsts, strict=True)])
+    return csr(np.concatenate([one.data for one in parts]), columns, np.array([0, len(columns)]), width)
 
 
 def are_same(ours: Any, theirs: Any) -> bool:

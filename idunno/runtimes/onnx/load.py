@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import ModelFailed
 from idunno.inputs.tensors.feeds import Group
+from idunno.models import model_toml
 from idunno.models.batching import Mode, Reason
 from idunno.models.kinds.interface import Setup
 from idunno.models.signature import DESCRIPTION_CHARACTERS_MAX, TEXT, Signature
@@ -114,8 +115,11 @@ class OnnxModel(SelfDescribing):
         policy = stored.batching
         if policy.merged is None:
             stored = stored.with_batching(replace(policy, merged=policy.mode is not Mode.ALONE))
-        if stored.image is not None:
-            stored = replace(stored, picture=replace(stored.image, **self._setup.settings.get("image", {})))
+        if stored.image is not None and (options := self._setup.settings.get("image")):
+            stated = model_toml.of_folder(self._setup.folder).image
+            stored = replace(
+                stored, picture=replace(stored.image, **{key: options[key] for key in options.keys() - stated})
+            )
         task = self._setup.settings.get("task")  # it was exported from a repository
         return replace(stored, task=task, source=self._setup.source) if task else stored
 

@@ -28,7 +28,7 @@ from idunno.runtimes.trees.lightgbm import link_of
 _XGBOOST_INTEGERS: Final = dict(enumerate(("i1", "u1", "i2", "u2", "i4", "u4", "i8", "u8"), start=9))
 """By XGBoost's number for the type of an array. It rejects categories of another integer type."""
 _PROBED_CELLS: Final = 200_000
-_CATBOOST_BLOCK_ROWS: Final = 128
+CATBOOST_BLOCK_ROWS: Final = 128
 """One thread computes these, while the others would spin."""
 
 
@@ -269,12 +269,7 @@ class CatBoost(Booster):
     def adapt(self, threads: int) -> None:
         """It would take all cores, whatever OMP_NUM_THREADS says."""
         self.threads = threads
-
-        def thread_count(table: Any) -> dict[str, int]:
-            is_small = hasattr(table, "shape") and table.shape[0] <= _CATBOOST_BLOCK_ROWS
-            return {"thread_count": 1 if is_small else threads}
-
-        _wrap(self._model, ("predict", "predict_proba"), self._as_array, thread_count)
+        _wrap(self._model, ("predict", "predict_proba"), self._as_array, lambda table: catboost_threads(table, threads))
 
     def predict_from(self, offsets: Any, table: Any, method: str) -> Any:
         return getattr(self._model, method)(self.pool(table, offsets))
@@ -298,8 +293,14 @@ class CatBoost(Booster):
         """For floats, or a few rows with strings too. One row takes a fifth of the time then."""
         if not hasattr(table, "iloc") or table.ndim != 2 or table.columns.tolist() != self.names:
             return table
-        types = {np.dtype(float), np.dtype(object)} if len(table) <= _CATBOOST_BLOCK_ROWS else {np.dtype(float)}
+        types = {np.dtype(float), np.dtype(object)} if len(table) <= CATBOOST_BLOCK_ROWS else {np.dtype(float)}
         return table.to_numpy() if set(table.dtypes) <= types else table
+
+
+def catboost_threads(table: Any, threads: int = -1) -> dict[str, int]:
+    """The `thread_count` for this input. With a few rows, further threads would only spin."""
+    shape = (len(table),) if type(table) is list else getattr(table, "shape", ())
+    return {"thread_count": 1 if shape and shape[0] <= CATBOOST_BLOCK_ROWS else threads}
 
 
 def booster_of(model: Any, named: Sequence[str] = ()) -> Booster | None:

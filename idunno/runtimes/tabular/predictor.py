@@ -11,7 +11,6 @@ import numpy as np
 from msgspec import structs
 
 from idunno.base.errors import InvalidArgument, ModelFailed
-from idunno.inputs.tables.frames import Frame
 from idunno.models import model_toml, objects
 from idunno.models.columns import samples_of
 from idunno.models.kinds.interface import Predictor, Setup
@@ -101,7 +100,8 @@ def _with_frames(library: str, call: Callable[..., Any], batch: Any, /, **params
 def with_columns(predictor: Predictor, walk: Walk, texts: Collection[Name] | None = None) -> TablePredictor:
     """`texts`: the string columns, if a signature enforces the types. Only those are restored."""
     if texts is None:
-        restore = Restorer(walk.columns, has_types=walk.rounds_inputs)
+        order = walk.names if getattr(predictor.predict, "func", None) is _in_order else ()
+        restore = Restorer(walk.columns, has_types=walk.rounds_inputs, order=order)
     else:
         columns = {name: replace(one, plain=range(0)) for name, one in walk.columns.items() if name in texts}
         restore = Restorer(dict.fromkeys(walk.columns, UNKNOWN) | columns, has_types=False)
@@ -193,9 +193,8 @@ def _predictor(model: Any, walk: Walk, call: Callable[..., Any]) -> Predictor:
 def _in_order(call: Callable[..., Any], names: list[str], frame: Any, /, **params: Any) -> Any:
     """The columns that the model drops are filled with NaN. model.toml may have renamed all."""
     given = frame.columns.tolist()
-    if given != names and set(given) <= set(names):  # `reindex` takes longer than a compiled model
-        columns, absent = dict(zip(given, frame._iter_column_arrays(), strict=True)), np.full(len(frame), np.nan)
-        frame = Frame({name: columns.get(name, absent) for name in names}, len(frame)).to_pandas()
+    if given != names and set(given) <= set(names):
+        frame = frame.reindex(columns=names)
     return call(frame, **params)
 
 

@@ -23,10 +23,10 @@ _NUMBERS: Final = frozenset(TYPES) - {TEXT}
 
 class Restorer:
     """`has_types`: whether the types of numbers matter. A typed input then keeps its own, and any
-    other gets those of the training."""
+    other gets those of the training. `order`: all columns, if the dropped ones must be present."""
 
-    def __init__(self, columns: Mapping[Name, TrainedColumn], *, has_types: bool) -> None:
-        self.columns, self._has_types = columns, has_types
+    def __init__(self, columns: Mapping[Name, TrainedColumn], *, has_types: bool, order: Sequence[Name] = ()) -> None:
+        self.columns, self._has_types, self._order = columns, has_types, dict.fromkeys(order)
         self.categories = {
             name: Categories(name, column)
             for name, column in columns.items()
@@ -61,6 +61,8 @@ class Restorer:
                 columns[label] = _as_numbers(columns[label])
         for label, type_ in self._types(list(columns), origin).items():
             columns[label] = _cast(columns[label], type_)
+        if columns.keys() < self._order.keys():  # pandas' `reindex` takes longer than a compiled model
+            columns = dict.fromkeys(self._order, np.full(len(given), np.nan)) | columns
         return {first.name: Frame(columns, len(given))}
 
     def note(self, specs: Sequence[TensorSpec], arrays: Mapping[str, Any], origin: Origin) -> str:

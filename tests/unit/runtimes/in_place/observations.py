@@ -29,7 +29,7 @@ def accelerated() -> Iterator[Accelerator]:
         yield accelerator
     finally:
         hooks.accelerator = None
-    assert not mismatches, accelerator.parts()
+    assert not mismatches, accelerator.usage.parts()
 
 
 def described(value):

@@ -55,7 +55,7 @@ class Acceleration:
             try:
                 return (yield)
             finally:
-                for part in accelerator.parts():
+                for part in accelerator.usage.parts():
                     self.calls[part.name] += part.calls
                     self.compiled[part.name] += part.compiled_calls
 

@@ -36,7 +36,7 @@ def start(monkeypatch):
 
 
 def parts():
-    return {part.name: part for part in hooks.accelerator.parts()}
+    return {part.name: part for part in hooks.accelerator.usage.parts()}
 
 
 def compiled():

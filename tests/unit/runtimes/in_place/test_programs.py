@@ -35,7 +35,7 @@ def compiled_share(programs, rounds) -> float:
                 if found := difference(wanted, seen):
                     statements = [statement for statement, _ in expected[: at + 1]]
                     pytest.fail("\n".join([f"{recipe}, seed {seed}: {program.model}", *statements, found]))
-        parts += accelerator.parts()
+        parts += accelerator.usage.parts()
     return sum(part.compiled_calls for part in parts) / sum(part.calls for part in parts)
 
 

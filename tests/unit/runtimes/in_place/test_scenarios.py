@@ -19,6 +19,7 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer, MinMaxScaler, OneHotEncoder, StandardScaler
 
+from idunno.runtimes.in_place.results import are_same, csr_hstack
 from tests.unit.runtimes.in_place.observations import accelerated, described, difference, observed
 from tests.unit.runtimes.in_place.random_models import RECIPES
 from tests.unit.runtimes.in_place.random_programs import Program
@@ -117,9 +118,10 @@ def test_a_program_cannot_tell_that_it_is_accelerated(calls):
         return [observed(lambda call=call: described(call())) for call in calls()]
 
     expected = trace()
-    with accelerated():
+    with accelerated() as accelerator:
         found = difference(expected, trace())
     assert not found, found
+    assert any(part.compiled_calls for part in accelerator.usage.parts())
 
 
 def compiled_calls(function, inputs) -> int:
@@ -132,7 +134,7 @@ def compiled_calls(function, inputs) -> int:
     with accelerated() as accelerator:
         found = difference(expected, trace())
     assert not found, found
-    return sum(part.compiled_calls for part in accelerator.parts())
+    return sum(part.compiled_calls for part in accelerator.usage.parts())
 
 
 def test_a_deprecation_at_every_call_is_repeated_by_the_form(monkeypatch):
@@ -152,12 +154,38 @@ def test_trees_take_an_array_of_objects_that_are_numbers():
     assert compiled_calls(model.predict_proba, [rows, rows[:1], *odd]) >= 2
 
 
+@pytest.mark.parametrize("classes", [2, 3])
+def test_catboost_with_categories_gets_a_few_rows_as_an_array(classes):
+    from catboost import CatBoostClassifier
+
+    model = CatBoostClassifier(20, cat_features=["rooms", "city"], verbose=0, allow_writing_files=False, thread_count=1)
+    model.fit(FRAME, (FRAME.rooms + Y + (FRAME.city == "a")) % classes)
+    usual = [FRAME, FRAME[:1], FRAME.assign(size=np.nan, city="new"), FRAME.assign(size=2**60 + 2**36 + 1)]
+    usual += [FRAME.astype({"city": kind, "rooms": kind}) for kind in (object, "category")]
+    cities = [pd.Series(["a"] * 59 + [cell], dtype=object) for cell in (None, np.nan, 1.0, True, b"a", ["a"])]
+    cities.append(pd.Categorical(["a"] * 60, ["a", 1.5]))
+    odd = [usual[4].assign(city=cells) for cells in cities]
+    odd += [FRAME.assign(size=1e300), FRAME.assign(size="1"), FRAME.iloc[:, ::-1], pd.concat([FRAME] * 3)]
+    for method in ("predict", "predict_proba"):
+        assert compiled_calls(lambda rows, method=method: getattr(model, method)(rows), usual + odd) == len(usual)
+
+
+@pytest.mark.parametrize("dtype", [np.int64, np.float32, np.float64])
+def test_single_sparse_rows_are_joined_as_by_scipy(dtype):
+    from scipy import sparse
+
+    for row in np.maximum(X, 0):
+        parts = [sparse.csr_matrix(row), sparse.csr_matrix((1, 4)), sparse.csr_matrix((9 * row).astype(dtype))]
+        assert are_same(csr_hstack(parts), sparse.hstack(parts))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_a_form_does_not_keep_its_model_alive(recipe):
-    with accelerated():
+    with accelerated() as accelerator:
         program = Program(recipe, 0)
         program.run(rounds=0)
+        assert any(part.compiled_calls for part in accelerator.usage.parts())
         model = weakref.ref(program.model)
         del program
         gc.collect()

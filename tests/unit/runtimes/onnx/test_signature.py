@@ -137,11 +137,15 @@ def test_a_model_toml_changes_only_what_it_says_of_a_configuration(tmp_path: Pat
 
 
 REDUCE = {"model.toml": "[image]\nreduce_jpeg = true"}
+REDUCE_OPTION = {"idunno-entry.json": '{"entry": "", "api": "", "settings": {"image": {"reduce_jpeg": true}}}'}
 
 
-@pytest.mark.parametrize(
-    "files", [REDUCE, {"idunno-entry.json": '{"entry": "", "api": "", "settings": {"image": {"reduce_jpeg": true}}}'}]
-)
+def test_model_toml_overrides_the_reduce_jpeg_of_an_export(tmp_path: Path) -> None:
+    files = {"preprocessor_config.json": json.dumps(CONFIG), "model.toml": "[image]\nreduce_jpeg = false"}
+    assert not signature(tmp_path, IMAGES, files | REDUCE_OPTION).image.reduce_jpeg
+
+
+@pytest.mark.parametrize("files", [REDUCE, REDUCE_OPTION])
 def test_reduce_jpeg_adds_to_a_configuration(tmp_path: Path, files: dict[str, str]) -> None:
     exact = signature(tmp_path, IMAGES, {"preprocessor_config.json": json.dumps(CONFIG)})
     assert "reduce_jpeg" not in model_toml.write(exact)  # which 0.4.0 would refuse
