@@ -5,6 +5,7 @@ import pickle
 import numpy as np
 import pytest
 
+from idunno.runtimes.in_place.accelerator import RELOADED
 from tests.cluster.harness import Cluster, until
 from tests.cluster.serving.support import post
 from tests.support.python_models import write
@@ -36,7 +37,7 @@ def cluster():
     [
         pytest.param("code", "model.py", MODEL, "predict: compiled", id="model.py"),
         pytest.param("app", "main.py", APP.replace("FOREST", "forest"), "predict: compiled", id="app"),
-        pytest.param("reload", "main.py", APP.replace("FOREST", "read()"), "once", id="app that reloads"),
+        pytest.param("reload", "main.py", APP.replace("FOREST", "read()"), RELOADED, id="app that reloads"),
     ],
 )
 def test_the_page_says_how_an_estimator_runs(cluster, tmp_path, name, file, code, shown):

@@ -5,6 +5,7 @@ import json
 from datetime import date, datetime, time
 from decimal import Decimal
 
+import numpy as np
 import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -17,6 +18,7 @@ from idunno.base.errors import InvalidArgument
 from idunno.inputs.common import record_file
 from idunno.inputs.common.rows import Budget, sample_indices
 from idunno.inputs.formats import open_source
+from idunno.inputs.tables.frames import Frame
 from idunno.inputs.tensors.feeds import feeds
 from idunno.models.options import Options
 from idunno.models.signature import Column, Signature, TensorSpec
@@ -303,3 +305,14 @@ def test_the_rows_of_a_jobs_check_are_not_decoded_again(tmp_path, monkeypatch):
     found = frame_of([source.read(row, row + 1, Budget()) for row in rows])
     source.close()
     assert_frame_equal(found, table.iloc[rows].reset_index(drop=True))
+
+
+@pytest.mark.parametrize("count", [0, 1, 3])
+@pytest.mark.parametrize("dtype", ["str", "string[python]", pd.ArrowDtype(pa.string()), "category"])
+def test_a_model_gets_the_dataframe_that_pandas_would_build_and_may_change_it(dtype, count):
+    words = pd.array(["a", None, "b"][:count], dtype)
+    columns = {"x": np.ones(count), "word": words, "n": np.arange(count), "again": words, "y": np.zeros(count)}
+    frame, expected = Frame(columns, count), pd.DataFrame(columns, copy=True)
+    changed = frame.to_pandas()
+    changed.iloc[:1, :2] = np.nan
+    assert_frame_equal(frame.to_pandas(), expected)

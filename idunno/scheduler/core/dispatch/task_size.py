@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 TASK_US: Final = 250_000
 """The target duration of a task. Dispatch (1 ms) then costs 0.4 %, and neither a lost worker nor a
-waiting model loses more than this."""
+waiting model loses much."""
 CHEAP_QUERIES: Final = 64
 CHEAP_US: Final = 100_000
 """The target duration of a task with more than CHEAP_QUERIES rows. Shares are counted in rows, so a

@@ -4,6 +4,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import msgspec
 import onnx
@@ -198,8 +199,12 @@ def test_a_name_of_the_hub_without_its_prefix_is_a_missing_path() -> None:
         play(FakeCluster(), lambda cluster: cluster.deploy("dog", "org/name"))
 
 
-@pytest.mark.parametrize(("line", "version"), [("crop = 8", 0), ("reduce_jpeg = true", 8)])
-def test_a_setting_that_old_workers_would_ignore_waits_for_the_upgrade(tmp_path: Path, line: str, version: int) -> None:
-    (tmp_path / "dog.onnx").write_bytes(onnx_model([]).SerializeToString())
-    (tmp_path / "dog.toml").write_text(f"[image]\n{line}")
-    assert find_model(tmp_path / "dog.onnx").settings().machine_version == version
+def test_a_setting_that_old_workers_would_ignore_waits_for_the_upgrade(folder: Path, monkeypatch) -> None:
+    check = AsyncMock(side_effect=Incompatible("not upgraded"))
+    monkeypatch.setattr("idunno.client.connection.base.Base._check_upgraded", check)
+    (folder / "dog.toml").write_text("[image]\ncrop = 8")
+    assert find_model(folder / "dog.onnx").settings().machine_version == 0
+    (folder / "dog.toml").write_text("[image]\nreduce_jpeg = true")
+    with pytest.raises(Incompatible):
+        play(FakeCluster(), lambda cluster: cluster.deploy("dog", folder / "dog.onnx"))
+    assert check.call_args.args[0] == 8

@@ -220,6 +220,11 @@ def catboost(rng, task):
     return kind(iterations=4, depth=3, thread_count=1, verbose=0, allow_writing_files=False)
 
 
+def catboost_with_categories(rng, task):
+    """One-hot: with target statistics, CatBoost itself may hang after a copy has been refitted."""
+    return catboost(rng, task).set_params(cat_features=tuple(CATEGORIES), one_hot_max_size=255)
+
+
 def estimator(rng, task):
     return rng.choice([linear, linear, trees, xgboost, lightgbm])(rng, task)
 
@@ -283,6 +288,7 @@ RECIPES = {
     "histograms-categories": Recipe("categoricals", [histograms]),
     "xgboost-categories": Recipe("categoricals", [xgboost]),
     "lightgbm-categories": Recipe("categoricals", [lightgbm]),
+    "catboost-categories": Recipe("categoricals", [catboost_with_categories]),
     "xgboost-native": Recipe("numbers", [xgboost], is_native=True),
     "lightgbm-native": Recipe("numbers", [lightgbm], is_native=True),
     "xgboost-native-categories": Recipe("categoricals", [xgboost], is_native=True),

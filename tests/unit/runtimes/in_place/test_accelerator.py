@@ -118,6 +118,29 @@ def test_a_wrapped_booster_of_a_model_file_is_compiled_with_its_categories(start
     assert compiled() == {name}
 
 
+@pytest.mark.slow
+def test_an_estimator_inside_a_pyfunc_is_compiled(start, serve, tmp_path):
+    pyfunc, model = pytest.importorskip("mlflow.pyfunc"), tree()
+
+    class Doubled(pyfunc.PythonModel):
+        def predict(self, context, model_input, params=None):
+            return 2 * model.predict(np.asarray(model_input))
+
+    pyfunc.save_model(tmp_path / "saved", python_model=Doubled(), input_example=ROWS, pip_requirements=[])
+    served, _ = serve(tmp_path / "saved"), start(eager=True)
+    assert served(ROWS.tolist()) == (2 * ROWS[:, 0]).tolist()
+    assert compiled() == {"DecisionTreeRegressor"}
+
+
+@pytest.mark.parametrize(("count", "keywords", "expected"), [(1, {}, 1), (200, {}, -1), (1, {"thread_count": 2}, 2)])
+def test_catboost_runs_a_few_rows_on_one_thread_by_default(start, monkeypatch, count, keywords, expected):
+    from catboost import CatBoostRegressor
+
+    model, _ = CatBoostRegressor(), start()
+    monkeypatch.setattr(model, "_predict", lambda rows, kind, first, last, threads, *more: threads)
+    assert model.predict([[1.5, "a"]] * count, **keywords) == expected
+
+
 def test_only_new_versions_that_allow_it_are_compiled_in_place(start, deploy):
     def load(folder, signature=None, **settings):
         hooks.accelerator = None

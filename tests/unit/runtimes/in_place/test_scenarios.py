@@ -121,7 +121,7 @@ def test_a_program_cannot_tell_that_it_is_accelerated(calls):
     with accelerated() as accelerator:
         found = difference(expected, trace())
     assert not found, found
-    assert any(part.compiled_calls for part in accelerator.usage.parts())
+    assert any(part.compiled_calls for part in accelerator.usage.parts()) == ("overrides" not in calls.__name__)
 
 
 def compiled_calls(function, inputs) -> int:
@@ -183,9 +183,10 @@ def test_single_sparse_rows_are_joined_as_by_scipy(dtype):
 @pytest.mark.parametrize("recipe", RECIPES)
 def test_a_form_does_not_keep_its_model_alive(recipe):
     with accelerated() as accelerator:
-        program = Program(recipe, 0)
-        program.run(rounds=0)
-        assert any(part.compiled_calls for part in accelerator.usage.parts())
+        seeds = iter(range(30))
+        while not any(part.compiled_calls for part in accelerator.usage.parts()):
+            program = Program(recipe, next(seeds))
+            program.run(rounds=0)
         model = weakref.ref(program.model)
         del program
         gc.collect()
