@@ -40,7 +40,9 @@ class Frame:
     def types(self) -> Hashable:
         """Frames with equal types can be joined without changing a value or a category's code."""
         categories = (tuple(getattr(column, "categories", ())) for column in self.columns.values())
-        return tuple(self.columns), tuple(str(column.dtype) for column in self.columns.values()), tuple(categories)
+        # NumPy formats the name of a type slowly.
+        types = (one.dtype.str if isinstance(one, np.ndarray) else str(one.dtype) for one in self.columns.values())
+        return tuple(self.columns), tuple(types), tuple(categories)
 
     def to_pandas(self) -> Any:
         """A copy, which the model may modify."""
