@@ -60,3 +60,9 @@ def some_of(names: Sequence[str], most: int = 6) -> str:
 def document_text(content: bytes) -> str:
     """A text file as editors save it. Raises UnicodeDecodeError."""
     return content.decode("utf-16" if content[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE) else "utf-8-sig")
+
+
+def sentence(text: str) -> str:
+    """The text with a capital and a full stop. One that begins with a name keeps its case."""
+    first = text.partition(" ")[0]
+    return f"{text[:1].upper() + text[1:] if first.isalpha() else text}{'' if text.endswith('.') else '.'}"

@@ -214,6 +214,17 @@ class Attention(msgspec.Struct, AsDataclass, frozen=True):
     stream: str = ""
     application: str = ""
     schedule: str = ""
+    kind: str = ""  # listed in docs/reference/problems.md; "" from a node before 0.5.0
+
+    @property
+    def subject(self) -> str:
+        """The name of what has the problem; "" for the cluster."""
+        return self.model or self.stream or self.application or self.schedule or self.node
+
+    @property
+    def key(self) -> str:
+        """The identity of the problem, which stays while its texts change."""
+        return f"{self.kind}/{self.subject}/{self.node}"
 
 
 class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
@@ -262,6 +273,8 @@ class StatusResponse(msgspec.Struct, AsDataclass, frozen=True):
     streams: list[StreamInfo] = []
     # files (with old versions and the trash) | jobs | models | other -> the bytes of one copy
     stored_bytes: dict[str, int] = {}
+    # What is under way or away, so that `status --check` does not pass yet; None before 0.5.0.
+    unsettled: list[str] | None = None
 
 
 class UpgradeNode(msgspec.Struct, AsDataclass, frozen=True):

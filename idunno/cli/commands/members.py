@@ -1,13 +1,16 @@
 # Commands for the cluster's members: status, leaving, pausing, upgrades and clocks.
 from __future__ import annotations
 
+import math
 import os
+import time
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from idunno.base.errors import IdunnoError
 from idunno.cli.common import attention, render
 from idunno.cli.common.options import NODE, Section, Until, command, settings
 from idunno.cli.common.running import agree, can_ask, note, result, usage, work
@@ -17,6 +20,8 @@ if TYPE_CHECKING:
     from idunno.coordinator.api import GoneNode, Member, NodePause, StatusResponse
     from idunno.scheduler.api.calls import ModelInfo
 
+WAIT_S = 300.0
+POLL_S = 1.0
 REFUSED_S = 1.0
 """If the user lacks the permission, or names a node that does not exist, the refusal comes within
 this time. No other message is shown before that."""
@@ -69,10 +74,48 @@ def _resources(member: Member) -> dict[str, object]:
 
 
 @command("status", section=Section.CLUSTER, brief="show cluster health", example="idunno status")
-def status() -> None:
+@click.option("--check", is_flag=True, help="Exit with 1 on an urgent problem, or until nodes and models are ready.")
+@click.option(
+    "--wait",
+    type=click.FloatRange(0),
+    is_flag=False,
+    flag_value=math.inf,
+    metavar="[SECONDS]",
+    help=f"Like --check, but first wait this long for it to pass (default: --timeout, or {WAIT_S:g}).",
+)
+def status(check: bool, wait: float | None) -> None:
     """Show whether the cluster is healthy, and if not, why."""
-    response = work(lambda cluster: cluster.status())
+    response = _await_status((settings().timeout_s or WAIT_S) if wait == math.inf else wait or 0.0)
     result(response, lambda: _status_page(response))
+    if (check or wait is not None) and (obstacles := _obstacles(response)):
+        raise click.ClickException(f"the check has failed: {obstacles}")
+
+
+def _obstacles(response: StatusResponse) -> str:
+    """Why the check fails; "" if it passes."""
+    unsettled = response.unsettled
+    if unsettled is None:  # a node before 0.5.0
+        unsettled = [why for why in response.why.split("; ") if why and why != "there is only one voter"]
+    return "; ".join([*(entry.title for entry in response.attention if entry.level == "now"), *unsettled])
+
+
+def _await_status(wait_s: float) -> StatusResponse:
+    """The first status that passes the check, or else the last. The node may still be starting."""
+    deadline, shown = time.monotonic() + wait_s, ""
+    while True:
+        try:
+            response = work(lambda cluster: cluster.status())
+            obstacles = _obstacles(response)
+            if not obstacles or not time.monotonic() < deadline:
+                return response
+        except IdunnoError as error:
+            if not error.retryable or not time.monotonic() < deadline:
+                raise
+            obstacles = str(error)
+        if obstacles != shown:
+            note(f"waiting: {render.printable(obstacles)}")
+            shown = obstacles
+        time.sleep(POLL_S)
 
 
 def _stored(by_kind: dict[str, int]) -> str:

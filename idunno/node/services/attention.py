@@ -1,17 +1,19 @@
-# The list of issues that need an operator. The dashboard, `status`, `top` and `doctor` all show it.
+# The list of problems that need an operator. All views, the metrics and notifications use it.
 #
 # Rule 1: what the cluster fixes by itself is not listed: an election, a suspicion, a running
 #         repair, a loading model.
 # Rule 2: each entry has the command to run next. Users copy it without reading, so it is never
 #         irreversible.
 # Rule 3: many entries of one kind become one, so the list fits on a screen whatever has happened.
+# Rule 4: notifications send an entry's title and command, so these hold names, but no error text.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
+from itertools import chain
 from typing import Final, NamedTuple
 
-from idunno.base.text import some_of
+from idunno.base.text import sentence, some_of
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
 from idunno.features.canary.api import CanaryReport
 from idunno.features.schedules.api import ScheduleInfo
@@ -22,6 +24,30 @@ NO_WORKER_S: Final = 30.0
 """A model that has found no worker in this time is unlikely to find one by itself."""
 ROLLED_BACK_S: Final = 3 * 86_400.0
 """How long a rollback by a rule is listed, unless a deploy follows: over a weekend."""
+KINDS: Final = {
+    "no-quorum": ("lost quorums", "idunno status"),
+    "consensus": ("machines do not take part in consensus", "idunno doctor"),
+    "files-lost": ("losses of files", "idunno repair"),
+    "clock": ("wrong clocks", "idunno clock"),
+    "node-failed": ("machines do not respond", "idunno members"),
+    "model-failing": ("models fail their requests", "idunno top"),
+    "model-unready": ("models could not be set up", "idunno models"),
+    "model-setup": ("setups of models fail on single machines", "idunno models"),
+    "model-workers": ("models have too few workers", "idunno models"),
+    "application": ("applications lack a model", "idunno app ls"),
+    "rollback": ("canaries were rolled back", "idunno models"),
+    "drift": ("models have drifted", "idunno drift --help"),
+    "stream": ("streams have problems", "idunno stream ls"),
+    "schedule": ("schedules have problems", "idunno schedule ls"),
+    "node-stopped": ("machines are stopped", "idunno members"),
+    "certificate": ("certificates need to be renewed", "idunno doctor"),
+    "disk-full": ("machines cannot store new data", "idunno repair"),
+    "disk-corrupt": ("disks corrupt data", "idunno doctor"),
+    "tasks-fail": ("machines fail their tasks", "idunno doctor"),
+    "configuration": ("machines have a configuration problem", "idunno doctor"),
+    "system-limit": ("machines are near a system limit", "idunno doctor"),
+}
+"""The kinds in the order of the list, each with the title and command of an entry for many."""
 
 
 class UnreadyModel(NamedTuple):
@@ -48,40 +74,36 @@ def attention(
     models: Sequence[UnreadyModel],
     *,
     since: Mapping[str, float],
-    shortage: str,
     clock_problem: str,
     now: float,
     rolled_back: Sequence[tuple[CanaryReport, float]] = (),
     applications: Sequence[BrokenApplication] = (),
     schedules: Sequence[ScheduleInfo] = (),
+    reported: Sequence[Attention] = (),
 ) -> list[Attention]:
-    """The urgent entries come first. `since`: when each member entered its state, by name.
-    `shortage`: the limit that this node has nearly reached. `rolled_back`: each with its time."""
+    """One entry for each problem. `since`: when each member entered its state, by name.
+    `rolled_back`: each with its time. `reported`: what single nodes know (features/health/)."""
     waiting = [model for model in models if model.has_failed or now - model.since >= NO_WORKER_S]
-    found = [
+    return [
         *_of_the_cluster(status, members, clock_problem),
-        *_few(
-            [_failed(status, member, since.get(member.name, 0.0)) for member in members if member.state == "failed"],
-            "machines do not respond",
-            "idunno members",
-        ),
-        *_few([_unready(model) for model in waiting], "models could not be set up", "idunno models"),
-        *_few(list(map(_broken, applications)), "applications lack a model", "idunno app ls"),
-        *_few(
-            [_rolled_back(report, at) for report, at in rolled_back if now - at < ROLLED_BACK_S],
-            "canaries were rolled back",
-            "idunno models",
-        ),
-        *_few([_halted(one) for one in status.streams if one.reason], "streams have problems", "idunno stream ls"),
-        *_few(list(_schedule_problems(schedules)), "schedules have problems", "idunno schedule ls"),
-        *_few(
-            [_stopped(member, since.get(member.name, 0.0)) for member in members if member.state == "stopped"],
-            "machines are stopped",
-            "idunno members",
-        ),
-        *_few(list(_machine_problems(status, members, shortage)), "machine problems", "idunno doctor"),
+        *(_failed(status, member, since.get(member.name, 0.0)) for member in members if member.state == "failed"),
+        *(_stopped(member, since.get(member.name, 0.0)) for member in members if member.state == "stopped"),
+        *map(_unready, waiting),
+        *map(_broken, applications),
+        *(_rolled_back(report, at) for report, at in rolled_back if now - at < ROLLED_BACK_S),
+        *(_halted(one) for one in status.streams if one.reason),
+        *_schedule_problems(schedules),
+        *_machine_problems(status, members),
+        *reported,
     ]
-    return sorted(found, key=lambda entry: entry.level != "now")
+
+
+def shortened(entries: Sequence[Attention]) -> list[Attention]:
+    """The list for a screen: urgent entries come first, and many of one kind become one."""
+    by_kind: dict[str, list[Attention]] = {kind: [] for kind in KINDS}
+    for entry in entries:
+        by_kind.setdefault(entry.kind, []).append(entry)
+    return sorted(chain.from_iterable(map(_few, by_kind.values())), key=lambda entry: entry.level != "now")
 
 
 def _of_the_cluster(status: StatusResponse, members: Sequence[Member], clock_problem: str) -> Iterator[Attention]:
@@ -90,17 +112,18 @@ def _of_the_cluster(status: StatusResponse, members: Sequence[Member], clock_pro
     if status.scheduler is None and voters and active <= voters // 2:
         why = (
             f"{active} of {voters} voters respond, and {voters // 2 + 1} are needed. Loaded models keep serving, but "
-            "nothing can be stored, deployed or submitted. Start the others; recover only if they are permanently lost."
+            "nothing can be stored, deployed or submitted. Start the others. If their addresses have changed, name one "
+            "with `idunno node run --seed HOST:PORT`. Recover only if they are permanently lost."
         )
-        yield Attention("now", NO_QUORUM, why, "idunno recover --help")
+        yield Attention("now", NO_QUORUM, why, "idunno recover --help", kind="no-quorum")
     if status.problem:
         title = f"{status.node} does not take part in consensus"
-        yield Attention("now", title, _sentence(status.problem), "idunno doctor", node=status.node)
+        yield Attention("now", title, sentence(status.problem), "idunno doctor", node=status.node, kind="consensus")
     if status.blocks_lost and not status.recovering:
         why = "No reachable machine has a copy of some of their blocks. Bring back the machines that are down."
-        yield Attention("now", "Some files cannot be read", why, "idunno repair")
+        yield Attention("now", "Some files cannot be read", why, "idunno repair", kind="files-lost")
     if clock_problem:
-        yield Attention("soon", "The cluster's time is wrong", _sentence(clock_problem), "idunno clock")
+        yield Attention("soon", "The cluster's time is wrong", sentence(clock_problem), "idunno clock", kind="clock")
 
 
 def _failed(status: StatusResponse, member: Member, since: float) -> Attention:
@@ -108,12 +131,22 @@ def _failed(status: StatusResponse, member: Member, since: float) -> Attention:
     if status.scheduler is not None:  # without one, nothing is copied and no node can be removed
         why = f"The others have taken over its work. {_start_or_remove(member)}"
     command = f"idunno grep -i {member.name} --since 1h"
-    return Attention("now", f"{member.name} does not respond", why, command, node=member.name, since=since)
+    return Attention(
+        "now", f"{member.name} does not respond", why, command, node=member.name, since=since, kind="node-failed"
+    )
 
 
 def _stopped(member: Member, since: float) -> Attention:
     why = f"It keeps its data and its membership. {_start_or_remove(member)}"
-    return Attention("soon", f"{member.name} is stopped", why, "idunno node run --help", node=member.name, since=since)
+    return Attention(
+        "soon",
+        f"{member.name} is stopped",
+        why,
+        "idunno node run --help",
+        node=member.name,
+        since=since,
+        kind="node-stopped",
+    )
 
 
 def _start_or_remove(member: Member) -> str:
@@ -126,33 +159,32 @@ def _unready(model: UnreadyModel) -> Attention:
     title = f"{what} could not be set up" if model.has_failed else f"{what} has no worker"
     command = f"idunno rollback {name}" if model.has_failed and model.can_roll_back else f"idunno explain {name}"
     level = "soon" if model.serving else "now"
-    why = _sentence(model.reason)
+    why = sentence(model.reason)
     if model.has_failed and not model.serving:
         why += f" Fix that and deploy it again, or remove it with `idunno undeploy {name}`."
-    return Attention(level, title, why, command, model=name, since=model.since)
+    return Attention(level, title, why, command, model=name, since=model.since, kind="model-unready")
 
 
 def _broken(application: BrokenApplication) -> Attention:
     name = application.name
     title = f"Application {name} {'lacks a model' if application.is_serving else 'is broken'}"
     why = f"{application.reason}. Have its owner deploy it again, or choose the models with `idunno app set {name}`."
-    return Attention(
-        "soon" if application.is_serving else "now", title, why, f"idunno app show {name}", application=name
-    )
+    level = "soon" if application.is_serving else "now"
+    return Attention(level, title, why, f"idunno app show {name}", application=name, kind="application")
 
 
 def _rolled_back(report: CanaryReport, since: float) -> Attention:
     name = report.model
     title = f"Version {report.version} of {name} was rolled back by its rule"
-    why = f"{_sentence(report.reason)} Version {report.stable} took over its requests."
-    return Attention("soon", title, why, f"idunno models {name}", model=name, since=since)
+    why = f"{sentence(report.reason)} Version {report.stable} took over its requests."
+    return Attention("soon", title, why, f"idunno models {name}", model=name, since=since, kind="rollback")
 
 
 def _halted(stream: StreamInfo) -> Attention:
     level = "soon" if stream.state == "paused" else "now"
     what = f"is {stream.state}" if stream.state in ("paused", "waiting") else "writes only dead letters"
     title = f"Stream {stream.name} {what}"
-    return Attention(level, title, _sentence(stream.reason), "idunno stream ls", stream=stream.name)
+    return Attention(level, title, sentence(stream.reason), "idunno stream ls", stream=stream.name, kind="stream")
 
 
 def _schedule_problems(schedules: Sequence[ScheduleInfo]) -> Iterator[Attention]:
@@ -161,44 +193,52 @@ def _schedule_problems(schedules: Sequence[ScheduleInfo]) -> Iterator[Attention]
     for schedule in schedules:
         name = schedule.name
         if schedule.reason:
-            yield Attention("soon", f"Schedule {name} is paused", _sentence(schedule.reason), command, schedule=name)
+            yield Attention(
+                "soon", f"Schedule {name} is paused", sentence(schedule.reason), command, schedule=name, kind="schedule"
+            )
         elif schedule.state != "paused" and schedule.last_run and schedule.last_state == "failed":
-            why = _sentence(schedule.last_error or f"its owner, {schedule.owner}, and admins can see why")
+            why = sentence(schedule.last_error or f"its owner, {schedule.owner}, and admins can see why")
             since = datetime.fromisoformat(schedule.last_run).timestamp()
-            yield Attention("soon", f"The last run of schedule {name} failed", why, command, since=since, schedule=name)
+            yield Attention(
+                "now",
+                f"The last run of schedule {name} failed",
+                why,
+                command,
+                since=since,
+                schedule=name,
+                kind="schedule",
+            )
 
 
-def _machine_problems(status: StatusResponse, members: Sequence[Member], shortage: str) -> Iterator[Attention]:
+def _machine_problems(status: StatusResponse, members: Sequence[Member]) -> Iterator[Attention]:
     """What is wrong with machines that respond."""
     for node, problem in sorted(status.disk_problems.items()):
-        yield Attention("now", f"{node} cannot store new data", _sentence(problem), "idunno repair", node=node)
+        yield Attention(
+            "now", f"{node} cannot store new data", sentence(problem), "idunno repair", node=node, kind="disk-full"
+        )
     for node, reason in sorted(status.set_aside.items()):
-        why = _sentence(f"it {reason}")
-        yield Attention("soon", f"Tasks fail on {node}", why, f"idunno explain {node}", node=node)
+        why = sentence(f"it {reason}")
+        yield Attention("soon", f"Tasks fail on {node}", why, f"idunno explain {node}", node=node, kind="tasks-fail")
     for node, count in sorted(status.blocks_rotten.items()):
         blocks = "1 corrupt block" if count == 1 else f"{count} corrupt blocks"
         why = f"It replaced {blocks} from other copies since its start. If this continues, replace its disk."
-        yield Attention("soon", f"The disk of {node} corrupts data", why, f"idunno scrub {node}", node=node)
+        yield Attention(
+            "soon", f"The disk of {node} corrupts data", why, f"idunno scrub {node}", node=node, kind="disk-corrupt"
+        )
     for member in members:
         if member.problem and member.state == "active":
             title = f"{member.name} has a configuration problem"
-            yield Attention("soon", title, _sentence(member.problem), "idunno doctor", node=member.name)
-    if shortage:
-        title = f"{status.node} is near a system limit"
-        yield Attention("soon", title, _sentence(shortage), "idunno doctor", node=status.node)
+            yield Attention(
+                "soon", title, sentence(member.problem), "idunno doctor", node=member.name, kind="configuration"
+            )
 
 
-def _few(entries: list[Attention], what: str, command: str) -> list[Attention]:
+def _few(entries: list[Attention]) -> list[Attention]:
     if len(entries) <= OF_A_KIND_MAX:
         return entries
-    subjects = (entry.node or entry.model or entry.stream or entry.application or entry.schedule for entry in entries)
-    names = list(dict.fromkeys(subjects))
-    why = f"Affected: {some_of(names, OF_A_KIND_MAX)}. {entries[0].title}: {entries[0].why}"
+    first, names = entries[0], list(dict.fromkeys(entry.subject for entry in entries))
+    what, command = KINDS.get(first.kind, ("problems", first.command))  # a newer node may have more kinds
+    why = f"Affected: {some_of(names, OF_A_KIND_MAX)}. {first.title}: {first.why}"
     level = "now" if any(entry.level == "now" for entry in entries) else "soon"
-    return [Attention(level, f"{len(entries)} {what}", why, command, since=min(entry.since for entry in entries))]
-
-
-def _sentence(text: str) -> str:
-    """A string that begins with a name keeps its case."""
-    first = text.partition(" ")[0]
-    return f"{text[:1].upper() + text[1:] if first.isalpha() else text}{'' if text.endswith('.') else '.'}"
+    since = min(entry.since for entry in entries)
+    return [Attention(level, f"{len(entries)} {what}", why, command, since=since, kind=first.kind)]

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -17,6 +17,7 @@ from idunno.coordinator.api import (
     MEMBER_EVENTS,
     MEMBERS,
     STATUS,
+    Attention,
     Member,
     MemberEvent,
     MemberEvents,
@@ -56,6 +57,13 @@ log = logging.getLogger("idunno.node")
 LEADER_S: Final = 1.0
 """The timeout for the leader's part of the status. A user is waiting, possibly because the leader
 is frozen."""
+
+
+class Problems(NamedTuple):
+    """All problems that a node knows of."""
+
+    entries: list[Attention]
+    is_complete: bool  # otherwise a problem without an entry may still be open
 
 
 class StatusService:
@@ -98,6 +106,13 @@ class StatusService:
         """The status from what this node knows without asking others."""
         leader_view = self._leader_view(errors=True) if self._driver.is_leader else None
         return status(self._seen(leader_view, self._streams.own_view() if self._streams else []))
+
+    async def problems(self) -> Problems:
+        """The problems of the whole cluster on the leader, and those that it can see elsewhere."""
+        streams = await self._streams.overview() if self._streams and self._driver.is_leader else []
+        view = self._leader_view(errors=False) if self._driver.is_leader else None
+        entries = status(self._seen(view, streams), every_problem=True).attention
+        return Problems(entries, view is not None and not view.recovering)
 
     def own_members(self) -> MembersResponse:
         view = {member.node: member for member in self._membership.view()}
@@ -179,6 +194,7 @@ class StatusService:
             response.jobs_wait,
             response.unconfined,
             response.mismatched,
+            response.unsettled or (),
         )
 
     def _leader_view(self, *, errors: bool) -> LeaderView:

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import Final
 
@@ -15,14 +15,14 @@ import msgspec
 
 from idunno.base.errors import WHEN_LOST
 from idunno.base.ids import NodeId
-from idunno.coordinator.api import Member, StatusResponse
+from idunno.coordinator.api import Attention, Member, StatusResponse
 from idunno.coordinator.state_machine.schema.records import COPIES_WANTED, NodeRecord
 from idunno.coordinator.views import paused
 from idunno.features.canary.api import CanaryReport
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
 from idunno.membership.core.messages import MemberView
-from idunno.node.services.attention import BrokenApplication, UnreadyModel, attention
+from idunno.node.services.attention import BrokenApplication, UnreadyModel, attention, shortened
 
 BLOCKS_SHOWN_MAX: Final = 100
 
@@ -41,6 +41,7 @@ class LeaderView(msgspec.Struct, frozen=True):
     jobs_wait: Mapping[str, str] = msgspec.field(default_factory=dict)  # why jobs are stalled, by model
     unconfined: Mapping[str, str] = msgspec.field(default_factory=dict)  # why workers have no sandbox, by name
     mismatched: Mapping[str, list[str]] = msgspec.field(default_factory=dict)  # as in StatusResponse
+    unsettled: Sequence[str] = ()  # as in StatusResponse
 
 
 class StatusInputs(msgspec.Struct, frozen=True):
@@ -73,6 +74,8 @@ class StatusInputs(msgspec.Struct, frozen=True):
     broken: Sequence[BrokenApplication] = ()
     schedules: Sequence[ScheduleInfo] = ()
     http_warnings: Sequence[str] = ()
+    reported: Sequence[Attention] = ()  # the problems that single nodes know
+    awaited: Sequence[str] = ()  # the reports and loads that are outstanding
 
 
 def members(
@@ -121,11 +124,13 @@ def _natural(name: str) -> tuple[str, int, str]:
     return head, int(digits) if digits else -1, name
 
 
-def status(seen: StatusInputs) -> StatusResponse:
+def status(seen: StatusInputs, *, every_problem: bool = False) -> StatusResponse:
+    """`every_problem`: many problems of one kind do not become one entry."""
     rows = members(seen.roster, seen.view, seen.me, seen.leader, seen.now_ms)
     name: Callable[[NodeId], str] = {record.node: record.name for record in seen.roster}.__getitem__
     known = {record.node for record in seen.roster}
-    why = _why(seen, rows)
+    disorder = _disorder(seen, rows)
+    why = [*disorder, *_other_reasons(seen)]
     extra = seen.leader_view or LeaderView(copies_missing=0, lag={}, recovering=False, waiting=0)
     tasks = dict(seen.tasks)
     if seen.leader_view is not None:
@@ -188,20 +193,21 @@ def status(seen: StatusInputs) -> StatusResponse:
         paused={row.name: row.paused for row in rows if row.paused},
         loop_late=seen.loop_late,
         streams=list(seen.streams),
+        unsettled=list(dict.fromkeys([*disorder, *_lateness(seen), *seen.awaited, *extra.unsettled])),
     )
     entries = attention(
         response,
         rows,
         seen.unready,
         since={record.name: state_since_ms(record, seen.view.get(record.node)) / 1000 for record in seen.roster},
-        shortage=seen.shortage,
         clock_problem=seen.clock_problem,
         now=seen.now_ms / 1000,
         rolled_back=seen.rolled_back,
         applications=seen.broken,
         schedules=seen.schedules,
+        reported=seen.reported,
     )
-    return msgspec.structs.replace(response, attention=entries)
+    return msgspec.structs.replace(response, attention=entries if every_problem else shortened(entries))
 
 
 def state_since_ms(record: NodeRecord, seen: MemberView | None) -> int:
@@ -223,7 +229,8 @@ def _degraded(roster: Sequence[NodeRecord]) -> str:
     return f"new data gets only {max(1, present)} of {wanted} copies: {', '.join(away[:8])}"
 
 
-def _why(seen: StatusInputs, rows: Sequence[Member]) -> list[str]:
+def _disorder(seen: StatusInputs, rows: Sequence[Member]) -> list[str]:
+    """What is wrong with consensus, the members and the copies."""
     why = []
     if seen.stopped_applying:
         why.append(f"this node does not take part in consensus: {seen.stopped_applying}")
@@ -240,8 +247,6 @@ def _why(seen: StatusInputs, rows: Sequence[Member]) -> list[str]:
             why.append("no scheduler is elected yet")
     if degraded := _degraded(seen.roster):
         why.append(f"degraded: {degraded}")
-    if len(voters) == 1:
-        why.append("there is only one voter")
     for state in ("failed", "suspicious", "stopped"):
         names = [row.name for row in rows if row.state == state]
         if names:
@@ -257,7 +262,18 @@ def _why(seen: StatusInputs, rows: Sequence[Member]) -> list[str]:
             why.append(f"{text}, the first is {lost[0][:16]}; `idunno repair` names the files")
         if seen.leader_view.recovering:
             why.append("recovering: the new scheduler is waiting for the nodes' reports")
-    failed = seen.models.get("failed", 0)
-    if failed:
-        why.append(f"{failed} {'model has' if failed == 1 else 'models have'} failed; see `idunno models`")
     return why
+
+
+def _other_reasons(seen: StatusInputs) -> Iterator[str]:
+    """Why a cluster is not healthy, even with all members and copies in place."""
+    if sum(record.voter for record in seen.roster) == 1:
+        yield "there is only one voter"
+    if failed := seen.models.get("failed", 0):
+        yield f"{failed} {'model has' if failed == 1 else 'models have'} failed; see `idunno models`"
+    yield from (entry.title for entry in shortened(seen.reported) if entry.level == "now")
+
+
+def _lateness(seen: StatusInputs) -> Iterator[str]:
+    if seen.leader is not None and seen.leader_view is None:
+        yield "the scheduler does not respond"

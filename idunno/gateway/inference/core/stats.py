@@ -17,6 +17,8 @@ class RequestStats(msgspec.Struct):
     """The number of successful requests."""
     failures: dict[str, int] = {}
     """The number of failed requests, by error code."""
+    faults: int = 0
+    """How many of those are not their callers' fault (health.py)."""
     answered_s: float = 0.0
     """The total latency of successful requests, from the last byte received to the response."""
     failed_s: float = 0.0
@@ -57,7 +59,8 @@ class RequestStats(msgspec.Struct):
         self.first_token_classes[bisect_left(BOUNDS_S, seconds)] += 1
         self.first_token_s += seconds
 
-    def add_failure(self, seconds: float, code: str) -> None:
+    def add_failure(self, seconds: float, code: str, *, is_fault: bool = False) -> None:
+        self.faults += is_fault
         self.failures[code] = self.failures.get(code, 0) + 1
         self.failed_s += seconds
 
