@@ -59,6 +59,8 @@ class Node(Parts):
 
     def __init__(self, config: NodeConfig, platform: Platform, seed: str | None = None) -> None:
         super().__init__(config, platform)
+        self.is_clone = False
+        """Whether the start failed because this node runs elsewhere."""
         self._seed = seed
         self._tasks = Tasks()
         self._members: set[NodeId] = set()
@@ -88,6 +90,10 @@ class Node(Parts):
             if not answered:
                 asking = ask_until_answered(self._seed, self.platform.client_tls, self.known, self._seed_members)
                 self._tasks.begin(asking, "seed")
+        if original := await self.clones.check(self.me, self.config.address):
+            self.is_clone = True
+            self.fencing.is_copy(f"{self.config.name} already responds at {original}")
+            raise Conflict(self.problem)
         await self.server.listen_tcp(host, port, self.platform.server_tls)
         self._to_stop.add("server", lambda: self.server.close(grace_s=0.5))
         self._to_stop.add("peers", self.peers.close)

@@ -64,6 +64,7 @@ from idunno.membership.detector import Membership
 from idunno.node.directory.config import NodeConfig, parse_size
 from idunno.node.gateway.certificate import HttpCertificate
 from idunno.node.gateway.serving import Serving
+from idunno.node.members.clones import CloneGuard
 from idunno.node.members.cluster_keys import ClusterKeys
 from idunno.node.members.early_failures import EarlyFailureDetector
 from idunno.node.members.known_members import MemberDirectory
@@ -138,6 +139,7 @@ class Parts:
         self.server = Server(self.known.identify, name=config.name)
         self.local: Caller = LocalCaller(self.server, Peer(Actor(me, Role.NODE), node=me, local=True))
         self.peers = PeerPool(self.known.endpoint, lambda: platform.client_tls, me=me, local=self.local)
+        self.clones = CloneGuard(self.known, self.peers, self.server, platform.client_tls)
 
         self.applier = applier = Applier(self.machine)
         self.small = SmallStore(self.disk, self.platform.offload)
@@ -508,7 +510,7 @@ class Parts:
                 members,
                 self.me,
                 examine=lambda: platform.offload(examine),
-                machine_version=lambda: self.machine.roster.machine_version,
+                roster=lambda: self.machine.roster,
                 now_ms=platform.now_ms,
                 random_bytes=platform.random_bytes,
                 probe_http=None if self.serving is None else self.serving.probe,

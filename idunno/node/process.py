@@ -11,14 +11,14 @@ import time
 from pathlib import Path
 from typing import Final
 
-from idunno.base.errors import Incompatible
+from idunno.base.errors import Conflict, Incompatible
 from idunno.base.malloc import give_back_free_memory
 from idunno.base.open_files import raise_limit
 from idunno.base.tasks import Tasks, until_beat_s
 from idunno.connectors.folder.service import follow_folder
 from idunno.grep.log_tail import LogTail
 from idunno.node.directory.config import NodeConfig
-from idunno.node.directory.holder import EXIT_AND_RESTART
+from idunno.node.directory.holder import EXIT_AND_RESTART, EXIT_AS_CLONE
 from idunno.node.directory.identity import DirectoryLock, Identity
 from idunno.node.members.self_fencing import has_left, left_message
 from idunno.node.node import Node
@@ -103,7 +103,14 @@ async def run_node(
     tasks.begin(_keep_trimming(), "return of free memory")
     while True:
         node = Node(config, real_platform(directory, config, identity, tail), seed)
-        ended = await _until(wanted, node, say)
+        try:
+            ended = await _until(wanted, node, say)
+        except Conflict as error:
+            if not node.is_clone:
+                raise
+            lock.release()
+            sys.stderr.write(f"error: {error}\n")
+            return EXIT_AS_CLONE
         if not node.again or wanted.is_set() or not ended:
             break
     await tasks.end()

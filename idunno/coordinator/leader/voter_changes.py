@@ -133,8 +133,8 @@ class Elector:
         }
         silent = {node for node, seen in followers.items() if node in voters and seen.silent_ms >= self._silent_ms}
         away = {node for node, seen in followers.items() if node in voters and seen.silent_ms > RESPONDS_MS}
-        names = [record.node for record in roster]
-        return next_change(names, voters, self._me, ready=ready, silent=silent, away=away, leaving=self._leaving)
+        zones = {record.node: record.zone for record in roster}
+        return next_change(zones, voters, self._me, ready=ready, silent=silent, away=away, leaving=self._leaving)
 
     async def _prepare(self, change: Change, key_holders: set[NodeId], retry_at_s: dict[NodeId, float]) -> bool:
         """Make sure that a new voter has the CA's key. Returns whether the change can be made."""

@@ -8,9 +8,13 @@
 #         voters can then lose one more, and never below three voters.
 # Rule 3: A step is taken only if a majority that responds now could commit its outcome.
 # Rule 4: Only nodes that leave or are removed can reduce the voters to fewer than three.
+# Rule 5: A voter joins from the zone with the fewest voters, and goes from the one with the most.
+#         While all voters respond, a node also joins if its zone has two fewer than another; rule 1
+#         then removes one. Each such swap makes the zones more even, so the swaps end.
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections import Counter
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -38,7 +42,7 @@ class Change:
 
 
 def next_change(
-    roster: Sequence[NodeId],
+    roster: Mapping[NodeId, str],
     voters: Collection[NodeId],
     leader: NodeId,
     *,
@@ -49,7 +53,8 @@ def next_change(
 ) -> Change | None:
     """The next step towards the right voters; None when there is none to take now.
 
-    `roster`: all nodes in the order in which they joined. `ready`: learners that may vote at once.
+    `roster`: the zone of each node, in the order in which they joined.
+    `ready`: learners that may vote at once.
     `silent`: voters that have not responded for too long. `away`: voters that do not respond now.
     `leaving`: nodes that are about to go for good.
     """
@@ -60,6 +65,8 @@ def next_change(
     going.sort(key=lambda node: node == leader)
     dead = [node for node in roster if node in voters and node in silent and node not in going and node != leader]
     responsive = {node for node in voters if node == leader or (node not in away and node not in silent)}
+    in_zone = Counter(roster[node] for node in staying if node in voters and node not in dead)
+    candidates.sort(key=lambda node: in_zone[roster[node]])
 
     def remove_one(nodes: list[NodeId], why: str) -> Change | None:
         """Remove the first of these voters that can be spared."""
@@ -76,10 +83,13 @@ def next_change(
     if going:
         return remove_one(going, "it leaves for good") or remove_one(dead, "it is silent, and another leaves")
     if count > wanted:
-        spare = [node for node in reversed(roster) if node in voters and node != leader]
+        spare = [node for node in reversed(staying) if node in voters and node != leader]
+        spare.sort(key=lambda node: -in_zone[roster[node]])
         return remove_one([*dead, *spare], f"{len(staying)} nodes are to have {wanted} voters")
     # If one silent voter of an even number is removed, or two of an odd number, the remaining
     # voters can lose one more.
     if dead and count > VOTERS_MIN and (count % 2 == 0 or (len(dead) >= 2 and count - 2 >= VOTERS_MIN)):
         return remove_one(dead, "it is silent, and nobody can take its place")
+    if candidates and len(responsive) == wanted and in_zone[roster[candidates[0]]] + 2 <= max(in_zone.values()):
+        return Change(candidates[0], True, "its zone has too few voters")
     return None

@@ -12,7 +12,7 @@ from idunno.wire.calls import Empty, Method, Role
 class Finding(msgspec.Struct, AsDataclass, frozen=True):
     check: str
     """nodes | ports | links | clocks | http | disk space | disk speed | file limits | versions |
-    certificates | sandbox | tree kernel | locations | gpus"""
+    certificates | sandbox | tree kernel | locations | gpus | zones"""
     level: str  # ok | warning | problem
     text: str
     next: str = ""  # what to do

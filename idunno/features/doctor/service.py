@@ -15,8 +15,10 @@ import msgspec
 from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
+from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.features.doctor.api import CHECK, Finding, Findings
 from idunno.features.doctor.core.findings import Clock, Facts, Link, of_clocks, of_links, of_machines
+from idunno.features.doctor.core.zones import of_zones
 from idunno.membership.core.messages import MemberView
 from idunno.membership.detector import split_address
 from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role
@@ -100,14 +102,14 @@ class DoctorService:
         me: NodeId,
         *,
         examine: Callable[[], Awaitable[Facts]],
-        machine_version: Callable[[], int],
+        roster: Callable[[], Roster],
         now_ms: Callable[[], int],
         random_bytes: Callable[[int], bytes],
         probe_http: Callable[[], Awaitable[dict[str, str]]] | None = None,
     ) -> None:
         self._probe_http = probe_http
         self._peers, self._members, self._me, self._examine = peers, members, me, examine
-        self._machine_version, self._now_ms, self._random_bytes = machine_version, now_ms, random_bytes
+        self._roster, self._now_ms, self._random_bytes = roster, now_ms, random_bytes
         self._received: dict[bytes, dict[NodeId, bool]] = {}  # by nonce
         self._examining = asyncio.Lock()
         registrar.register(CHECK, self._check)
@@ -175,11 +177,12 @@ class DoctorService:
             if target in examined
         ]
         absent = [_silent(one, silent[one.node], tried, names) for one in members if one.node in silent]
-        version = 0 if silent else self._machine_version()  # an upgrade needs all nodes
+        version = 0 if silent else self._roster().machine_version  # an upgrade needs all nodes
         return Findings(
             [
                 *(absent or [Finding("nodes", "ok", f"{len(members)} of {len(members)} respond")]),
                 *of_links(links),
+                *of_zones(self._roster().nodes()),
                 *of_clocks({names[node]: clock for node, clock in clocks.items()}),
                 *of_machines([one.facts for one in examined.values()], machine_version=version),
             ],

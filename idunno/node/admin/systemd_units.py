@@ -17,7 +17,7 @@ import msgspec
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
 from idunno.node.admin.up_directory import existing_nodes
 from idunno.node.directory.config import load_config
-from idunno.node.directory.holder import find_holder
+from idunno.node.directory.holder import EXIT_AS_CLONE, find_holder
 from idunno.node.directory.identity import load_identity
 from idunno.node.members.self_fencing import LEFT_PATH
 from idunno.node.system.disk import replace_file
@@ -41,6 +41,7 @@ StartLimitIntervalSec=0
 {user}ExecStart="{python}" -P -m idunno.node --dir "{argument}"
 Restart=on-failure
 RestartSec=2
+RestartPreventExitStatus={clone}
 # Only the node gets SIGTERM: it needs its gateway and its models to finish the requests under way.
 KillMode=mixed
 TimeoutStopSec={stop_s}
@@ -105,6 +106,7 @@ def unit_text(node: Path, name: str, *, system: bool) -> str:
         # The prefix ":" would leave $ alone, but the systemd 239 of RHEL 8 rejects it.
         argument=_escaped(str(node)).replace("$", "$$"),
         left=LEFT_PATH,
+        clone=EXIT_AS_CLONE,
         stop_s=load_config(node).stop_s + LATE_S,
         user=f"User={_owner(node)}\n" if system else "",
         python=_program(sys.executable),

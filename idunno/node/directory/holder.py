@@ -22,6 +22,9 @@ PID_FILE: Final = "node.pid"
 EXIT_AND_RESTART: Final = 75
 """The exit status of a node that was asked to exit over the network (EX_TEMPFAIL). It is not 0, so
 that whatever restarts failed processes starts the node again."""
+EXIT_AS_CLONE: Final = 78
+"""The exit status of a copy of a running node (EX_CONFIG). systemd does not restart it, because it
+would take over when the original restarts."""
 LOCKS: Final = "/proc/locks"
 ELSEWHERE: Final = "in a container, on another machine, or as another user"
 """The places where a node may run if its process cannot be seen from here."""

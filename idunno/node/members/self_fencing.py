@@ -81,8 +81,8 @@ class SelfFencing:
         self._fail(
             Conflict(
                 f"{why}: this data directory is a copy of node {self._name} ({self._me}), which is "
-                "running elsewhere; stop the one that you do not want. To keep this one, stop the "
-                "other and start this one again"
+                "running elsewhere. To add this machine, use `idunno join` with an empty directory. "
+                "To move the node here, stop the other and start this one again"
             )
         )
 

@@ -55,7 +55,7 @@ class Growing:
         core = world.core(leader)
         silent_ms = {node: p.unanswered * CONFIG.heartbeat_ms for node, p in core.peers.items()}
         change = next_change(
-            self.roster,
+            dict.fromkeys(self.roster, ""),
             core.voters,
             leader,
             ready={n for n, p in core.peers.items() if silent_ms[n] <= 500 and p.match >= mark and not p.installing},

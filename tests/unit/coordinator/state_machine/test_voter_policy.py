@@ -1,6 +1,10 @@
 # The rule of who votes, as a table; and that it always comes to rest where it should.
 from __future__ import annotations
 
+import itertools
+import random
+from collections import Counter
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -21,7 +25,7 @@ def step(
 ) -> str:
     """ "+x" or "-x", or "" for nothing."""
     change = next_change(
-        nodes(roster),
+        dict.fromkeys(nodes(roster), ""),
         nodes(voters),
         NodeId(leader),
         ready=nodes(ready),
@@ -113,10 +117,11 @@ def test_it_comes_to_rest_and_never_gives_up_a_majority_of_the_living_on_the_way
     if len(alive) <= len(voters) // 2:
         return  # nothing can be changed without a majority
     began = len(voters)
+    zones = {node: data.draw(st.sampled_from("xyz")) for node in roster}
     for _ in range(30):
         ready = [node for node in roster if node not in voters and node not in down]
         gone = voters & down
-        change = next_change(roster, voters, leader, ready=ready, silent=gone, away=gone, leaving=leaving)
+        change = next_change(zones, voters, leader, ready=ready, silent=gone, away=gone, leaving=leaving)
         if change is None:
             break
         assert isinstance(change, Change)
@@ -130,3 +135,39 @@ def test_it_comes_to_rest_and_never_gives_up_a_majority_of_the_living_on_the_way
     if not down:
         assert not voters & leaving
         assert len(voters) == voters_of(len(staying))
+
+
+def survivable(zones: dict[NodeId, str], voters: set[NodeId]) -> set[str]:
+    """The zones whose loss leaves a majority."""
+    return {zone for zone in zones.values() if 2 * sum(zones[node] == zone for node in voters) < len(voters)}
+
+
+def test_voters_reach_the_best_spread_and_no_step_costs_fault_tolerance() -> None:
+    rng = random.Random(1)
+    for _ in range(200):
+        zones = {node: rng.choice(["", "x", "y", "z"]) for node in ALL[: rng.randint(1, 10)]}
+        wanted = voters_of(len(zones))
+        leader, *rest = rng.sample(list(zones), wanted)
+        voters, steps = {leader, *rest}, 0
+        while change := next_change(zones, voters, leader, ready=zones, silent=(), away=(), leaving=()):
+            before = survivable(zones, voters)
+            voters ^= {change.node}
+            steps += 1
+            assert survivable(zones, voters) >= before
+            assert len(voters) >= wanted
+            assert leader in voters
+            assert steps <= 6
+        best = min(max(Counter(some).values()) for some in itertools.combinations(zones.values(), wanted))
+        assert (len(voters), max(Counter(zones[node] for node in voters).values())) == (wanted, best)
+
+
+def test_no_swap_begins_while_a_voter_is_away() -> None:
+    zones = dict(zip(ALL, "xxyz", strict=False))
+    assert next_change(zones, nodes("abc"), ALL[0], ready=zones, silent=(), away=nodes("c"), leaving=()) is None
+
+
+def test_a_silent_voter_is_replaced_from_the_zone_that_it_leaves_short() -> None:
+    zones, lost = dict(zip(ALL, "xxyyzzzxyz", strict=True)), nodes("c")
+    change = next_change(zones, nodes("abcdefg"), ALL[0], ready=nodes("hij"), silent=lost, away=lost, leaving=())
+    assert change is not None
+    assert zones[change.node] == "y"

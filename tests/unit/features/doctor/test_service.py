@@ -3,6 +3,7 @@ from types import SimpleNamespace
 
 from idunno.base.errors import Unavailable
 from idunno.features.doctor import service as checkup
+from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.doctor.api import CHECK
 from idunno.membership.core.messages import MemberView
 from tests.unit.features.doctor.support import WELL, faults
@@ -41,7 +42,7 @@ async def test_a_datagram_that_is_lost_in_one_direction_and_a_dead_node(monkeypa
             lambda: members,
             name,
             examine=examine,
-            machine_version=lambda: 5,
+            roster=lambda: ClusterStateMachine().roster,
             now_ms=lambda: 0,
             random_bytes=bytes,
         )

@@ -92,7 +92,7 @@ async def test_a_copy_of_a_node_that_runs_elsewhere_ends_for_good() -> None:
     outcast_of(node).is_copy("boot 5 of it answered n2, which leads")
     assert not node.again
     assert "this data directory is a copy of node n1" in str(node.errors[0])
-    assert "stop the one that you do not want" in str(node.errors[0])
+    assert "stop the other" in str(node.errors[0])
 
 
 class Disk:
