@@ -139,7 +139,7 @@ class Parts:
         self.server = Server(self.known.identify, name=config.name)
         self.local: Caller = LocalCaller(self.server, Peer(Actor(me, Role.NODE), node=me, local=True))
         self.peers = PeerPool(self.known.endpoint, lambda: platform.client_tls, me=me, local=self.local)
-        self.clones = CloneGuard(self.known, self.peers, self.server, platform.client_tls)
+        self.clones = CloneGuard(self.known, self.server, platform.client_tls)
 
         self.applier = applier = Applier(self.machine)
         self.small = SmallStore(self.disk, self.platform.offload)

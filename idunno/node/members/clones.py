@@ -13,14 +13,14 @@ from typing import Final
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError, Unauthenticated
+from idunno.base.errors import Conflict, IdunnoError, Unauthenticated, Unavailable
 from idunno.base.ids import NodeId
 from idunno.coordinator.api import MemberAddress
 from idunno.coordinator.messages import KNOWS
 from idunno.coordinator.state_machine.voter_policy import VOTERS_MAX
 from idunno.node.directory.config import parse_address
 from idunno.node.members.known_members import MemberDirectory
-from idunno.wire.calls import A, Call, Empty, Method, Peers, Q, Registrar, Role
+from idunno.wire.calls import A, Call, Empty, Method, Q, Registrar, Role
 from idunno.wire.rpc import connect_tcp
 
 log = logging.getLogger("idunno.node")
@@ -43,8 +43,8 @@ REPORT_CLONE: Final = Method("node.report-clone", NodeAddress, Empty, Role.NODE)
 class CloneGuard:
     """The check that a node makes at its start, and its part in the checks of the others."""
 
-    def __init__(self, known: MemberDirectory, peers: Peers, server: Registrar, tls: SSLContext | None) -> None:
-        self._known, self._peers, self._tls = known, peers, tls
+    def __init__(self, known: MemberDirectory, server: Registrar, tls: SSLContext | None) -> None:
+        self._known, self._tls = known, tls
         self._refused: dict[NodeId, tuple[str, float]] = {}
         server.register(FIND_ORIGINAL, self._on_find)
         server.register(REPORT_CLONE, self._on_report)
@@ -78,7 +78,7 @@ class CloneGuard:
                 task.cancel()
 
     async def _ask(self, member: MemberAddress, method: Method[Q, A], request: Q) -> A | None:
-        """None if the call fails. It avoids the pool, which never dials this node's own address."""
+        """None if the call fails. The pool would back off, and never dial this node itself."""
 
         def expect(fingerprint: bytes) -> None:
             if fingerprint != member.fingerprint:
@@ -97,7 +97,8 @@ class CloneGuard:
     async def _on_find(self, call: Call[NodeAddress]) -> NodeAddress:
         for member in self._known.members():
             if member.node == call.peer.node and member.address != call.request.address:
-                await self._peers.to(member.node).call(KNOWS, Empty(), timeout_s=ASK_S)
+                if await self._ask(member, KNOWS, Empty()) is None:  # another node may reach it
+                    raise Unavailable(f"{member.name} does not respond at {member.address}")
                 return NodeAddress(member.address)
         return NodeAddress("")
 

@@ -2,8 +2,8 @@
 from types import SimpleNamespace
 
 from idunno.base.errors import Unavailable
-from idunno.features.doctor import service as checkup
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.features.doctor import service as checkup
 from idunno.features.doctor.api import CHECK
 from idunno.membership.core.messages import MemberView
 from tests.unit.features.doctor.support import WELL, faults
