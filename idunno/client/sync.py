@@ -216,6 +216,7 @@ class Cluster(_Mirror[api.Cluster]):
     # models
     deploy = _waits(with_callers_settings(api.Cluster.deploy))
     rollback = _waits(api.Cluster.rollback)
+    restart = _waits(api.Cluster.restart)
     promote = _waits(api.Cluster.promote)
     set_rule = _waits(api.Cluster.set_rule)
     canary = _waits(api.Cluster.canary)

@@ -144,6 +144,7 @@ class Node(Parts):
         self.secret_keys.start()
         self._to_stop.add("keys of secrets", self.secret_keys.stop)
         await self.agent.start()
+        self.agent.background.begin(self.proofs.check_for_ever(), "proofs of models")
         self.schedules.start()
         self._to_stop.add("schedules", self.schedules.stop)
         self.user_code.start()

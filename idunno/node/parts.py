@@ -101,6 +101,7 @@ from idunno.wire.sealed_datagrams import Opener, Sealer
 from idunno.wire.server import Server
 from idunno.worker.agent import Agent, WorkerConfig
 from idunno.worker.core.cores import cores_of
+from idunno.worker.proofs import Proofs
 
 log = logging.getLogger("idunno.node")
 
@@ -323,7 +324,8 @@ class Parts:
         applier.subscribe(follow_on_call, ApplicationChanged, ModelChanged)
         ExampleService(me, self.machine, self.peers, self.server, self.agent.host)
         DeviceUses(config.name, self.machine, self.peers, self.server, self.agent.host)
-        ModelSetups(config.name, self.machine, self.peers, self.server, self.agent.progress)
+        self.proofs = Proofs(me, self.coordinator, self.agent)
+        ModelSetups(config.name, self.coordinator, self.peers, self.server, self.proofs)
         self.requests: DurableRequests | None = None
         self.batches: BatchService | None = None
         if platform.spawn_gateway is not None:

@@ -33,7 +33,7 @@ import msgspec
 from idunno.base.disk import Buffer, Disk
 from idunno.base.errors import Exhausted, IdunnoError, InternalError, NotReady, StaleTerm
 from idunno.base.ids import NodeId, Term
-from idunno.base.tasks import is_set_within
+from idunno.base.tasks import Tasks, begin, is_set_within
 from idunno.base.text import one_line
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.gpus.core.devices import Gpu
@@ -166,14 +166,15 @@ class Agent:
         self._new_task, self._secrets = new_task, secrets
         self._me, self._boot, self._call, self._disk, self._rng = me, boot, call_scheduler, disk, rng
         self._config, self._prepare_replay = config or WorkerConfig(), prepare_replay
-        self._files, self._code, self._mismatched = files, code or ModelCode(), mismatched
+        self._files, self.code, self._mismatched = files, code or ModelCode(), mismatched
         self._cache = Cache(disk, files, bytes_max=self._config.cache_bytes)
         self.drop_inputs = self._cache.drop_inputs
         self._warm_runners = WarmRunners(spawn, is_on=self._config.warm_runner)
         memory = ModelMemory(self._config.memory_bytes, strict=self._config.memory_is_strict, gpus=self._config.gpus)
         self._quick_loads = QuickLoads(disk)
         idle = IdleModels(memory, self._config.idle_models, on_call)
-        self._loader = ModelLoader(memory, available_memory, idle, self._quick_loads)
+        self.loader = ModelLoader(memory, available_memory, idle, self._quick_loads)
+        self.model_usage = self.loader.usage
         self._context = TaskContext(
             me=me,
             boot=boot,
@@ -192,8 +193,8 @@ class Agent:
             back_off=self._back_off,
         )
         self._hosts: dict[tuple[str, int], ModelHost] = {}
-        self._keeper = Keeper(self._hosts, self._loader)
-        self._unloader = Unloader(self._hosts, self._loader, self._warm_runners, may_end)
+        self._keeper = Keeper(self._hosts, self.loader)
+        self._unloader = Unloader(self._hosts, self.loader, self._warm_runners, may_end)
         self._demand = DemandSender(lambda demands: self._call(DEMAND, Demands(me, demands), timeout_s=DEMAND_S))
         self._file_lists = asyncio.Semaphore(FILE_LISTS_MAX)
         self._reporting = asyncio.Semaphore(REPORTS_MAX)
@@ -207,9 +208,9 @@ class Agent:
         self._leader_changed, self._leader_since_s = asyncio.Event(), -math.inf
         self._poll_again = asyncio.Event()
         self._offered_slots = 0  # `free` of the poll in flight
-        self._poll_task: asyncio.Task[None] | None = None
         self._resume_timer: asyncio.TimerHandle | None = None  # set while rule 4 holds
         self._stopping = False
+        self.background = Tasks()  # they use the hosts, so they end first
 
     # -- what the node calls -----------------------------------------------------------------------
 
@@ -223,8 +224,7 @@ class Agent:
         await self._quick_loads.open()
         self._unloader.start()
         self._keeper.start()
-        self._poll_task = asyncio.create_task(self._poll_for_ever(), name="worker poll")
-        self._poll_task.add_done_callback(_log_failure)
+        self.background.begin(self._poll_for_ever(), "worker poll")
 
     async def stop(self, grace_s: float) -> None:
         """Stop taking tasks, wait `grace_s` for running ones, return the rest, and end all
@@ -232,10 +232,10 @@ class Agent:
         self._stopping = True
         if self._resume_timer is not None:
             self._resume_timer.cancel()
+        await self.background.end()
         await self._keeper.close()
         await self._unloader.close()
         await self._demand.close()
-        await _cancel([self._poll_task] if self._poll_task is not None else [])
         works = [work.task for work in self._running.values() if work.task is not None]
         if works:
             await asyncio.wait(works, timeout=grace_s)
@@ -249,7 +249,7 @@ class Agent:
             await asyncio.wait(self._closing)
         for host in list(self._hosts.values()):
             await host.close()
-        await self._loader.close()
+        await self.loader.close()
         await self._warm_runners.close()
         await self._quick_loads.close()
         await self._cache.close()
@@ -355,7 +355,7 @@ class Agent:
         held = [work.held_with_times for work in self._running.values()]
         loaded = [
             LoadedModel(*key, one.need, one.load_ms, host.cost.query_us, not one.is_loaded, one.processes)
-            for key, one in self._loader.memory.take_report()
+            for key, one in self.loader.memory.take_report()
             if (host := self._hosts.get(key)) is not None
         ]
         request = Poll(
@@ -368,11 +368,12 @@ class Agent:
             BUSY_POLL_S if self._running else POLL_S,
             loaded,
             self._config.memory_bytes,
-            self._loader.room(),
-            unconfined=self._code.unconfined,
-            network_for=self._code.network_for,
+            self.loader.room(),
+            unconfined=self.code.unconfined,
+            network_for=self.code.network_for,
             kept=self._keeper.kept,
             mismatched=self._mismatched(),
+            restarts=dict(self.loader.restarts),
             has_spare=self._accepts_tasks and self._prefetch.has_spare(self._unfinished_us()),
         )
         call = asyncio.create_task(self._call(POLL, request, timeout_s=POLL_S + POLL_MARGIN_S))
@@ -434,7 +435,7 @@ class Agent:
             return
         work = self._new_task(lease, self._context, cost_us)
         self._running[key] = work
-        work.task = asyncio.create_task(work.run(), name=f"task {lease.job}/{lease.task}")
+        work.task = begin(work.run(), f"task {lease.job}/{lease.task}")
         work.task.add_done_callback(lambda task: self._on_task_done(work, task))
 
     def _on_task_done(self, work: LeasedTask, task: asyncio.Task[None]) -> None:
@@ -446,7 +447,6 @@ class Agent:
             work.times.error = work.times.error or "dropped"
         if work.times.stages:
             self._history.append(work.times)
-        _log_failure(task)
         if work.given_back:
             self._poll_again.set()  # only the next poll tells the scheduler
         self._on_slot_freed()
@@ -471,7 +471,8 @@ class Agent:
         for key, assignment in wanted.items():
             existing = self._hosts.get(key)
             if existing is None:
-                self._add_host(assignment)
+                self._hosts[key] = self.new_host(assignment)
+                self._hosts[key].start()
             else:
                 if assignment.load:
                     existing.allow_load(must_test_load=assignment.is_untried)
@@ -479,23 +480,21 @@ class Agent:
                 if not (assignment.is_reported and existing.is_serving):
                     self._report(existing)
 
-    def _add_host(self, assignment: Assignment) -> None:
-        host = ModelHost(
+    def new_host(self, assignment: Assignment) -> ModelHost:
+        return ModelHost(
             assignment,
             self._cache,
             self._warm_runners,
-            self._loader,
+            self.loader,
             cores=Cores(self._config.slots, self._config.threads),
             local_path=self._disk.local_path,
             files_of=self._files_of,
             on_change=self._on_host_change,
             store=self._files,
-            code=self._code,
+            code=self.code,
             prepare_replay=self._prepare_replay,
             secrets=self._secrets,
         )
-        self._hosts[host.key] = host
-        host.start()
 
     async def _files_of(self, assignment: Assignment) -> Sequence[ModelFile]:
         """Raises NotFound when the model has another version by now, or no longer exists."""
@@ -520,10 +519,9 @@ class Agent:
                 await asyncio.wait(works)
             await host.close()
 
-        task = asyncio.create_task(close(), name=f"close model {host.assignment.model}")
+        task = begin(close(), f"close model {host.assignment.model}")
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
-        task.add_done_callback(_log_failure)
 
     def _report(self, host: ModelHost) -> None:
         if not (host.is_serving or host.state == "failed") or self._stopping:
@@ -532,7 +530,7 @@ class Agent:
         old = self._reports.pop(host.key, None)
         if old is not None:
             old.cancel()
-        task = asyncio.create_task(self._send_report(host, error), name=f"report of model {host.assignment.model}")
+        task = begin(self._send_report(host, error), f"report of model {host.assignment.model}")
         self._reports[host.key] = task
         task.add_done_callback(lambda task: self._on_report_done(host.key, task))
 
@@ -558,7 +556,6 @@ class Agent:
     def _on_report_done(self, key: tuple[str, int], task: asyncio.Task[None]) -> None:
         if self._reports.get(key) is task:
             del self._reports[key]
-        _log_failure(task)
 
     # -- calls to the scheduler --------------------------------------------------------------------
 
@@ -596,8 +593,3 @@ async def _cancel(tasks: list[asyncio.Task[None]], timeout_s: float | None = Non
         task.cancel()
     if tasks:
         await asyncio.wait(tasks, timeout=timeout_s)
-
-
-def _log_failure(task: asyncio.Task[None]) -> None:
-    if not task.cancelled() and (error := task.exception()) is not None:
-        log.critical("background task of the worker failed", extra={"task": task.get_name()}, exc_info=error)

@@ -230,6 +230,7 @@ BUSY = [
     Step("models echo", "undecided: it has had no request"),
     Step("drift echo", "echo|drift"),
     Step("promote echo", r"echo version \d is deployed"),
+    Step("restart echo", r"echo restarted on n\d"),
     Step("rollback echo", r"echo version \d is deployed"),
     Step("batch-size echo 8", "8 rows"),
     Step("track echo classification --days 7", "echo keeps its predictions for 7 days"),

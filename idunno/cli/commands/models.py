@@ -358,6 +358,14 @@ def rollback(name: str, to: int | None) -> None:
     show_deployed(info, began)
 
 
+@command("restart", section=Section.MODELS, brief="restart a model", example="idunno restart digits")
+@click.argument("name", type=MODEL)
+def restart(name: str) -> None:
+    """Replace the processes of the model NAME one by one, and retry its failed workers now."""
+    nodes = work(lambda cluster: cluster.restart(name))
+    result({"model": name, "nodes": nodes}, lambda: click.echo(f"{name} restarted on {', '.join(nodes)}"))
+
+
 @command("undeploy", section=Section.MODELS, brief="delete a model", example="idunno undeploy digits")
 @click.argument("name", type=MODEL)
 @click.option("--if-unused", is_flag=True, help="Refuse if an application, a stream or a schedule calls the model.")
@@ -554,6 +562,8 @@ def explain(what: str) -> None:
 
     def show() -> None:
         click.echo(f"{render.printable(response.what)}: {render.printable(response.waits_for) or 'waits for nothing'}")
+        if response.restarts:
+            click.echo(f"restarts after a crash or kill: {response.restarts}; see `idunno logs --model {what}`")
         if response.decisions:
             rows = [(row.time, row.times, row.about, row.why) for row in reversed(response.decisions)]
             render.table(["time", "times", "about", "why"], rows, ids=("about", "why"), spare=("about",), reason="why")
@@ -561,4 +571,4 @@ def explain(what: str) -> None:
     result(response, show)
 
 
-COMMANDS = [deploy, models, undeploy, rollback, explain, assignments, rates, times, batch_size]
+COMMANDS = [deploy, models, undeploy, rollback, restart, explain, assignments, rates, times, batch_size]

@@ -98,6 +98,7 @@ from idunno.scheduler.api.calls import (
     UndeployModel,
     WorkerRow,
 )
+from idunno.scheduler.api.setup import RESTART, RESTART_S
 from idunno.wire.calls import Empty
 
 FAILURE_CHARS: Final = 900
@@ -463,6 +464,15 @@ class Models(Base):
             if new == info:
                 await asyncio.sleep(POLL_PAUSE_S)
             info = new
+
+    async def restart(self, model: str) -> list[str]:
+        """Replace a model's processes one by one, retry its failed workers, and return the nodes.
+
+        Raises ModelFailed if a new process does not load. The remaining ones then keep serving.
+
+        >>> await cluster.restart("churn")
+        """
+        return (await self._call(RESTART, ByModel(model), self._deadline(RESTART_S))).nodes
 
     async def rollback(self, model: str, to: int | None = None) -> ModelInfo:
         """Roll back to the previous version, or to version `to`, and wait until it serves.

@@ -10,7 +10,7 @@ from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import effects as e
 from idunno.coordinator.state_machine.schema.applications import Applications
 from idunno.coordinator.state_machine.schema.names import ACCURACY, SCHEDULES, description_name, job_of, model_of
-from idunno.coordinator.state_machine.schema.records import Block, VersionRecord
+from idunno.coordinator.state_machine.schema.records import Block, ModelRecord, VersionRecord
 from idunno.coordinator.state_machine.schema.results import Done
 from idunno.coordinator.state_machine.state.audit_log import AuditLog
 from idunno.coordinator.state_machine.state.block_references import References
@@ -101,6 +101,11 @@ class MachineState:
         applications pin, and the canary or shadow."""
         rollout = self.registry.rollout(model)
         return sorted({*self.applications.versions(model), *([rollout.version] if rollout is not None else [])})
+
+    def requested_versions(self, model: str) -> list[ModelRecord]:
+        """The versions that requests go to. Raises NotFound."""
+        numbers = self.registry.get(model).version, *self.pinned_versions(model)
+        return [one for one in self.registry.versions(model) if one.version in numbers and not one.unloaded_by]
 
     # -- for the handlers --------------------------------------------------------------------------
 

@@ -1,39 +1,39 @@
 # `model.setup`: collects the progress of the workers that are setting up a model, for a client that
-# waits for the deploy.
+# waits for the deploy. `model.restart`: sets a model up again, node by node.
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
-from idunno.scheduler.api.setup import SETUP, AskSetup, Setup
-from idunno.wire.calls import Call, Peers, Registrar
+from idunno.base.errors import Conflict, IdunnoError, ModelFailed, PermissionDenied
+from idunno.coordinator.ports import Log
+from idunno.coordinator.state_machine.permissions import owns
+from idunno.coordinator.state_machine.schema.records import awaits_example
+from idunno.features.audit.service import record_change
+from idunno.scheduler.api.applications import ByVersion
+from idunno.scheduler.api.calls import ByModel
+from idunno.scheduler.api.setup import RESTART, SETUP, AskSetup, Restarted, Setup
+from idunno.wire.calls import Call, Empty, Method, Peers, Registrar, Role, left_s
 from idunno.wire.fan_out import ask_all
+from idunno.worker.proofs import Proofs
 
 ASKED_MAX: Final = 100
 ASK_S: Final = 1.0
+RESTART_HERE: Final = Method("node.restart-model", ByVersion, Empty, Role.NODE)
 
 
 class ModelSetups:
-    """`progress`: what this node does for a version of a model."""
-
-    def __init__(
-        self,
-        name: str,
-        machine: ClusterStateMachine,
-        peers: Peers,
-        server: Registrar,
-        progress: Callable[[str, int], str],
-    ) -> None:
-        self._name, self._machine, self._peers, self._progress = name, machine, peers, progress
+    def __init__(self, name: str, cluster: Log, peers: Peers, server: Registrar, proofs: Proofs) -> None:
+        self._name, self._cluster, self._peers, self._proofs = name, cluster, peers, proofs
         server.register(SETUP, self._setup)
+        server.register(RESTART, self._restart)
+        server.register(RESTART_HERE, self._restart_here)
 
     async def _setup(self, call: Call[AskSetup]) -> Setup:
         model, version = call.request.model, call.request.version
         if call.request.own:
-            step = self._progress(model, version)
+            step = self._proofs.agent.progress(model, version)
             return Setup({self._name: step} if step else {})
-        record = self._machine.registry.version(model, version)
+        record = self._cluster.machine.registry.version(model, version)
         nodes = [worker.node for worker in record.workers if worker.state == "assigned"] if record else []
         request = AskSetup(model, version, own=True)
         # The state of the model reports a lost worker.
@@ -41,3 +41,32 @@ class ModelSetups:
             nodes[:ASKED_MAX], lambda node: self._peers.to(node).call(SETUP, request, timeout_s=ASK_S)
         )
         return Setup({name: step for setup in setups.values() for name, step in setup.steps.items()})
+
+    async def _restart(self, call: Call[ByModel]) -> Restarted:
+        model, machine = call.request.model, await self._cluster.read(left_s(call))
+        serving, present = machine.registry.get(model), machine.roster.present_nodes()
+        if not owns(machine, call.actor, model):
+            raise PermissionDenied(f"only the owners of {model} and admins may restart it: ask {serving.owner}")
+        versions = [one for one in machine.requested_versions(model) if not awaits_example(one)]
+        steps = [(one.version, worker) for one in versions for worker in one.workers if worker.node in present]
+        if not steps:
+            raise Conflict(f"{model} has no worker that could restart it: see `idunno explain {model}`")
+        await record_change(self._cluster, call, "model.restart", model, owner=serving.owner)
+        done, errors = set[str](), list[str]()
+        for version, worker in sorted(steps, key=lambda step: step[1].state == "ready"):
+            name = machine.roster.name(worker.node)
+            try:
+                await self._peers.to(worker.node).call(RESTART_HERE, ByVersion(model, version), timeout_s=left_s(call))
+                done.add(name)
+            except IdunnoError as error:
+                errors.append(f"{name} could not restart version {version}: {error}")
+                if worker.state == "ready":  # the next node might lose its processes too
+                    break
+        if errors:
+            where = f"restarted only on {', '.join(sorted(done))}" if done else "was not restarted"
+            raise ModelFailed(f"{model} {where}: {errors[-1]}; see `idunno logs --model {model}`")
+        return Restarted(sorted(done))
+
+    async def _restart_here(self, call: Call[ByVersion]) -> Empty:
+        await self._proofs.restart((call.request.model, call.request.version))
+        return Empty()

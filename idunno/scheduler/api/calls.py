@@ -423,6 +423,7 @@ class Explanation(msgspec.Struct, AsDataclass, frozen=True):
     what: str
     waits_for: str
     decisions: list[Decision]  # newest first
+    restarts: int = 0  # a model's processes that crashed or were killed, since their nodes started
 
 
 RATES: Final = Method("stats.rates", Empty, Rates, Role.READER)

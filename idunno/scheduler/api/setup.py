@@ -1,10 +1,11 @@
-# The RPC that reports the workers' progress in installing a model's packages.
+# The RPCs for the workers' progress in setting a model up, and for restarting it.
 from __future__ import annotations
 
 from typing import Final
 
 import msgspec
 
+from idunno.scheduler.api.calls import ByModel
 from idunno.wire.calls import Method, Role
 
 
@@ -18,4 +19,10 @@ class Setup(msgspec.Struct, frozen=True):
     steps: dict[str, str] = {}  # by the names of workers; those that install nothing now are missing
 
 
+class Restarted(msgspec.Struct, frozen=True):
+    nodes: list[str]
+
+
+RESTART_S: Final = 3_600.0  # all processes load one after another
+RESTART: Final = Method("model.restart", ByModel, Restarted, Role.USER)
 SETUP: Final = Method("model.setup", AskSetup, Setup, Role.READER)

@@ -157,7 +157,7 @@ class StatsCalls:
                 )
                 for d in leading.decisions.about(key)
             ]
-            return Explanation(what, waits_for, rows)
+            return Explanation(what, waits_for, rows, sum(one.get(key, 0) for one in leading.holders.restarts.values()))
 
         return await at_leader(self._cluster, self._leading() is not None, EXPLAIN, call, here)
 

@@ -271,6 +271,7 @@ class SchedulerLeader:
         NotFound."""
         record = self._cluster.machine.roster.node(request.node)
         self.holders.mismatched[request.node] = request.mismatched
+        self.holders.restarts[request.node] = request.restarts
         self.holders.record_network(request.node, request.network_for)
         if self.holders.unconfined.record(request.node, request.unconfined):
             self.holders.check_all()

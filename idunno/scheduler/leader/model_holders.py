@@ -16,7 +16,13 @@ from idunno.base.ids import NodeId
 from idunno.coordinator.ports import Cluster
 from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.schema.commands import Assign, Deploy, Unassign
-from idunno.coordinator.state_machine.schema.records import JobRecord, ModelRecord, NodeRecord, deployer_of
+from idunno.coordinator.state_machine.schema.records import (
+    NEVER_SERVED,
+    JobRecord,
+    ModelRecord,
+    NodeRecord,
+    deployer_of,
+)
 from idunno.scheduler.core.common.config import SchedulerConfig
 from idunno.scheduler.core.common.messages import NetworkFor
 from idunno.scheduler.core.dispatch.dispatch import Dispatch
@@ -53,6 +59,7 @@ class ModelHolders:
         self._failed_setups, self.unconfined = FailedSetups(), Unconfined()
         self._network_for: dict[NodeId, NetworkFor] = {}  # as their last polls said
         self.mismatched: dict[NodeId, list[str]] = {}  # as in each worker's last poll
+        self.restarts: dict[NodeId, dict[str, int]] = {}  # likewise
         # Workers that may try again to set up a version that they failed to set up.
         self._may_retry: dict[tuple[str, int], set[NodeId]] = {}
         self._moves_from: dict[tuple[str, int], NodeId] = {}  # the worker that each version last left
@@ -90,8 +97,9 @@ class ModelHolders:
         self.due.update(dict.fromkeys(record.model for record in self._cluster.machine.registry.models()))
 
     def tick(self) -> None:
-        self._may_retry = self._failed_setups.due(self._now_ms())
-        self.due.update(dict.fromkeys(sorted(self.later | {model for model, _ in self._may_retry})))
+        due = self._failed_setups.due(self._now_ms())
+        self._may_retry |= due  # a model with a proposal in flight has not had its turn yet
+        self.due.update(dict.fromkeys(sorted(self.later | {model for model, _ in due})))
         self.later.clear()
 
     def move(self, move: Move) -> None:
@@ -113,9 +121,7 @@ class ModelHolders:
 
     def gets_requests(self, record: ModelRecord) -> bool:
         """Whether requests go to this version."""
-        machine = self._cluster.machine
-        requested = machine.registry.get(record.model).version, *machine.pinned_versions(record.model)
-        return record.version in requested and not record.unloaded_by
+        return any(one.version == record.version for one in self._cluster.machine.requested_versions(record.model))
 
     def arrange(self) -> None:
         """Propose what is to change about the workers of the next few models that are due."""
@@ -154,8 +160,10 @@ class ModelHolders:
                 serving = machine.registry.get(model).version
                 why = f"{record.unloaded_by} has unloaded it" if record.unloaded_by else f"version {serving} serves"
                 return holders.unload(record, f"{why}, and no job needs version {version}")
-            if record.state == "failed":
-                return holders.retry(record, [node for node in able if node not in paused], retried)
+        elif record.state == "failed":
+            has_served = record.before != NEVER_SERVED and machine.roster.machine_version >= 5
+            if record is pending or not has_served:  # its deploy or rollback has reported failure
+                return []
         source = self._moves_from.get((model, version))
         commands = holders.changes(record, able, present, load, machine.roster.name, retried, paused, source)
         return holders.also_on(

@@ -42,7 +42,7 @@ from idunno.worker.environments.lasting_lists import LastingLists
 from idunno.worker.environments.preferences import Wanted
 from idunno.worker.environments.resolver import BROUGHT, Resolver
 from idunno.worker.environments.upstream_access import network_for, settings_file
-from idunno.worker.environments.wheel_lists import StoredLists, Wheel
+from idunno.worker.environments.wheel_lists import StoredLists, Wheel, can_install
 from idunno.worker.hosting.model_code import ModelCode
 from idunno.worker.hosting.runner import Network
 from idunno.worker.storage import stored_files
@@ -208,6 +208,9 @@ class Environments(ModelCode):
             wheels = await stored.read()  # another model with the same requirements may have had the lock
             if wheels is not None:
                 return wheels
+            # With another Python, pip needs the index only for the stored wheels that do not fit.
+            for wheel in filter(can_install, dict.fromkeys(wheel for one in stored.lists for wheel in one.wheels)):
+                await stored.get(wheel, f"{folder}/{BROUGHT}/{os.path.basename(wheel.file)}")
             for file in files:
                 if is_wheel(file.path):
                     await stored_files.fetch(self._files, file, f"{folder}/{BROUGHT}/{os.path.basename(file.path)}")

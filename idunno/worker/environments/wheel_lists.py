@@ -81,11 +81,14 @@ class StoredLists:
 
 
 def _fits(one: WheelList) -> bool:
+    return one.platform == PLATFORM and all(map(can_install, one.wheels))
+
+
+def can_install(wheel: Wheel) -> bool:
     """A wheel may need a newer C library than this machine has."""
     from packaging.utils import parse_wheel_filename
 
-    tags = (parse_wheel_filename(wheel.file)[3] for wheel in one.wheels)
-    return one.platform == PLATFORM and all(not _tags().isdisjoint(these) for these in tags)
+    return not _tags().isdisjoint(parse_wheel_filename(wheel.file)[3])
 
 
 @functools.cache

@@ -10,7 +10,7 @@
 #         process, its tasks are returned to the scheduler, where any worker can take them. The same
 #         applies during the backoff after a load found no memory.
 # Rule 4: A failure of the first set-up is reported at once. A failure to restart is reported after
-#         RESTARTS_MAX consecutive attempts.
+#         RESTARTS_MAX consecutive attempts. After either, only a load makes the version ready.
 # Rule 5: Rows of the serving version are replayed in a process that serves nothing, and that ends
 #         before the first one that does. The same holds for a deploy's example. Until that has
 #         passed, no signature is stored, so no worker reports the version ready.
@@ -21,9 +21,10 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-from idunno.base.errors import Exhausted, IdunnoError, NotReady
+from idunno.base.errors import Exhausted, IdunnoError, ModelFailed, NotReady
+from idunno.base.tasks import Tasks
 from idunno.coordinator.state_machine.schema.records import ModelFile
 from idunno.features.gpus.core.devices import DeviceUse, why_not_on_gpu
 from idunno.models.kinds import kind
@@ -108,12 +109,9 @@ class ModelHost:
         self._load_allowed, self._must_test_load = asyncio.Event(), assignment.is_untried
         if assignment.load:
             self._load_allowed.set()
-        self._wake_task: asyncio.Task[None] | None = None
-        self._grow_task: asyncio.Task[None] | None = None
-        self._preload_task: asyncio.Task[None] | None = None
         self._recovery_needed = asyncio.Event()
-        self._reapers: set[asyncio.Task[None]] = set()
-        self._supervisor: asyncio.Task[None] | None = None
+        self._tasks, self._reapers = Tasks(self._on_task_failed), Tasks(self._on_task_failed)
+        self._last_tasks: dict[str, asyncio.Task[None]] = {}  # by name
 
     @property
     def key(self) -> tuple[str, int]:
@@ -121,8 +119,7 @@ class ModelHost:
 
     def start(self) -> None:
         """Set the model up in the background, and keep it running."""
-        self._supervisor = asyncio.create_task(self._supervise(), name=f"model {self.assignment.model}")
-        self._supervisor.add_done_callback(self._on_task_done)
+        self._begin_once("supervise", self._supervise)
 
     @property
     def is_serving(self) -> bool:
@@ -183,6 +180,30 @@ class ModelHost:
         except TimeoutError:
             raise NotReady(self._wait_reason()) from None
 
+    async def prove(self) -> bool:
+        """Whether the version is known to load here, after a load if one is needed."""
+        if self.state in ("asleep", "waking") and not self._loader.is_proved(self.key):
+            await asyncio.wait([self._begin_once("wake", self._wake)])  # the supervisor handles a failure
+        return self.is_serving
+
+    async def try_out(self) -> None:
+        """Instead of `start`: set the version up, but serve nothing. Raises IdunnoError."""
+        self._signature_file = await self._register()
+        fits = self._loader.memory.models[self.key].need < self._loader.available()
+        is_harmless = fits and not self.assignment.access.ports  # with ports, a load may have effects
+        if self.key in self._loader.failures or (is_harmless and not self._loader.is_proved(self.key)):
+            self.signature = await self._signature_file.read()
+            await self._files.pin()
+            await self._loader.reserve(self.key)
+            await self._load_first(is_private=True)
+
+    async def restart(self) -> None:
+        """Replace the processes in turn, or load the model if it has none. Raises IdunnoError."""
+        if self.state == "ready":
+            await self._join(self._begin_once("replace", self.restarts.replace_now))
+        else:
+            await self._ensure_loaded()
+
     def _wait_reason(self) -> str:
         if self.state in ("waking", "waiting for memory") and not self._loader.memory.models[self.key].processes:
             return f"it is waiting for memory, which is in use: {self._loader.memory.describe_usage() or 'by other programs'}"
@@ -232,6 +253,7 @@ class ModelHost:
         await dead.close()
         self._processes.forget(dead)
         self.restarts.forget(dead)
+        self._loader.restarts[self.key[0]] += not self.restarts.is_replacing
         try:
             if self.state != "ready":
                 raise NotReady(f"model {self.assignment.model} is {self.state} here")
@@ -258,46 +280,41 @@ class ModelHost:
         log.info("model unloaded", extra={"model": self.assignment.model, "version": self.assignment.version})
         self._step("evicted")
         # The caller may be cancelled, but the memory must be released in any case.
-        await asyncio.shield(self._start_reaper(self._release_all()))
+        await self._shielded(self._release_all())
         return True
 
     def last_request_ms(self) -> int:
         """When the model last received an online request; 0: never."""
         return self._processes.last_request_ms()
 
+    def memory_bytes(self) -> int:
+        return sum(runner.memory_bytes for runner in self._processes.signatures)
+
     def preload(self) -> None:
         """If the model is asleep, load it in the background, as far as loads.py allows."""
-        if self.state == "asleep" and (self._preload_task is None or self._preload_task.done()):
-            self._preload_task = asyncio.create_task(self._preload(), name=f"prepare model {self.assignment.model}")
-            self._preload_task.add_done_callback(self._on_task_done)
+        if self.state == "asleep":
+            self._begin_once("preload", self._preload)
 
     def grow(self, count: int) -> None:
         """Start `count` more processes in the background, as far as there is unused memory."""
-        if self._grow_task is None or self._grow_task.done():
-            self._grow_task = asyncio.create_task(self._grow(count), name=f"grow model {self.assignment.model}")
-            self._grow_task.add_done_callback(self._on_task_done)
+        self._begin_once("grow", partial(self._grow, count))
 
     async def end_idle_process(self) -> bool:
         """End an idle process, unless it is the only one. Returns whether one was ended."""
         if self._processes.count < 2 or not self._processes.idle or self.restarts.is_replacing:
             return False
         runner = self._processes.pop_least_needed()
-        await asyncio.shield(self._start_reaper(self._reap(runner, crashed=False)))
+        await self._shielded(self._reap(runner, crashed=False))
         return True
 
     async def close(self) -> None:
         """End the model's processes and release its files. Tasks that run on it must have ended."""
         self._step("closed")
-        own = (self._supervisor, self._preload_task, self._grow_task, self._wake_task)
-        tasks = [task for task in own if task]
-        for task in tasks:
-            task.cancel()
+        self._tasks.cancel()
         await self.restarts.close()
         await self._queue.close()
-        if tasks:
-            await asyncio.wait(tasks)
-        if self._reapers:
-            await asyncio.wait(self._reapers)
+        await self._tasks.ended()
+        await self._reapers.ended()
         await self._release_all()
         await self._exit_stack.aclose()
         self._loader.unregister(self.key, self)
@@ -309,15 +326,22 @@ class ModelHost:
         if new is None:
             raise AssertionError(f"model {self.assignment.model}: no {event!r} in {self.state!r}")
         old, self.state = self.state, new
+        if new == "failed":
+            self._loader.record_failure(self.key, self.error)
         self._loader.notify()
         if not (old in SERVING_STATES and new in SERVING_STATES):
             self._on_change(self)
 
-    def _on_task_done(self, task: asyncio.Task[Any]) -> None:
-        error = task.exception() if not task.cancelled() else None
-        if error is not None and not isinstance(error, NotReady):
+    def _begin_once(self, name: str, work: Callable[[], Coroutine[None, None, None]]) -> asyncio.Task[None]:
+        """The task of this name, which is started unless it still runs."""
+        if name not in self._last_tasks or self._last_tasks[name].done():
+            self._last_tasks[name] = self._tasks.begin(work(), name)
+        return self._last_tasks[name]
+
+    def _on_task_failed(self, name: str, error: BaseException) -> None:
+        if not isinstance(error, IdunnoError if name == "replace" else NotReady):  # its waiters get these
             log.critical("model host failed", extra={"model": self.assignment.model}, exc_info=error)
-            if task is self._supervisor and "failed" in TRANSITIONS[self.state]:  # else the deploy would wait forever
+            if name == "supervise" and "failed" in TRANSITIONS[self.state]:  # else the deploy would wait forever
                 self.error = f"idunno itself failed: {type(error).__name__}: {error}"
                 self._step("failed")
 
@@ -353,7 +377,8 @@ class ModelHost:
 
     def _must_set_up(self) -> bool:
         """Another worker's load says nothing about this one's GPU."""
-        return self.signature is None or self._must_test_load or self.assignment.needs.gpu
+        has_failed = self.key in self._loader.failures
+        return self.signature is None or self._must_test_load or has_failed or self.assignment.needs.gpu
 
     async def _register(self) -> StoredSignature:
         """Install the model's packages, and make it known to the cache and the loader."""
@@ -422,7 +447,7 @@ class ModelHost:
             yield runner
         finally:
             self._is_replaying = False
-            await asyncio.shield(self._start_reaper(self._reap(runner, crashed=False)))
+            await self._shielded(self._reap(runner, crashed=False))
 
     async def _run_replay(self, replay: PendingReplay) -> None:
         """Raises VersionRefused."""
@@ -457,27 +482,27 @@ class ModelHost:
 
     async def _ensure_loaded(self) -> None:
         """Load the model again, or wait until that is done. Raises NotReady."""
-        if self._wake_task is None or self._wake_task.done():
-            self._wake_task = asyncio.create_task(self._wake(), name=f"load model {self.assignment.model}")
-            self._wake_task.add_done_callback(self._on_task_done)
-        # Cancelling one waiter must not cancel the load for the others.
-        waking = self._wake_task
-        await asyncio.wait([waking])
-        if waking.cancelled():
+        await self._join(self._begin_once("wake", self._wake))
+
+    async def _join(self, task: asyncio.Task[None]) -> None:
+        """Cancelling one waiter must not cancel the task for the others."""
+        await asyncio.wait([task])
+        if task.cancelled():
             raise NotReady(f"model {self.assignment.model} version {self.assignment.version} is not held here any more")
-        waking.result()
+        task.result()
 
     async def _wake(self) -> None:
         """Load the model again. On failure, schedule the recovery and raise NotReady."""
         self._step("needed")
         try:
-            if self._reapers:  # or they would release the new reservation
-                await asyncio.wait(self._reapers)
+            await self._reapers.ended()  # or they would release the new reservation
             await self._loader.reserve(self.key)
             await self._files.pin()
             await self._load_first()
         except (NotReady, Exhausted) as error:
             self._memory_failures += 1
+            if self._memory_failures >= RESTARTS_MAX:
+                self._loader.record_failure(self.key, str(error))
             await self._release_all()
             self._begin_backoff("no memory")
             raise NotReady(str(error)) from error
@@ -512,15 +537,15 @@ class ModelHost:
                     raise
                 self._crashes += 1
 
-    async def _load_first(self) -> Runner:
+    async def _load_first(self, *, is_private: bool = False) -> Runner:
         """Load the only process of the model, for which memory is reserved."""
         self._load_began_ms = self._loader.now_ms()
-        runner = await self._load()
+        runner = await self._load(is_private=is_private)
         self._load_ms = self._loader.now_ms() - self._load_began_ms
         self._processes.idle.append(runner)
         self._measure(runner)
-        self._loader.record_load(self.key, self._processes.load_ms)
         self._loader.memory.check_limit(self.key)
+        self._loader.record_load(self.key, self._processes.load_ms)
         return runner
 
     def _measure(self, runner: Runner) -> None:
@@ -530,6 +555,7 @@ class ModelHost:
     def _on_loaded(self) -> None:
         self._loader.memory.on_loaded(self.key, self._loader.now_ms(), self._load_ms, is_stepwise=self.is_stepwise)
         self._loader.idle_changed.set()
+        self._loader.failures.pop(self.key, None)
         self._step("loaded")
 
     async def _replace(self, old: Runner) -> None:
@@ -543,9 +569,11 @@ class ModelHost:
                 await self._load_extra(replaces=old)
                 self._loader.notify()
                 if await self._queue.withdraw(old):
-                    await asyncio.shield(self._start_reaper(self._reap(old, crashed=False)))
-            elif not self.restarts.error and await self._queue.withdraw(old):
-                await asyncio.shield(self._start_reaper(old.close()))
+                    await self._shielded(self._reap(old, crashed=False))
+            elif self.restarts.error:
+                raise ModelFailed(self.restarts.error)
+            elif await self._queue.withdraw(old):
+                await self._shielded(old.close())
                 await self.release(await self.renew(old), done=False)
 
     async def _load_extra(self, replaces: Runner | None = None) -> None:
@@ -594,15 +622,11 @@ class ModelHost:
             self._crashes = 0
         if runner in self._processes.idle:
             self._processes.idle.remove(runner)
-            self._start_reaper(self._reap(runner, crashed=True))
+            self._reapers.begin(self._reap(runner, crashed=True), "end processes")
 
-    def _start_reaper(self, end: Coroutine[None, None, None]) -> asyncio.Task[None]:
+    async def _shielded(self, end: Coroutine[None, None, None]) -> None:
         """Run `end` in a background task, which `close` waits for."""
-        reaper = asyncio.create_task(end, name=f"end of {self.assignment.model}")
-        self._reapers.add(reaper)
-        reaper.add_done_callback(self._reapers.discard)
-        reaper.add_done_callback(self._on_task_done)
-        return reaper
+        await asyncio.shield(self._reapers.begin(end, "end processes"))
 
     def _on_process_lost(self) -> None:
         """A process has exited, or failed to start."""
@@ -614,6 +638,8 @@ class ModelHost:
     async def _reap(self, runner: Runner, *, crashed: bool) -> None:
         self._processes.forget(runner)
         self.restarts.forget(runner)
-        self._crashes += crashed
+        if crashed:
+            self._crashes += 1
+            self._loader.restarts[self.key[0]] += 1
         self._on_process_lost()
         await runner.close()

@@ -7,19 +7,18 @@
 from __future__ import annotations
 
 import asyncio
-import logging
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import Final, NamedTuple, Protocol
 
 from idunno.base.errors import NotReady
-from idunno.base.tasks import end, is_set_within
+from idunno.base.tasks import begin, end, is_set_within
 from idunno.features.gpus.core.devices import Gpu
+from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.core.idle_models import IdleModels, Spare, is_quick
 from idunno.worker.core.model_memory import Key, ModelMemory, Step
 from idunno.worker.storage.quick_loads import QuickLoads
-
-log = logging.getLogger("idunno.worker")
 
 ROOM_S: Final = 30.0
 """Timeout for getting memory: three times as long as a model with tasks may stay loaded."""
@@ -32,6 +31,8 @@ FREE_AGE_MAX_MS: Final = 1_000
 
 
 class Unloadable(Protocol):
+    def memory_bytes(self) -> int: ...
+
     async def sleep(self) -> bool:
         """End all processes of the model. No task needs them. Returns False if it is not loaded."""
         ...
@@ -54,12 +55,26 @@ class Content(NamedTuple):
     on_gpu: bool = False
 
 
+class ModelUsage(NamedTuple):
+    memory_bytes: int
+    restarts: int  # processes that crashed or were killed, since the node started
+
+
+class SetupFailure(NamedTuple):
+    error: str
+    since_ms: int  # by the loop's clock
+    last_ms: int
+
+
 class ModelLoader:
     def __init__(self, memory: ModelMemory, available: Callable[[], int], idle: IdleModels, quick: QuickLoads) -> None:
         """`available`: the free memory of the machine in bytes."""
-        self.memory, self._available, self.idle, self._quick = memory, available, idle, quick
+        self.memory, self.available, self.idle, self._quick = memory, available, idle, quick
         self.idle_changed = asyncio.Event()  # set when `idle` may give other answers
         self._contents: dict[Key, Content] = {}
+        self.restarts = Counter[str]()  # by model, as in ModelUsage
+        self.failures: dict[Key, SetupFailure] = {}  # each stays until its version has loaded
+        self._proved_spares: set[Spare] = set()
         self._free_at_ms, self._free = -FREE_AGE_MAX_MS, 0  # the last result of `available` for a poll
         self._hosts: dict[Key, Unloadable] = {}
         self._last_task_ms = -QUIET_MS  # when a task last began or stopped using a model
@@ -92,9 +107,27 @@ class ModelLoader:
         """A first process took `load_ms` (as in control.Loaded) to load it."""
         content = self._contents[key]
         if content.spare is not None:
+            self._proved_spares.add(content.spare)
             quick = is_quick(load_ms, content.file_bytes)
             self._quick.record(content.digest, is_quick=quick)
             self.idle.set_spare(key, content.spare if quick else None)
+
+    def is_proved(self, key: Key) -> bool:
+        """Whether it has loaded since the start. For a known quick model, its libraries suffice."""
+        content = self._contents[key]
+        is_known = content.spare in self._proved_spares and self._quick.has(content.digest)
+        return (is_known or self.memory.models[key].load_ms > 0) and key not in self.failures
+
+    def record_failure(self, key: Key, error: str) -> None:
+        since_ms = self.failures[key].since_ms if key in self.failures else self.now_ms()
+        self.failures[key] = SetupFailure(without_lines(error), since_ms, self.now_ms())
+
+    def usage(self) -> dict[str, ModelUsage]:
+        """The usage of each model that has a process, or has lost one."""
+        sizes = Counter[str]()
+        for key in self.memory.resident:
+            sizes[key[0]] += self._hosts[key].memory_bytes()
+        return {model: ModelUsage(sizes[model], self.restarts[model]) for model in (*sizes, *self.restarts)}
 
     def unregister(self, key: Key, host: Unloadable) -> None:
         """The worker does not hold the model any more, and its processes have ended."""
@@ -141,12 +174,12 @@ class ModelLoader:
         """See Poll.room."""
         now_ms = self.now_ms()
         if now_ms - self._free_at_ms >= FREE_AGE_MAX_MS:
-            self._free_at_ms, self._free = now_ms, self._available()
+            self._free_at_ms, self._free = now_ms, self.available()
             self.collect_request_times()
         return self.memory.room(self._free)
 
     def displaces(self, key: Key) -> bool:
-        return self.memory.displaces(key, self._available())
+        return self.memory.displaces(key, self.available())
 
     def notify(self) -> None:
         """Wake all waiters."""
@@ -163,11 +196,7 @@ class ModelLoader:
         """
         try:
             async with asyncio.timeout(ROOM_S), self._load_lock:
-                try:
-                    await self._take_steps(lambda: self.memory.make_room(key, self.now_ms(), self._available()))
-                finally:
-                    self.memory.cancel_draining()
-                    self.notify()
+                await self._take_steps(lambda: self.memory.make_room(key, self.now_ms(), self.available()))
         except TimeoutError:
             raise NotReady(
                 f"model {key[0]} was not loaded within {ROOM_S:g} s, because the memory for models is "
@@ -195,43 +224,37 @@ class ModelLoader:
         """Record the private memory of one of the model's processes, in bytes. If it exceeds the
         estimate, other models are unloaded."""
         self.memory.record_memory(key, size)
-        if self._shrink_task is None and self.memory.is_over_limit:
-            self._shrink_task = asyncio.create_task(self._shrink(key), name=f"room for model {key[0]}")
-            self._shrink_task.add_done_callback(self._on_shrink_done)
+        if (self._shrink_task is None or self._shrink_task.done()) and self.memory.is_over_limit:
+            self._shrink_task = begin(self._shrink(key), f"room for model {key[0]}")
 
     async def _shrink(self, key: Key) -> None:
         async with self._load_lock:
-            try:
-                await self._take_steps(lambda: self.memory.shrink(key, self.now_ms()))
-            finally:
-                self.memory.cancel_draining()
-                self.notify()
-
-    def _on_shrink_done(self, task: asyncio.Task[None]) -> None:
-        self._shrink_task = None
-        if not task.cancelled() and (error := task.exception()) is not None:
-            log.critical("unloading models to free memory failed", exc_info=error)
+            await self._take_steps(lambda: self.memory.shrink(key, self.now_ms()))
 
     async def close(self) -> None:
         await end(self._shrink_task)
 
     async def _take_steps(self, next_step: Callable[[], Step | None]) -> None:
-        while True:
-            changed = self._changed
-            self.collect_request_times()
-            step = next_step()
-            if step is None or step.can_load:
-                return
-            ended = [await self._hosts[other].end_idle_process() for other in step.spare]
-            ended += await asyncio.gather(*(self._hosts[other].sleep() for other in step.unload))
-            if any(ended):
-                continue
-            left_s = None if step.again_ms is None else max(0.0, (step.again_ms - self.now_ms()) / 1000)
-            await is_set_within(changed, left_s)
+        try:
+            while True:
+                changed = self._changed
+                self.collect_request_times()
+                step = next_step()
+                if step is None or step.can_load:
+                    return
+                ended = [await self._hosts[other].end_idle_process() for other in step.spare]
+                ended += await asyncio.gather(*(self._hosts[other].sleep() for other in step.unload))
+                if any(ended):
+                    continue
+                left_s = None if step.again_ms is None else max(0.0, (step.again_ms - self.now_ms()) / 1000)
+                await is_set_within(changed, left_s)
+        finally:
+            self.memory.cancel_draining()
+            self.notify()
 
     def try_reserve(self, key: Key) -> bool:
         """Reserve memory for one more process of the model, if there is some."""
-        if self._load_lock.locked() or not self.memory.fits(key, self._available()):
+        if self._load_lock.locked() or not self.memory.fits(key, self.available()):
             return False
         self.memory.reserve(key)
         return True
@@ -243,9 +266,9 @@ class ModelLoader:
             return False
         self.collect_request_times()
         async with self._load_lock:
-            idle_victims = self.memory.idle_victims(key, self.now_ms(), self._available())
+            idle_victims = self.memory.idle_victims(key, self.now_ms(), self.available())
             await asyncio.gather(*(self._hosts[other].sleep() for other in idle_victims))
-        return self.memory.fits(key, self._available())
+        return self.memory.fits(key, self.available())
 
     async def run_when_idle(self, key: Key, load: Callable[[], Awaitable[None]]) -> None:
         """Wait until the worker is idle, then call `load` if the model fits into free memory."""
@@ -258,5 +281,5 @@ class ModelLoader:
                 self._recall(key)
             if not self.idle.may_preload(key, self.now_ms()):
                 self.idle_changed.set()  # it needs a spare
-            elif not self._load_lock.locked() and self.memory.fits(key, self._available()):
+            elif not self._load_lock.locked() and self.memory.fits(key, self.available()):
                 await load()

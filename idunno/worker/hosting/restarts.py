@@ -1,4 +1,5 @@
-# Gives a version's processes their secrets, and replaces them in turn when those have changed.
+# Gives a version's processes their secrets, and replaces them in turn when those have changed
+# or a user asks for it.
 #
 # Rule 1: A process ends only after its replacement has loaded, unless there is no memory for both.
 # Rule 2: If the model does not load with new values, its processes stay, and further ones get the
@@ -49,9 +50,13 @@ class Restarts:
         self._working = Secrets()
         self._revisions: dict[Runner, object] = {}
         self._failure: tuple[object, str] = None, ""  # a revision, and why it did not load
-        self._changed = asyncio.Event()
+        self._changed, self._turn = asyncio.Event(), asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
-        self._is_closed = self.is_replacing = False
+        self._is_closed = False
+
+    @property
+    def is_replacing(self) -> bool:
+        return self._turn.locked()
 
     @property
     def error(self) -> str:
@@ -93,6 +98,15 @@ class Restarts:
         if not self._is_closed and (self._task is None or self._task.done()) and self._outdated() is not None:
             self._task = tasks.begin(self._replace_all(), f"restart model {self._key[0]}")
 
+    async def replace_now(self) -> None:
+        """Replace each process once. Raises ModelFailed at the first that fails."""
+        async with self._turn:
+            for old in list(self._revisions):
+                try:
+                    await self._replace(old)
+                except IdunnoError as error:
+                    raise ModelFailed(f"{error}; the old processes keep serving" if old.alive else str(error)) from None
+
     async def close(self) -> None:
         self._is_closed = True
         await tasks.end(self._task)
@@ -104,13 +118,12 @@ class Restarts:
     async def _replace_all(self) -> None:
         pause_s = RETRY_FIRST_S
         while (old := self._outdated()) is not None:
-            revision, self.is_replacing = self._source.revision(self._key), True
+            revision = self._source.revision(self._key)
             try:
-                await self._replace(old)
+                async with self._turn:
+                    await self._replace(old)
             except IdunnoError as error:
                 self._failure = revision, str(error)
-            finally:
-                self.is_replacing = False
             if self.error:
                 log.warning("model not restarted with new secrets", extra={"model": self._key[0]})
                 self._changed.clear()

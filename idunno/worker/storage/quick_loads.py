@@ -1,14 +1,19 @@
 # Remembers across restarts which models this node has loaded quickly.
 #
 # Rule 1: The file is only a hint. A model that is missing from it is loaded once, and timed.
+# Rule 2: It counts only for the software that wrote it, so an upgrade loads each model once.
 from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import site
+import sys
 from typing import Final
 
 import msgspec
 
+from idunno import __version__
 from idunno.base.disk import Disk
 from idunno.base.errors import IdunnoError, NotFound
 from idunno.base.tasks import Tasks
@@ -20,6 +25,8 @@ ENTRIES_MAX: Final = 10_000
 FILE_BYTES_MAX: Final = 100 * ENTRIES_MAX
 SAVE_S: Final = 5.0
 """Models are often deployed in series, and each save is a sync."""
+_PACKAGES: Final = [name for folder in site.getsitepackages() if os.path.isdir(folder) for name in os.listdir(folder)]
+SOFTWARE: Final = " ".join([sys.version, __version__, *sorted(one for one in _PACKAGES if one.endswith(".dist-info"))])
 
 
 class QuickLoads:
@@ -34,7 +41,8 @@ class QuickLoads:
     async def open(self) -> None:
         try:
             content = await self._disk.read_all(FILE, bytes_max=FILE_BYTES_MAX)
-            self._digests = dict.fromkeys(msgspec.json.decode(content, type=list[str]))
+            entries = msgspec.json.decode(content, type=list[str])
+            self._digests = dict.fromkeys(entries[1:] if entries[:1] == [SOFTWARE] else ())
         except NotFound:
             return
         except (IdunnoError, msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -72,6 +80,6 @@ class QuickLoads:
         async with self._saving:
             self._is_saved = True
             try:
-                await self._disk.replace(FILE, msgspec.json.encode(list(self._digests)))
+                await self._disk.replace(FILE, msgspec.json.encode([SOFTWARE, *self._digests]))
             except IdunnoError as error:
                 log.warning("load times not saved", extra={"error": str(error)})

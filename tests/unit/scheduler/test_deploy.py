@@ -107,7 +107,7 @@ TABLE = [
     ("one failed: another is chosen", model("1f", state="undeployed", wanted=1), [1, 2], [0, 1, 2], "+2"),
     ("one failed, the others go on", model("1f 2r 3r"), [1, 2, 3], [0, 1, 2, 3], ""),
     ("all failed: the one that failed first tries again", model("1f", state="undeployed"), [1], [0, 1], "+1"),
-    ("failed for good: nothing", model("1f 2f 3f", state="failed"), [1, 2, 3, 4], [0, 1, 2, 3, 4], ""),
+    ("a failed version gets another node", model("1f 2f 3f", state="failed"), [1, 2, 3, 4], [0, 1, 2, 3, 4], "+4"),
     ("the scheduler's is dropped when others are ready", model("0r 1r 2r 3r 4r"), [1, 2, 3, 4], [0, 1, 2, 3, 4], "-0"),
     ("the scheduler's is kept until another is ready", model("0r", wanted=1), [1], [0, 1], "+1"),
     ("and while that one loads", model("0r 1a", wanted=1), [1], [0, 1], ""),

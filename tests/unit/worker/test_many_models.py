@@ -58,7 +58,9 @@ async def lines_for_each_model(folder, count):
             lines[0] = 0
             w.scheduler.assign(*models)
             hosts = w.agent._hosts.values()
-            await until(lambda: len(w.scheduler.reports) >= count and all(one._preload_task.done() for one in hosts))
+            await until(
+                lambda: len(w.scheduler.reports) >= count and all(one._last_tasks["preload"].done() for one in hosts)
+            )
     return lines[0] / count
 
 

@@ -121,6 +121,7 @@ class Poll(msgspec.Struct, frozen=True):
     has_spare: bool = False  # it takes one lease more than `free` if that is urgent
     mismatched: list[str] = []  # models whose compiled form has differed from their library
     network_for: NetworkFor = "all"
+    restarts: dict[str, int] = {}  # by model: processes that crashed or were killed
 
 
 class PollResponse(msgspec.Struct, frozen=True):

@@ -131,9 +131,8 @@ def _within_limit(entries: list[_Entry]) -> list[Assignment]:
     return result
 
 
-def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool) -> dict[NodeId, _Entry]:
-    is_untried = not serves and all(worker.state != "ready" for worker in record.workers)
-    assignment = Assignment(
+def assignment_of(record: ModelRecord, *, is_untried: bool = False) -> Assignment:
+    return Assignment(
         record.model,
         record.version,
         record.runtime,
@@ -146,6 +145,11 @@ def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool)
         needs=record.needs,
         is_writable=record.is_writable,
     )
+
+
+def _entries(record: ModelRecord, may_load: Collection[NodeId], *, serves: bool) -> dict[NodeId, _Entry]:
+    is_untried = not serves and all(worker.state != "ready" for worker in record.workers)
+    assignment = assignment_of(record, is_untried=is_untried)
     bare = msgspec.structs.replace(assignment, files=[])
     size, bare_size = len(msgspec.msgpack.encode(assignment)), len(msgspec.msgpack.encode(bare))
     later, bare_later = (msgspec.structs.replace(one, load=False) for one in (assignment, bare))

@@ -13,8 +13,9 @@ import msgspec
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.records import ModelRecord
 
-PAUSE_FIRST_MS: Final = 60_000
-PAUSE_MAX_MS: Final = 3_600_000
+PAUSE_FIRST_MS: Final = 5_000
+PAUSE_MAX_MS: Final = 40_000
+"""Leaves time for the try, so that a model serves within a minute of a repair."""
 
 
 class _Backoff(msgspec.Struct):

@@ -8,8 +8,8 @@
 #         while the model is deployed, because it may come back. It loses the place if the other
 #         workers could then make the model deployed.
 # Rule 4: A worker that failed to set a version up is not chosen for it again. There are two
-#         exceptions: no other worker is left, or the deployed model has fewer workers than wanted
-#         and a pause has passed (failed_setups.py).
+#         exceptions: no other worker is left, or the version has fewer workers than wanted and a
+#         pause has passed (failed_setups.py). A failed version always waits for that pause.
 # Rule 5: A paused worker keeps the models that it has, so that it serves at once when it is
 #         resumed. It gets no others, and nobody takes its place.
 # Rule 6: A model that has more workers than it is to have loses some when the others are ready.
@@ -75,16 +75,6 @@ def model_load(models: Iterable[ModelRecord]) -> dict[NodeId, int]:
     return load
 
 
-def retry(record: ModelRecord, nodes: list[NodeId], retried: Collection[NodeId]) -> list[Assign | Unassign]:
-    """Let workers try again to set up a version that has failed, because unfinished jobs need
-    it."""
-    if any(worker.state != "failed" for worker in record.workers):
-        return []
-    nodes = [node for node in nodes if node in retried] if record.workers else nodes[:1]
-    why = f"unfinished jobs need version {record.version}, so it is tried again; the last error: "
-    return [Assign(record.model, record.version, node, why + "; ".join(record.failures[-1:])) for node in nodes]
-
-
 def unload(record: ModelRecord, why: str) -> list[Assign | Unassign]:
     """Unassign the version from all workers."""
     return [Unassign(record.model, record.version, worker.node, why) for worker in record.workers]
@@ -115,8 +105,6 @@ def changes(
     `retried`: workers that failed to set the model up and may try again.
     `paused`: nodes that get no work. `moves_from`: the first to go if there are too many.
     """
-    if record.state == "failed":
-        return []
     workers = _classify(record, nodes, present, paused)
     wanted = workers_wanted(record.workers_wanted, record.workers_min, record.workers_max, len(nodes))
     known = {worker.node for worker in record.workers if worker.node in present}
@@ -146,15 +134,14 @@ def changes(
         assign(node, f"{have} of {wanted} workers are there, and {name(node)} has {load.get(node, 0)} models")
         have += 1
     for worker in workers.failed:
-        # Only for a deployed model. A model that is yet to be deployed would fail after three
-        # failures, while other workers may just take long to load it.
-        if record.state == "deployed" and have < wanted and worker.node in retried:
+        # A version that is loading would fail after three failures, while others may just be slow.
+        if record.state != "undeployed" and have < wanted and worker.node in retried:
             assign(
                 worker.node,
                 f"it is tried again, because only {have} of {wanted} workers are there; its last error: {worker.error}",
             )
             have += 1
-    if have == 0 and not workers.draining and workers.failed:
+    if have == 0 and not workers.draining and workers.failed and record.state != "failed":
         again = min(workers.failed, key=lambda worker: (worker.since_ms, worker.node))
         assign(again.node, f"it is tried again, because no other worker is left; its last error: {again.error}")
     ready = sum(1 for worker in workers.active if worker.state == "ready")

@@ -236,7 +236,7 @@ async def test_a_model_that_is_taken_away_while_it_unloads_another_leaves_that_o
         await asyncio.wait([request])
         may_end.set()
         assert isinstance(request.exception(), NotReady)  # so it is asked elsewhere
-        await until(lambda: not w.agent._loader.memory.describe_usage())
+        await until(lambda: not w.agent.loader.memory.describe_usage())
         await w.agent.wake("b", 1)
         assert states(w) == {"b": "ready"}
 

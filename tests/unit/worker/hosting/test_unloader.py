@@ -77,7 +77,7 @@ async def test_a_damaged_record_of_load_times_is_made_again(tmp_path: Path) -> N
     (tmp_path / "node" / quick_loads.FILE).write_bytes(b'{"\xff')
     async with deployed(tmp_path, timed()) as w:
         await until(lambda: loaded(w) == "scd")
-    assert len(msgspec.json.decode((tmp_path / "node" / quick_loads.FILE).read_bytes())) == 4
+    assert len(msgspec.json.decode((tmp_path / "node" / quick_loads.FILE).read_bytes())[1:]) == 4
 
 
 async def test_a_process_stays_while_what_it_holds_would_be_lost_and_returns_when_on_call(tmp_path: Path) -> None:
