@@ -113,7 +113,10 @@ class NoQuorum(IdunnoError):
 CATCHING_UP: Final = "this node has just started and has not caught up with the cluster yet: use another node, or wait"
 """Why a node accepts no credentials and serves no predictions right after it starts."""
 
-WHEN_LOST: Final = "if too many voters are lost for good, see `idunno recover`"
+WHEN_MOVED: Final = "if all addresses have changed, start each node with `idunno node run --seed OTHER_HOST:PORT`"
+WHEN_GONE: Final = "if too many voters are lost for good, see `idunno recover`"
+"""Clients of all releases recognise a lost quorum by these words."""
+WHEN_LOST: Final = f"{WHEN_MOVED}; {WHEN_GONE}"
 """The last step of a NoQuorum, unless the caller only had too little time."""
 
 

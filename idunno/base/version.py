@@ -3,3 +3,13 @@
 from typing import Final
 
 VERSION: Final = "0.5.0"
+REPLACED: Final = "another release of idunno was installed while it ran"
+
+
+def is_replaced() -> bool:
+    """Whether the installed release is no longer this one, so that a late import would mix them."""
+    try:
+        with open(__file__, "rb") as file:
+            return f'"{VERSION}"'.encode() not in file.read()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)

@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from idunno.base.errors import (
+    WHEN_MOVED,
     DeadlineExceeded,
     Exhausted,
     IdunnoError,
@@ -168,7 +169,7 @@ class Callers:
         raise self._refusal(core)
 
     def _refusal(self, core: Raft) -> NotLeader | NoQuorum:
-        lost = "start the others, or see `idunno recover` if they are lost for good"
+        lost = f"start the others, or see `idunno recover` if they are lost for good; {WHEN_MOVED}"
         voters, needed = len(core.voters), majority(len(core.voters))
         if core.accepts_proposals:
             return NoQuorum(f"{core.answering(3)} of {voters} voters respond, {needed} are needed; {lost}")

@@ -12,6 +12,7 @@ from idunno.base.structs import AsDataclass
 from idunno.features.gpus.core.devices import Device
 from idunno.features.streams.api import StreamInfo
 from idunno.wire.calls import Empty, Method, Role
+from idunno.wire.http_keys import REQUESTS_PER_S as REQUESTS_PER_S
 
 # -- joining ---------------------------------------------------------------------------------------
 
@@ -383,10 +384,6 @@ class NewToken(msgspec.Struct, frozen=True):
     ttl_s: int
     request: str
     name: str = ""  # the only user name that may log in with it; needs state machine version 7
-
-
-REQUESTS_PER_S: Final = 1_000
-"""For a key that names no other limit. One program then leaves room for the others of a node."""
 
 
 class NewHttpKey(msgspec.Struct, frozen=True):

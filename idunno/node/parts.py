@@ -460,7 +460,7 @@ class Parts:
             self.dashboard = DashboardService(
                 name,
                 platform,
-                self.machine,
+                self.coordinator,
                 self.applier,
                 statuses,
                 self.serving,
@@ -474,7 +474,7 @@ class Parts:
             )
         DumpService(
             name,
-            self.machine,
+            self.coordinator,
             self.disk,
             self.peers,
             self.server,

@@ -20,6 +20,8 @@ from idunno.wire.tokens import Entropy
 
 PREFIX: Final = "idunno_http_"
 _ID_BYTES, _SECRET_BYTES = 6, 32
+REQUESTS_PER_S: Final = 1_000
+"""For a key that names no other limit. One program then leaves room for the others of a node."""
 
 PREDICT: Final = "predict"
 JOBS: Final = "jobs"

@@ -28,6 +28,7 @@ from idunno.base.errors import (
     PermissionDenied,
     Unavailable,
 )
+from idunno.base.version import REPLACED, is_replaced
 from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Empty, Handler, Item, Listener, Method, Peer, Q_co, Reply, Role
 from idunno.wire.codec import Greeting, RequestHead, decode, encode, encode_error
 from idunno.wire.connection import Link
@@ -323,10 +324,9 @@ class Serving:
             log.exception(
                 "handler failed", extra={"method": call.method.name, "story": story, "actor": call.actor.name}
             )
-            self._fail(
-                call,
-                InternalError(f"internal error {story}; for the details, see the log of node {self._dispatch.name}"),
-            )
+            node = self._dispatch.name
+            text = f"internal error {story}; for the details, see the log of node {node}"
+            self._fail(call, InternalError(f"restart node {node}: {REPLACED}" if is_replaced() else text))
         finally:
             self._end(call)
 

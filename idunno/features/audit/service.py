@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
-from idunno.base.errors import Conflict
+from idunno.base.errors import Conflict, IdunnoError
 from idunno.base.times import iso_time
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.commands import SINCE
@@ -16,6 +17,10 @@ from idunno.features.audit.api import AUDIT, PAGE_ENTRIES, AuditEntry, AuditPage
 from idunno.features.audit.core import search
 from idunno.wire.calls import Call, Registrar, left_s
 
+log = logging.getLogger("idunno.audit")
+
+EXPORT_S: Final = 2.0
+"""How long an export waits for its entry: enough for an election."""
 ENTRIES_PER_TURN: Final = 2_000
 """Searched in one turn of the loop: a few ms."""
 
@@ -27,6 +32,14 @@ async def record_change(
     if cluster.machine.roster.machine_version >= SINCE[RecordChange]:
         change = RecordChange(action, name[:TEXT_MAX], detail[:TEXT_MAX], owner)
         await cluster.propose(change, actor=call.actor, timeout_s=left_s(call))
+
+
+async def record_export(cluster: Log, call: Call[Any], action: str) -> None:
+    """Record an export without keys. It must also work while the log takes no entries."""
+    try:
+        await asyncio.wait_for(record_change(cluster, call, action, ""), EXPORT_S)
+    except (IdunnoError, TimeoutError) as error:
+        log.warning("not in the audit log", extra={"action": action, "actor": call.actor.name, "error": repr(error)})
 
 
 class AuditService:

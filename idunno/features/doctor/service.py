@@ -12,9 +12,10 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from idunno.base.errors import Conflict, IdunnoError
+from idunno.base.errors import WHEN_MOVED, Conflict, IdunnoError
 from idunno.base.ids import NodeId
 from idunno.base.os_errors import reason
+from idunno.base.version import REPLACED
 from idunno.coordinator.state_machine.state.roster import Roster
 from idunno.features.doctor.api import CHECK, Finding, Findings
 from idunno.features.doctor.core.findings import Clock, Facts, Link, of_clocks, of_links, of_machines
@@ -197,6 +198,8 @@ class DoctorService:
 
 
 def _silent(member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], names: dict[NodeId, str]) -> Finding:
+    if REPLACED in str(error):
+        return Finding("versions", "warning", f"it was not checked: {REPLACED}", "restart this node", member.name)
     results = {names[source]: one.tcp[member.node][1] for source, one in tried.items() if member.node in one.tcp}
     reaching = [source for source, why in results.items() if not why]
     if not results:
@@ -205,7 +208,7 @@ def _silent(member: MemberView, error: IdunnoError, tried: dict[NodeId, Tried], 
         text = f"no node reaches it at {member.address}: {next(iter(results.values()))}"
         step = (
             "start it, or run `idunno doctor --cluster DIR` on its machine; if it runs, open its port for TCP and UDP"
-        )
+        ) + (f"; {WHEN_MOVED}" if len(results) == 1 else "")
     elif len(reaching) < len(results):
         blocked = next(source for source, why in results.items() if why)
         text = f"{reaching[0]} reaches it at {member.address} over TCP, but {blocked} does not: {results[blocked]}"

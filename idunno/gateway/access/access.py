@@ -104,7 +104,7 @@ class Access:
 
     def with_optional_keys(self, routes: Iterable[HttpRoute]) -> list[HttpRoute]:
         """For routes that also serve requests without a key. There an ordinary key is only counted,
-        and no key fails a health check."""
+        and held to a rate other than the default. No key fails a health check."""
 
         def checked(route: HttpRoute) -> HttpRoute:
             plain, with_key = route.action, self.with_key(route, is_required=False)
@@ -147,10 +147,11 @@ class Access:
             key, rights = state.key, state.rights
             state.requests += request.key is None  # one route may pass it on to another
             request.key, request.rights = state, rights
-            if not (is_required or rights.is_limited):
-                return action(request, **names)
-            if key.requests_per_s and not state.take(now):
+            is_checked = is_required or rights.is_limited
+            if (is_checked or state.has_own_rate) and key.requests_per_s and not state.take(now):
                 request.siblings = None  # each request must come here for its limit
+            if not is_checked:
+                return action(request, **names)
             if not rights.is_limited:
                 if key.role not in roles:
                     raise PermissionDenied(f"this needs the role {role.value}, but {key.user} has the role {key.role}")

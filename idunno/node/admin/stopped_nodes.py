@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from idunno.base.errors import IdunnoError
+from idunno.base.errors import WHEN_MOVED, IdunnoError
 from idunno.coordinator.api import MemberAddress
 from idunno.features.doctor.api import Finding
 from idunno.features.doctor.core.findings import Facts, of_machines
@@ -19,6 +19,7 @@ from idunno.node.directory.config import NodeConfig, load_config
 from idunno.node.directory.examination import examine
 from idunno.node.directory.holder import find_holder, has_died
 from idunno.node.directory.identity import UP_FILE, check_settled, load_identity, load_peers, load_secrets
+from idunno.node.directory.owner import check_readable
 from idunno.node.members.self_fencing import has_left
 
 
@@ -33,10 +34,11 @@ def check_directory(directory: Path, *, cluster_answers: bool) -> list[Finding]:
     own: set[str] = set()
     others: dict[str, MemberAddress] = {}
     for node in nodes:
-        runs = find_holder(node) is not None
-        if runs and cluster_answers:
-            continue
         try:
+            check_readable(node)
+            runs = find_holder(node) is not None
+            if runs and cluster_answers:
+                continue
             config = load_config(node)
             check_settled(node)
             own.add(load_identity(node).node)
@@ -72,7 +74,7 @@ async def _others(members: Sequence[MemberAddress]) -> list[Finding]:
     """Whether this machine reaches the members that its nodes knew last."""
     pairs = [(member.name, member.address) for member in members]
     whys = await asyncio.gather(*(why_no_tcp(address) for _, address in pairs))
-    step = "start that node, or open its port for TCP and UDP"
+    step = f"start that node, or open its port for TCP and UDP; {WHEN_MOVED}"
     found = [
         Finding("links", "problem", f"this machine cannot reach it at {address} over TCP: {why}", step, name)
         for (name, address), why in zip(pairs, whys, strict=True)

@@ -50,6 +50,7 @@ from idunno.node.directory.config import (
 )
 from idunno.node.directory.holder import ELSEWHERE, find_holder, signal_holder
 from idunno.node.directory.identity import BOOT_FILE, UP_FILE, load_identity, running_pid
+from idunno.node.directory.owner import check_owner
 from idunno.node.members.recovered_cluster import load_succession
 from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
@@ -96,6 +97,8 @@ def up(
     """
     directory = directory.absolute()
     check_no_node(directory, f"`idunno node run --dir {directory}` starts it")
+    for node in existing_nodes(directory):
+        check_owner(node)
     with exclusive(directory):
         restarts = stop_restarter(directory)
         try:

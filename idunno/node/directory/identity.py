@@ -25,6 +25,7 @@ from idunno.consensus.storage.disk_reserve import LEAST_BYTES, RESERVE_PATH
 from idunno.coordinator.api import MemberAddress
 from idunno.node.directory.config import CONFIG_FILE, NodeConfig, no_node, save_config
 from idunno.node.directory.holder import ELSEWHERE, PID_FILE, find_holder
+from idunno.node.directory.owner import check_owner
 from idunno.node.system.disk import replace_file
 
 FORMAT: Final = 1
@@ -72,7 +73,8 @@ def new_node_id() -> NodeId:
 
 
 def check_empty(directory: Path) -> None:
-    """Raises Conflict when the directory belongs to a node already."""
+    """Raises Conflict when the directory belongs to a node already, and PermissionDenied."""
+    check_owner(directory)
     check_settled(directory)
     if (directory / IDENTITY_FILE).exists():
         found = load_identity(directory)
@@ -209,7 +211,8 @@ class DirectoryLock:
 
     def take(self) -> None:
         """Take the lock. Raises Conflict, which names the process that holds it, or says that the
-        node runs elsewhere."""
+        node runs elsewhere; and PermissionDenied."""
+        check_owner(self._directory)
         path = self._directory / PID_FILE
         file = open(path, "a+", encoding="ascii")  # noqa: SIM115 - held open for as long as the node runs
         try:

@@ -23,6 +23,7 @@ from idunno.coordinator.api import TAKE_BACKUP, BackupTaken, TakeBackup
 from idunno.coordinator.coordinator import Coordinator
 from idunno.coordinator.machine_snapshots import Fetch, holders, small_blocks
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.features.audit.service import record_change, record_export
 from idunno.sdfs.small.store import SmallStore
 from idunno.wire.calls import Call, Lane, Peers, Registrar
 
@@ -59,6 +60,10 @@ class BackupService:
         try:
             if call.request.keys and self._ca_key_pem() is None:
                 return await self._pass_on(call)
+            if call.request.keys:
+                await record_change(self._coordinator, call, "cluster.snapshot", "", "with keys")
+            else:
+                await record_export(self._coordinator, call, "cluster.snapshot")
             with self._small.pinned():  # keeps contents that are purged while this is sent
                 return await self._stream(call)
         finally:

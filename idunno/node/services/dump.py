@@ -1,6 +1,6 @@
 # `cluster.dump`: collects state for a bug report from all reachable nodes.
 #
-# Rule 1: a dump does not wait for anything that may be broken: no leader, no read of the log, and
+# Rule 1: a dump does not depend on anything that may be broken: no leader, no read of the log, and
 #         no other node for longer than NODE_S. Each node sends what it has. The dump lists the
 #         unreachable nodes and the parts that failed.
 # Rule 2: the size is bounded: PART_BYTES_MAX for a part, MACHINE_BYTES_MAX for the state machine,
@@ -25,9 +25,10 @@ from idunno.base.version import VERSION
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator import backup_file
 from idunno.coordinator.api import DUMP, Dump, Dumped, DumpPart
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
 from idunno.coordinator.state_machine.state.roster import Roster
+from idunno.features.audit.service import record_export
 from idunno.membership.detector import Membership
 from idunno.scheduler.service import SchedulerService
 from idunno.sdfs.small.store import SmallStore
@@ -63,7 +64,7 @@ class DumpService:
     def __init__(
         self,
         name: str,
-        machine: ClusterStateMachine,
+        cluster: Log,
         disk: Disk,
         peers: Peers,
         registrar: Registrar,
@@ -71,8 +72,8 @@ class DumpService:
         others: Callable[[], dict[NodeId, str]],
         sources: Mapping[str, Callable[[], Any]],
     ) -> None:
-        self._name, self._machine, self._disk, self._peers = name, machine, disk, peers
-        self._others, self._sources = others, sources
+        self._name, self._machine, self._disk, self._peers = name, cluster.machine, disk, peers
+        self._cluster, self._others, self._sources = cluster, others, sources
         self._running = 0
         registrar.register(DUMP, self._dump)
 
@@ -81,6 +82,8 @@ class DumpService:
             raise Exhausted(f"{AT_ONCE_MAX} dumps are being made by this node: wait, or use another node")
         self._running += 1
         try:
+            if call.peer.node is None or not call.request.own:  # not again for each node's part
+                await record_export(self._cluster, call, "cluster.dump")
             return await (self._own(call) if call.request.own else self._gather(call))
         finally:
             self._running -= 1

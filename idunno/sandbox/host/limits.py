@@ -36,6 +36,7 @@ class Limits(NamedTuple):
     memory_bytes: int = 1 << 62
     disk_bytes: int = 4 * 10**9
     threads: int = max(256, 8 * (os.cpu_count() or 1))
+    disk_setting: str = "sandbox_disk"  # where `disk_bytes` comes from
 
 
 class PrintMeter:
@@ -79,7 +80,7 @@ async def exceeded_limit(pid: int, folder: str, limits: Limits, exempt_bytes: Ca
             stored -= exempt_bytes()
             quota = min(limits.disk_bytes, max(DISK_QUOTA_MIN, stored + free - DISK_RESERVE))
             if stored > quota:
-                why = "sandbox_disk in node.toml" if quota == limits.disk_bytes else "the disk is nearly full"
+                why = f"{limits.disk_setting} in node.toml" if quota == limits.disk_bytes else "the disk is nearly full"
                 return f"it wrote {megabytes(stored)} to the disk, and may write {megabytes(quota)} ({why})"
             # A process that has just worked may still write megabytes before its next tick.
             is_stale, disk_due_s = ticks != before, loop.time() + min(IDLE_S, (quota - stored) / DISK_BYTES_PER_S)

@@ -90,7 +90,7 @@ class Environments(ModelCode):
         self._granted = GrantedNetwork(model_network, sandboxes.unlimited, variables)
         self.network_for = self._granted.is_for
         self._sandboxes, self._files, self._machine, self._variables = sandboxes, files, machine, variables
-        self._limits = sandboxes.limits._replace(disk_bytes=bytes_max)
+        self._limits = sandboxes.limits._replace(disk_bytes=bytes_max, disk_setting="environments_disk")
         self._resolver = Resolver(sandboxes, self._limits, variables)
         cache = variables.get(PACKAGE_CACHE)
         self._installed = Installed(Path(cache or sandboxes.directory, FOLDER), bytes_max)

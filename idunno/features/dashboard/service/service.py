@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from idunno.base.tasks import Tasks
 from idunno.coordinator.api import Member
 from idunno.coordinator.applier import Applier
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.effects import JobChanged, TaskCompleted
 from idunno.features.dashboard.service.datasets import DatasetCounters
 from idunno.features.dashboard.service.drift import DriftTracker
@@ -36,7 +36,7 @@ class DashboardService:
         self,
         name: str,
         platform: Platform,
-        machine: ClusterStateMachine,
+        cluster: Log,
         applier: Applier,
         statuses: StatusService,
         serving: Serving,
@@ -58,7 +58,7 @@ class DashboardService:
         def overview() -> list[ScheduleInfo]:
             return schedules.overview() if schedules else []
 
-        me, disk = platform.identity.node, platform.disk
+        me, disk, machine = platform.identity.node, platform.disk, cluster.machine
         self._tasks = Tasks()
         self._drift = DriftService(
             platform.boot,
@@ -92,7 +92,7 @@ class DashboardService:
         )
         files = FileClient(lambda: peers.to(me), offload=platform.offload, rng=platform.rng)
         SignInService(
-            machine,
+            cluster,
             files,
             server,
             origins=lambda: serving.origins,

@@ -14,8 +14,9 @@ from typing import Final
 
 from idunno.base.errors import NotFound, PermissionDenied, Unauthenticated
 from idunno.base.times import iso_time
-from idunno.coordinator.state_machine.machine import ClusterStateMachine
+from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.names import SYSTEM
+from idunno.features.audit.service import record_change
 from idunno.features.dashboard.api import LINK, SIGN_IN, SIGN_OUT, WHO, DashboardLink, Session, Shown, SignIn, Viewer
 from idunno.features.dashboard.core.keys import COOKIE_S, LINK_S, Signer
 from idunno.sdfs.client.file_client import FileClient, source_of
@@ -31,7 +32,7 @@ class SignInService:
 
     def __init__(
         self,
-        machine: ClusterStateMachine,
+        cluster: Log,
         files: FileClient,
         server: Registrar,
         *,
@@ -39,8 +40,8 @@ class SignInService:
         now_s: Callable[[], float],
         check_caught_up: Callable[[], None],
     ) -> None:
-        self._check_caught_up = check_caught_up
-        self._machine, self._files, self._origins, self._now_s = machine, files, origins, now_s
+        self._cluster, self._check_caught_up = cluster, check_caught_up
+        self._machine, self._files, self._origins, self._now_s = cluster.machine, files, origins, now_s
         server.register(LINK, self._link)
         server.register(SIGN_OUT, self._sign_out)
         server.register(SIGN_IN, self._sign_in)
@@ -57,6 +58,7 @@ class SignInService:
         return DashboardLink(f"{origins[0]}/?key={self._signer().key(user, now_s)}", iso_time((now_s + LINK_S) * 1000))
 
     async def _sign_out(self, call: Call[Empty]) -> Empty:
+        await record_change(self._cluster, call, "dashboard.sign-out", "")
         content = f"{call.actor.name}\n".encode()
         await self._files.put(source_of(content), SIGN_OUTS, size=len(content), timeout_s=left_s(call), system=True)
         return Empty()

@@ -85,15 +85,16 @@ class Launcher:
                 schedule = await self._claim(schedule, _next_job(schedule))
             await self._submit(schedule)
 
-    async def run_now(self, name: str, job: str, admit: Callable[[Schedule], Awaitable[None]]) -> None:
-        """`admit` is the last step before a new run, and raises unless the caller may start it."""
+    async def run_now(self, name: str, job: str, admit: Callable[[Schedule], Awaitable[None]]) -> IdunnoError | None:
+        """`admit` is the last step before a new run, and raises unless the caller may start it.
+        Returns why an admitted run could not start."""
         async with self._writing:
             schedule = await self._read(name)
             if (outcome := views.outcome_of(self._machine, schedule)) is not None:
                 await self._record(schedule, outcome)
                 schedule = await self._read(name)
             if views.job_of(self._machine, schedule, job) is not None:  # a retry
-                return
+                return None
             if schedule.runs.claimed != job:
                 if self._machine.ledger.find(job) is not None:
                     raise Conflict(f"job {job} exists already: a new run needs a new id")
@@ -105,8 +106,7 @@ class Launcher:
                     )
                 await admit(schedule)
                 schedule = await self._claim(schedule, job)
-            if (refusal := await self._submit(schedule)) is not None:
-                raise refusal
+            return await self._submit(schedule)
 
     async def remove_orphans(self) -> None:
         async with self._writing:

@@ -180,7 +180,8 @@ class ScheduleService:
     async def _run(self, call: Call[RunSchedule]) -> Empty:
         job = check_label("job", call.request.job)
         # Looked up here too, because a leader of an earlier release does not know the call.
-        name = (await self._find(call.request.name, call)).name
+        found = await self._find(call.request.name, call)
+        name, owner = found.name, found.settings.owner
 
         async def admit(schedule: Schedule) -> None:
             self._check_owner(call.actor, schedule)
@@ -189,7 +190,9 @@ class ScheduleService:
             await record_change(self._cluster, call, "schedule.run", name, f"job {job}", schedule.settings.owner)
 
         async def here(timeout_s: float) -> Empty:
-            await self._launcher.run_now(name, job, admit)
+            if (refusal := await self._launcher.run_now(name, job, admit)) is not None:
+                await record_change(self._cluster, call, "schedule.run", name, f"did not start: job {job}", owner)
+                raise refusal
             return Empty()
 
         return await self._cluster.respond_at_leader(api.RUN_SCHEDULE, call, here)

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Exhausted
-from idunno.wire.http_keys import PREFIX, Rights, hash_key
+from idunno.wire.http_keys import PREFIX, REQUESTS_PER_S, Rights, hash_key
 from idunno.wire.tokens import PREFIX as TOKEN_PREFIX
 
 RESET_S: Final = 60.0
@@ -58,6 +58,7 @@ class KeyState:
 
     def update(self, key: Key, now: float) -> None:
         self.key, self.expires = key, now + key.left_s
+        self.has_own_rate = key.requests_per_s not in (0, REQUESTS_PER_S)  # it holds on loopback too
 
     def take(self, now: float) -> bool:
         """Apply the rate limit. An idle key may burst one second's worth. Returns whether it has
@@ -73,7 +74,7 @@ class KeyState:
         """Count the requests that have joined a checked one. Concurrent bundles may overdraw the
         bucket, and later requests pay for that."""
         self.requests += count
-        self._bucket -= count if is_rated else 0
+        self._bucket -= count if is_rated or self.has_own_rate else 0
 
 
 class Keys:

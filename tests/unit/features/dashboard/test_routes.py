@@ -33,7 +33,7 @@ class Site:
         )
         origins = ["http://127.0.0.1:8000", "https://gpu-box:8443"]
         SignInService(
-            self.world.machine,
+            self.world,
             None,
             self.node,
             origins=lambda: origins,
