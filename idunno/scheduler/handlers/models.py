@@ -233,7 +233,7 @@ class ModelCalls:
         wanted = holders.workers_wanted(version.workers_wanted, version.workers_min, version.workers_max, len(nodes))
         records = self._cluster.machine.registry.all_versions()
         load = holders.model_load(record for record in records if record.model != version.model)
-        return holders.first_workers(wanted, nodes, load)
+        return holders.first_workers(wanted, nodes, load, self._cluster.machine.roster.zone)
 
     async def rollback(self, call: Call[RollbackModel]) -> ModelInfo:
         request, actor = call.request, call.actor

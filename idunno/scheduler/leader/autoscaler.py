@@ -66,7 +66,7 @@ class Autoscaler:
         if not keys:
             return State({}, [], self._began_ms)
         workers = {
-            node: Worker(worker.name, worker.slots, seen.memory, seen.models)
+            node: Worker(worker.name, worker.slots, seen.memory, seen.models, self._cluster.machine.roster.zone(node))
             for node, worker in dispatch.workers.items()
             if node not in dispatch.paused and (seen := dispatch.switching.loaded_view(node)) is not None
         }

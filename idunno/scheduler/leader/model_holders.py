@@ -165,7 +165,8 @@ class ModelHolders:
             if record is pending or not has_served:  # its deploy or rollback has reported failure
                 return []
         source = self._moves_from.get((model, version))
-        commands = holders.changes(record, able, present, load, machine.roster.name, retried, paused, source)
+        name, zone = machine.roster.name, machine.roster.zone
+        commands = holders.changes(record, able, present, load, name, zone, retried, paused, source)
         return holders.also_on(
             record, commands, sorted(self._companions.nodes((model, version), self._holding)), retried
         )

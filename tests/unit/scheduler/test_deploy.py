@@ -47,11 +47,13 @@ def moves(
     load: dict[int, int] | None = None,
     retried: tuple[int, ...] = (),
     paused: tuple[int, ...] = (),
+    zones: str = "",
 ) -> str:
+    zone = dict(zip(N, zones, strict=False)).get
     loads = {N[i]: c for i, c in (load or {}).items()}
     again = {N[i] for i in retried}
     found = changes(
-        record, [N[i] for i in able], {N[i] for i in present}, loads, lambda n: n, again, {N[i] for i in paused}
+        record, [N[i] for i in able], {N[i] for i in present}, loads, lambda n: n, zone, again, {N[i] for i in paused}
     )
     assert all(c.reason and c.version == 2 for c in found)
     return " ".join(("+" if isinstance(c, Assign) else "-") + c.node[1] for c in found)
@@ -82,7 +84,8 @@ def test_how_many_workers_a_model_gets(wanted: int, low: int, high: int, able: i
 
 
 def test_the_first_workers_are_those_that_hold_fewest_models() -> None:
-    assert first_workers(2, N[1:4], {N[1]: 2, N[2]: 1}) == (N[3], N[2])
+    assert first_workers(2, N[1:4], {N[1]: 2, N[2]: 1}, lambda n: "") == (N[3], N[2])
+    assert first_workers(2, N[1:4], {N[1]: 2, N[2]: 1}, lambda n: "a" if n == N[1] else "b") == (N[3], N[1])
 
 
 TABLE = [
@@ -129,7 +132,7 @@ def test_applying_the_changes_settles(  # no to and fro: once applied, nothing m
     for _, record, able, present, _ in TABLE:
         rows = {w.node: w for w in record.workers}
         for _ in range(4):
-            found = changes(record, [N[i] for i in able], {N[i] for i in present}, {}, lambda n: n)
+            found = changes(record, [N[i] for i in able], {N[i] for i in present}, {}, lambda n: n, lambda n: "")
             for command in found:
                 if isinstance(command, Unassign):
                     del rows[command.node]

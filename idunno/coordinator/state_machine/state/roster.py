@@ -148,6 +148,9 @@ class Roster:
         record = self._nodes.get(node)
         return record.name if record is not None else node
 
+    def zone(self, node: NodeId) -> str:
+        return self._nodes[node].zone if node in self._nodes else ""
+
     def nodes(self) -> list[NodeRecord]:
         """All nodes, in the order in which they joined."""
         return list(self._nodes.values())

@@ -15,8 +15,11 @@
 # Rule 6: A model that has more workers than it is to have loses some when the others are ready.
 # Rule 7: Commands are proposed one round at a time, and decided again after each round. Every
 #         command is right on its own.
+# Rule 8: Zones count before load. A version that is unevenly spread gets one worker too many, and
+#         rule 6 takes one from its fullest zone.
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
@@ -25,6 +28,7 @@ import msgspec
 from idunno.base.ids import NodeId
 from idunno.coordinator.state_machine.schema.commands import Assign, Unassign
 from idunno.coordinator.state_machine.schema.records import ModelRecord, NodeRecord, WorkerRecord
+from idunno.scheduler.core.placement.zones import ZoneOf, spread
 
 FEW_NODES: Final = 5
 """With at least this many nodes the scheduler does no work for models, because four other nodes are
@@ -59,10 +63,10 @@ def workers_wanted(wanted: int, workers_min: int, workers_max: int, nodes: int) 
     return max(1, min(count, workers_max) if workers_max else count)
 
 
-def first_workers(wanted: int, nodes: list[NodeId], load: Mapping[NodeId, int]) -> tuple[NodeId, ...]:
+def first_workers(wanted: int, nodes: list[NodeId], load: Mapping[NodeId, int], zone: ZoneOf) -> tuple[NodeId, ...]:
     """The workers of a new version. Nodes that hold the fewest models come first. There may be
     fewer than `wanted`, or none."""
-    return tuple(sorted(nodes, key=lambda node: load.get(node, 0))[:wanted])
+    return tuple(spread(sorted(nodes, key=lambda node: load.get(node, 0)), zone)[:wanted])
 
 
 def model_load(models: Iterable[ModelRecord]) -> dict[NodeId, int]:
@@ -93,6 +97,7 @@ def changes(
     present: set[NodeId],
     load: Mapping[NodeId, int],
     name: Callable[[NodeId], str],
+    zone: ZoneOf,
     retried: Collection[NodeId] = (),
     paused: Collection[NodeId] = (),
     moves_from: NodeId | None = None,
@@ -110,7 +115,8 @@ def changes(
     known = {worker.node for worker in record.workers if worker.node in present}
     absent = {worker.node for worker in workers.absent}
     taken = {*known, *absent, *paused}
-    unused = [node for node in first_workers(len(nodes), nodes, load) if node not in taken]
+    active = {worker.node: worker for worker in workers.active}
+    unused = spread(sorted((node for node in nodes if node not in taken), key=lambda n: load.get(n, 0)), zone, active)
     commands: list[Assign | Unassign] = []
 
     def assign(node: NodeId, why: str) -> None:
@@ -150,11 +156,13 @@ def changes(
         for worker in workers.draining:
             unassign(worker, f"{name(worker.node)} is the scheduler now, and {ready} workers are ready without it")
     if ready == have > wanted:
-        removal_order = sorted(
-            workers.active, key=lambda one: (one.node not in paused, one.node != moves_from, -load.get(one.node, 0))
-        )
-        for worker in removal_order[: have - wanted]:
-            unassign(worker, f"{wanted} workers are wanted, and {have - 1} are ready without {name(worker.node)}")
+        best = sorted(reversed(active), key=lambda node: (node in paused, node == moves_from, load.get(node, 0)))
+        for node in reversed(sorted(spread(best, zone), key=lambda node: node in paused)[wanted:]):
+            unassign(active[node], f"{wanted} workers are wanted, and {have - 1} are ready without {name(node)}")
+    if ready == have == wanted and unused and not commands and active.keys().isdisjoint(paused):
+        in_zone = Counter(map(zone, active))
+        if in_zone[zone(unused[0])] + 2 <= max(in_zone.values()):
+            assign(unused[0], f"the zone of {name(unused[0])} has too few of its workers")
     return commands
 
 

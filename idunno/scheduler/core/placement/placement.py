@@ -15,9 +15,11 @@
 #         a window or ten load times of it. In its first window, a scheduler only restores minimums.
 # Rule 7: A version that is confined to some nodes comes first there, before any that has room on
 #         another node. Memory on a GPU is a second budget, under the same rules.
+# Rule 8: A minimum is kept in different zones where there is room. No move worsens the spread.
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Mapping, Sequence, Set
 from typing import Final, TypeAlias
 
@@ -28,6 +30,7 @@ from idunno.scheduler.core.common.rates import WINDOW_MS
 from idunno.scheduler.core.placement.demand import RECENT_MS, Key, Use
 from idunno.scheduler.core.placement.gpu_budget import NO_GPUS, GpuBudget
 from idunno.scheduler.core.placement.load_costs import RESIDENCY_LOADS, format_size
+from idunno.scheduler.core.placement.zones import spread
 
 HIGH_LOAD: Final = 0.7
 """The utilization of a process above which a version grows, because queues then grow fast."""
@@ -50,6 +53,7 @@ class Worker(msgspec.Struct, frozen=True):
     slots: int  # processes that can compute at once
     memory: int  # bytes for models
     loaded: Set[Key] = frozenset()
+    zone: str = ""
 
 
 class Version(msgspec.Struct, frozen=True, kw_only=True):
@@ -126,8 +130,9 @@ def place(state: State, now_ms: int) -> list[Change]:
     for version in sorted(neediest_first, key=lambda one: len(one.holders) if one.is_confined else math.inf):
         plan.restore_minimum(version)
     if now_ms >= state.began_ms + WINDOW_MS:
+        rules = plan.add_processes, plan.add_worker, plan.make_room_for_jobs, plan.move, plan.add_zone, plan.shrink
         for version in neediest_first:
-            for rule in (plan.add_processes, plan.add_worker, plan.make_room_for_jobs, plan.move, plan.shrink):
+            for rule in rules:
                 if version.key not in plan.changed and not version.is_settling(now_ms):
                     rule(version)
     return [*plan.keeps.values(), *plan.changes]
@@ -162,7 +167,7 @@ class _Plan:
 
     def restore_minimum(self, version: Version) -> None:
         kept = self._kept[version.key]
-        candidates = self._candidates(version) if len(kept) < version.workers_min else []
+        candidates = spread(self._candidates(version), self._zone, kept) if len(kept) < version.workers_min else []
         for node in sorted(candidates, key=lambda node: not self._has_room(version, node)):
             if len(kept) < version.workers_min and (
                 self._has_room(version, node) or (version.is_confined and self._claim(version, node))
@@ -207,6 +212,14 @@ class _Plan:
             remedy = self._memory_hint(version) if candidates else another
             self.changes.append(Shortage(version.key, f"{why}; {remedy} would help{limit}"))
 
+    def add_zone(self, version: Version) -> None:
+        """`shrink` later takes a worker from a zone that has several."""
+        zones = set(map(self._zone, self._kept[version.key]))
+        for node in self._candidates(version) if len(zones) < version.workers_min else ():
+            if self._zone(node) not in zones and self._has_room(version, node) and self._claim(version, node):
+                self._keep(version, node, 1, "it is to be loaded in different zones")
+                return
+
     def make_room_for_jobs(self, version: Version) -> None:
         for node in sorted(version.holders) if version.has_work else ():
             if not self._processes_fit(version, node, self._room[node]) and self._claim(version, node, for_jobs=True):
@@ -217,10 +230,12 @@ class _Plan:
         if not version.move_targets or version.in_cooldown(self._now_ms):
             return
         shared = sorted(version.holders) if version.work_s * 1000 >= WINDOW_MS else self._overloaded(version)
-        idle = sorted(n for n in version.move_targets if self._has_room(version, n) and not self._busy_on(n))
-        for source in shared if idle else ():
+        free = sorted(n for n in version.move_targets if self._has_room(version, n) and not self._busy_on(n))
+        for source in shared if free else ():
+            in_zone = Counter(map(self._zone, version.holders - {source}))
+            idle = [node for node in free if in_zone[self._zone(node)] <= in_zone[self._zone(source)]]
             beside = [one.key[0] for one in self._busy_on(source) if one is not version and one.key not in self.changed]
-            if beside:
+            if beside and idle:
                 why = f"it shares {self._workers[source].name} with {beside[0]}, and {self._workers[idle[0]].name} is idle"
                 self.changes.append(Move(version.key, source, idle[0], why))
                 self.changed.add(version.key)
@@ -239,7 +254,9 @@ class _Plan:
             elif have > self._slot_share(version, node) and (other := self._short_of_cores(version, node)):
                 self._keep(version, node, have - 1, f"{other.key[0]} needs its share of the cores there", yields=True)
         if version.key not in self.changed and len(kept) > version.workers_min:
-            node = min(kept, key=lambda node: (version.use.get(node, _UNUSED).peak, node))
+            in_zone = Counter(map(self._zone, kept))
+            spare = (node for node in kept if len(in_zone) > version.workers_min or in_zone[self._zone(node)] > 1)
+            node = min(spare, key=lambda node: (version.use.get(node, _UNUSED).peak, node))
             peak = sum(use.peak for use in version.use.values())
             is_overloaded = version.use.get(node, _UNUSED).peak >= HIGH_LOAD
             if peak <= TARGET_LOAD * (sum(kept.values()) - kept[node]) and not is_overloaded:
@@ -279,6 +296,9 @@ class _Plan:
             return is_needed, -use.busy, -use.forwarded, not is_loaded, -self._room[node], node
 
         return sorted(version.holders - self._kept[version.key].keys(), key=rank)
+
+    def _zone(self, node: NodeId) -> str:
+        return self._workers[node].zone
 
     def _busy_on(self, node: NodeId) -> list[Version]:
         return [one for one in self._active_on[node] if one.has_work or one.use.get(node, _UNUSED).busy >= LOW_LOAD]

@@ -280,3 +280,11 @@ def test_wrong_keys_wait_longer_each_time_and_are_forgiven() -> None:
 @pytest.mark.parametrize("header", [b"", b"Bearer", b"Digest x", b"Basic !!!", b"Basic Og==", b"\xff\xfe"])
 def test_other_headers_show_no_key(header: bytes) -> None:
     assert presented_key(header) == b""
+
+
+@pytest.mark.parametrize(("rate", "last"), [(2, 429), (1_000, 200), (0, 200)])
+async def test_on_loopback_only_a_rate_other_than_the_default_applies(rate: int, last: int) -> None:
+    world = World()
+    world.keys.change([Key("k3", hash_key(SHOP.encode()), "shop", "user", rate)])
+    found = [(await world.ask("GET", "/models", authorization=f"Bearer {SHOP}"))[0] for _ in range(rate + 1)]
+    assert found == [200] * rate + [last]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from idunno.base.ids import NodeId
 from idunno.scheduler.core.placement import placement
@@ -120,3 +121,24 @@ def test_a_worker_that_is_paused_keeps_nothing_and_another_takes_its_place() -> 
     version = Version(key=("a", 1), holders={N1}, need=MB, workers_min=1, kept={N0: 1})
     changes = place(State({N1: workers(2, 1, 100 * MB)[N1]}, [version], 0), 1_000)
     assert [(one.node, one.processes) for one in changes if isinstance(one, Keep)] == [(N0, 0), (N1, 1)]
+
+
+def in_zones(zones: str) -> dict:
+    plain = workers(len(zones), 1, 1000 * MB)
+    return {node: replace(plain[node], zone=zone) for node, zone in zip(plain, zones, strict=True)}
+
+
+@pytest.mark.parametrize("kept", [[], [N0, N1], [N0, N1, N2]])
+def test_a_minimum_comes_to_rest_in_different_zones(kept: list[NodeId]) -> None:
+    model = Asked("a", least=2, kept=dict.fromkeys(kept, 1))
+    world = Asking(in_zones("xxy"), {"a": model})
+    for until_ms in range(60_000, 90_000, 5_000):
+        world.run(until_ms)
+        assert set(model.kept) in ({N0, N2}, {N1, N2})
+
+
+@pytest.mark.parametrize(("zones", "moves"), [("xyy", 0), ("xyx", 1), ("xyz", 1)])
+def test_no_move_puts_all_workers_into_one_zone(zones: str, moves: int) -> None:
+    first = Version(key=("a", 1), holders={N0, N1}, need=MB, move_targets={N2}, work_s=60.0)
+    second = Version(key=("b", 1), holders={N0}, need=MB, work_s=60.0)
+    assert len(place(State(in_zones(zones), [first, second], 0), 60_000)) == moves
