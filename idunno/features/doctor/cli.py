@@ -26,9 +26,9 @@ LEVELS: Final = ("ok", "warning", "problem")
 
 @command("doctor", section=Section.CLUSTER, brief="check the machines", example="idunno doctor")
 def doctor() -> None:
-    """Check ports, links, clocks, disks, file limits, versions, certificates, locations, GPUs, the
-    sandbox and the tree kernel, and suggest a fix for each problem. Nodes on this machine are
-    checked even if they are stopped."""
+    """Check ports, links, clocks, disks, file limits, versions, certificates, locations, GPUs,
+    zones, the sandbox and the tree kernel, and suggest a fix for each problem. Nodes on this
+    machine are checked even if they are stopped."""
     from idunno.features.doctor.api import Finding
 
     directory = _directory()

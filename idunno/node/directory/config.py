@@ -47,8 +47,8 @@ class NodeConfig:
     """The number of threads per model process. 0 means `cores` / `slots`; if `slots` is also 0, the
     node chooses the number by measurement."""
     zone: str = ""
-    """The node's failure domain, such as a room or rack. Copies of a block are placed in different
-    zones where possible."""
+    """The node's failure domain, such as a room or rack. Voters, a model's workers and copies of a
+    block are placed in different zones where possible."""
     labels: str = ""
     """What [models may require](../guides/unequal-machines.md) of this node, comma-separated or as
     a list, such as ["ssd", "rack=a"]."""

@@ -178,3 +178,21 @@ def test_the_pauses_between_setups_that_fail_double_until_one_succeeds() -> None
         setups.changed("digits", versions, now_ms)
         setups.changed("digits", [model("1r 2f")], now_ms)
         assert setups.due(now_ms + PAUSE_FIRST_MS) == {("digits", 2): {N[2]}}
+
+
+@pytest.mark.parametrize(
+    ("workers", "away", "paused", "expected"),
+    [
+        ("1r 3r", 0, (), ""),
+        ("1r 3r", 3, (), "+4 -3"),
+        ("1r 2r", 0, (), "+3"),
+        ("1r 2r 3a", 0, (), ""),
+        ("1r 2r 3r", 0, (), "-1"),
+        ("1r 2r 3f 4f", 0, (), ""),
+        ("1r 2r", 0, (1,), ""),
+        ("1r 2r 3r", 0, (3,), "-3"),
+    ],
+)
+def test_zones_count_before_load(workers: str, away: int, paused: tuple[int, ...], expected: str) -> None:
+    able = [number for number in (1, 2, 3, 4) if number != away]
+    assert moves(model(workers, wanted=2), able, able, {3: 5, 4: 6}, paused=paused, zones="-aabb") == expected

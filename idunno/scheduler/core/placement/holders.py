@@ -156,7 +156,7 @@ def changes(
         for worker in workers.draining:
             unassign(worker, f"{name(worker.node)} is the scheduler now, and {ready} workers are ready without it")
     if ready == have > wanted:
-        best = sorted(reversed(active), key=lambda node: (node in paused, node == moves_from, load.get(node, 0)))
+        best = sorted([*active][::-1], key=lambda node: (node in paused, node == moves_from, load.get(node, 0)))
         for node in reversed(sorted(spread(best, zone), key=lambda node: node in paused)[wanted:]):
             unassign(active[node], f"{wanted} workers are wanted, and {have - 1} are ready without {name(node)}")
     if ready == have == wanted and unused and not commands and active.keys().isdisjoint(paused):

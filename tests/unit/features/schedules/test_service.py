@@ -196,6 +196,7 @@ async def test_a_run_that_cannot_start_has_failed(cause):
         with pytest.raises((PermissionDenied, NotFound), match=cause):  # an admin does not lend it rights
             await cluster.run(actor=ADMIN)
         assert cluster.started == []
+        assert cluster.machine.audit.records()[-1].detail.startswith("did not start")
 
 
 @pytest.mark.parametrize(("until", "state"), [(63, "success"), (72, "failed")])
