@@ -34,6 +34,10 @@ def test_a_backup_is_restored_into_a_new_cluster_and_the_old_node_brings_the_blo
         taken = cluster.json("snapshot", str(backup), *keys, where=str(old))
         assert (taken["files"], taken["keys"], taken["size"]) == (2, True, backup.stat().st_size)
         assert backup.stat().st_mode & 0o077 == 0
+        cluster.json("dump", str(tmp_path / "dump.zip"), where=str(old))
+        cluster.command("dashboard", "--sign-out", where=str(old))
+        actions = [entry["action"] for entry in cluster.json("audit", where=str(old))]
+        assert actions[-3:] == ["cluster.snapshot", "cluster.dump", "dashboard.sign-out"]
         with pytest.raises(CommandFailed, match="already running this node: stop it first"):
             cluster.command("restore", str(backup), where=str(old))
         token = cluster.json("token", "new", "--role", "node", where=str(old))["token"]

@@ -156,8 +156,9 @@ def changes(
         for worker in workers.draining:
             unassign(worker, f"{name(worker.node)} is the scheduler now, and {ready} workers are ready without it")
     if ready == have > wanted:
-        best = sorted([*active][::-1], key=lambda node: (node in paused, node == moves_from, load.get(node, 0)))
-        for node in reversed(sorted(spread(best, zone), key=lambda node: node in paused)[wanted:]):
+        by_load = sorted(active, key=lambda node: (node not in paused, node != moves_from, -load.get(node, 0)))
+        best_first = sorted(spread(reversed(by_load), zone), key=lambda node: node in paused)
+        for node in reversed(best_first[wanted:]):
             unassign(active[node], f"{wanted} workers are wanted, and {have - 1} are ready without {name(node)}")
     if ready == have == wanted and unused and not commands and active.keys().isdisjoint(paused):
         in_zone = Counter(map(zone, active))
