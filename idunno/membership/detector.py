@@ -191,12 +191,6 @@ class Membership:
         if self._announced is not None and not self._announced.done():
             self._announced.set_result(Announced(0, 0))
 
-    @property
-    def port(self) -> int:
-        """The port that this node listens on."""
-        assert self._transport is not None, "membership is not started"
-        return int(self._transport.get_extra_info("sockname")[1])
-
     # -- what the node says ------------------------------------------------------------------------
 
     def seeds(self, members: Iterable[MemberAddress]) -> None:

@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from blake3 import blake3
+from msgspec.structs import replace
 
 from idunno.base.ids import BlockId, Index, NodeId
 from idunno.base.latency import Timing, timing_of
@@ -22,6 +23,10 @@ from idunno.coordinator.state_machine.schema.records import (
     TokenRecord,
     UserRecord,
 )
+from idunno.coordinator.state_machine.state.job_tasks import JobState
+from idunno.coordinator.state_machine.state.ledger import Ledger, LedgerState
+from idunno.coordinator.state_machine.state.namespace import Namespace
+from idunno.coordinator.state_machine.state.namespace_state import FileState, NamespaceState
 from idunno.wire.calls import Actor, Role
 
 N1, N2, N3 = (NodeId(f"{i:016x}") for i in (1, 2, 3))
@@ -147,3 +152,26 @@ def machine_from(snapshot: bytes | memoryview) -> ClusterStateMachine:
     reader = snapshots.Reader()
     reader.feed(snapshot)
     return ClusterStateMachine.restored(reader)
+
+
+def ledger_state(ledger: Ledger) -> LedgerState:
+    """A copy that does not go through `capture`, so that snapshots can be checked against it."""
+    jobs = tuple(
+        JobState(job.record, job.task_queries, tuple(job.task_records()), job.compact_states())
+        for job in ledger._jobs.values()
+    )
+    return replace(ledger._settings(), jobs=jobs)
+
+
+def namespace_state(namespace: Namespace) -> NamespaceState:
+    def record(name: str, file: Any) -> FileState:
+        return FileState(name, file.last, tuple(file.versions), file.deletion)
+
+    return NamespaceState(
+        tuple(record(name, namespace._files[name]) for name in namespace._names),
+        tuple(record(name, file) for name, file in namespace._tombstones.items()),
+        tuple(namespace._puts.values()),
+        tuple(namespace.trash.entries.values()),
+        namespace.trash.last,
+        namespace.retention.rules(),
+    )

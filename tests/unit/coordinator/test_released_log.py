@@ -80,5 +80,5 @@ def test_that_log_leaves_keys_of_repeated_requests_of_every_kind() -> None:
     machine = ClusterStateMachine()
     for index, payload in enumerate(_log(), 1):
         machine.apply(Index(index), payload)
-    kinds = {key.split("\n")[0] for key in machine.recent.state().answered}
+    kinds = {key.split("\n")[0] for kind, key, _ in machine.recent.capture() if kind == "answered"}
     assert kinds == {text for kind, text in c.REPEATED_AS.items() if kind not in c.SINCE}

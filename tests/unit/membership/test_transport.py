@@ -198,7 +198,7 @@ async def test_a_bad_subscriber_stops_neither_the_detector_nor_the_others() -> N
 
 async def test_a_port_in_use_is_said_with_a_next_step() -> None:
     async with ring(1) as nodes:
-        port = nodes[0].port
+        port = nodes[0]._transport.get_extra_info("sockname")[1]
         with pytest.raises(Unavailable, match=f"{port}.*set `listen` in node.toml"):
             await make(2, port).start("127.0.0.1", port)
 

@@ -75,7 +75,7 @@ def test_whose_turn_it_is_costs_the_same_with_a_thousand_clients_as_with_ten() -
         clock._shares = Counting(clock._shares)  # type: ignore[assignment]
         looks = 0
         for turn in range(3 * clients):
-            clock.charge(clock.first(), 1 + turn % 7)
+            clock.charge(next(iter(clock)), 1 + turn % 7)
         return looks // clients
 
     assert turns(1_000) == turns(10)
@@ -110,7 +110,6 @@ def test_the_order_is_that_of_looking_at_every_client(seed: int) -> None:
         assert {k: clock.time(k) for k in times} == times
         assert len(clock) == len(active)
         if active:
-            assert clock.first() == clock.order()[0]
             assert clock.lag(key) == max(0.0, max(times.values()) - clock.time(key))
 
 

@@ -164,9 +164,6 @@ class JobEntry:
             yield at
             at += 1
 
-    def state(self) -> JobState:
-        return JobState(self.record, self.task_queries, tuple(self.task_records()), self.compact_states())
-
     def compact_states(self) -> bytes:
         """As in JobState."""
         return bytes(self.states).rstrip(b"\0") if self.is_compact else b""

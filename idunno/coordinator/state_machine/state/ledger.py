@@ -124,9 +124,6 @@ class Ledger:
             by_client.setdefault(job.record.client, {})[name] = None
         return by_client
 
-    def state(self) -> LedgerState:
-        return msgspec.structs.replace(self._settings(), jobs=tuple(job.state() for job in self._jobs.values()))
-
     def _settings(self) -> LedgerState:
         return LedgerState(kept_ms=0 if self.kept_ms == KEPT_MS else self.kept_ms)
 

@@ -98,19 +98,6 @@ class Namespace:
         free(self._put_versions)
         self._names.free()
 
-    def state(self) -> NamespaceState:
-        def record(name: str, file: File) -> FileState:
-            return FileState(name, file.last, tuple(file.versions), file.deletion)
-
-        return NamespaceState(
-            tuple(record(name, self._files[name]) for name in self._names),
-            tuple(record(name, file) for name, file in self._tombstones.items()),
-            tuple(self._puts.values()),
-            tuple(self.trash.entries.values()),
-            self.trash.last,
-            self.retention.rules(),
-        )
-
     def capture(self) -> Iterator[Row]:
         """The current state as rows for a snapshot."""
         self._captures += 1

@@ -35,9 +35,6 @@ class RecentRequests:
         if len(self._keys) > REQUESTS_KEPT:
             del self._keys[next(iter(self._keys))]
 
-    def state(self) -> RecentState:
-        return RecentState(tuple(self._keys))
-
     def capture(self) -> Iterator[Row]:
         """The current state as rows for a snapshot."""
         return _rows(tuple(self._keys))

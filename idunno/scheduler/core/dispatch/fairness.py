@@ -116,12 +116,6 @@ class FairClock(Generic[K]):
         for key in stalled:
             self._set(key, self._shares[key], max(time, self._shares[key].time), 0.0)
 
-    def first(self) -> K:
-        """The active key that is furthest behind. Among equal keys it is the first by name, so that
-        the choice is repeatable. At least one key must be active."""
-        self._cap_credit()
-        return self._order[0][1]
-
     def order(self) -> list[K]:
         """The active keys. The key furthest behind comes first; equal keys are sorted by name."""
         return list(self)

@@ -20,7 +20,7 @@ from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION
-from tests.support.state_machine import World, machine_from, snapshot_of
+from tests.support.state_machine import World, machine_from, namespace_state, snapshot_of
 from tests.unit.coordinator.replay import history
 
 SNAPSHOT = snapshot_of(history(5, 200).machine)
@@ -158,7 +158,7 @@ def test_files_with_many_versions_and_jobs_with_many_tasks_are_cut_into_pages_an
     assert len(pieces) >= 4
     assert max(len(piece) for piece in pieces) < 1024 * 1024
     restored = machine_from(b"".join(pieces))
-    assert restored.namespace.state() == world.machine.namespace.state()
+    assert namespace_state(restored.namespace) == namespace_state(world.machine.namespace)
     assert len(restored.namespace.history("one/file")) == 5_000
 
 

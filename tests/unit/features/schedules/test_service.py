@@ -18,7 +18,7 @@ from idunno.features.schedules.api import ACCEPT_SCHEDULE, PAUSE_SCHEDULE, REMOV
 from idunno.features.schedules.service import launcher, records, service
 from idunno.node.services.status_report import status
 from idunno.wire.calls import Empty
-from tests.support.state_machine import ADMIN, ALICE, BOB, READER
+from tests.support.state_machine import ADMIN, ALICE, BOB, READER, namespace_state
 from tests.support.status import record, seen
 from tests.unit.features.schedules.support import MIDNIGHT_MS, running
 
@@ -242,7 +242,7 @@ async def test_a_frequent_schedule_fills_neither_the_ledger_nor_the_store():
         await cluster.at(200.5)
         assert cluster.started == list(range(1, 201))
         assert len(list(cluster.machine.ledger.jobs())) == launcher.JOBS_KEPT
-        state = cluster.machine.namespace.state()
+        state = namespace_state(cluster.machine.namespace)
         assert sum(len(file.versions) for file in state.files) <= 2 * records.VERSIONS_KEPT + 2
         assert not state.tombstones
 

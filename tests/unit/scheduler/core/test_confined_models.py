@@ -29,8 +29,8 @@ def test_models_on_one_slow_node_share_it_by_weight_beside_a_fast_one() -> None:
     for _ in range(400):
         for _ in range(9):
             clock.charge("anywhere", 10)
-            clock.first()
-        tasks[model := clock.first()] += 1
+            next(iter(clock))
+        tasks[model := next(iter(clock))] += 1
         clock.charge(model, 10)
     assert tasks == pytest.approx({"a": 100, "b": 300}, abs=2)
 

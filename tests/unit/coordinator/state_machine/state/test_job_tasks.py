@@ -12,7 +12,7 @@ from idunno.coordinator.state_machine.schema.names import output_name
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, TaskRecord
 from idunno.coordinator.state_machine.state.ledger import KEPT_MS
 from tests.support.seeds import examples
-from tests.support.state_machine import ADMIN, N2, SYSTEM, World, block, done, machine_from, snapshot_of
+from tests.support.state_machine import ADMIN, N2, SYSTEM, World, block, done, ledger_state, machine_from, snapshot_of
 from tests.unit.coordinator.state_machine.support import Jobs, fail
 
 
@@ -40,12 +40,12 @@ def test_a_task_that_succeeded_at_once_costs_a_byte_and_others_keep_what_they_ha
         assert world.machine.ledger.counts("job1") == old.machine.ledger.counts("job1")
         assert world.machine.ledger.job("job1").reason == "1 of 1000 tasks failed: bad"
     for machine in (new.machine, machine_from(snapshot_of(new.machine))):
-        [job] = machine.ledger.state().jobs
+        [job] = ledger_state(machine.ledger).jobs
         assert [task.task for task in job.tasks] == [7, 8, 9]
         assert len(job.states) == 1_000
         assert machine.ledger.task("job1", 5) == TaskRecord(5, 10, 12, "success", done=2)
         assert machine.ledger.task("job1", 9) == TaskRecord(9, 18, 20, "success", done=1, errors=1, node=N2)
-    before, now = (len(msgspec.msgpack.encode(world.machine.ledger.state())) for world in (old, new))
+    before, now = (len(msgspec.msgpack.encode(ledger_state(world.machine.ledger))) for world in (old, new))
     assert now < 2_000 < 200_000 < before
 
 
@@ -80,7 +80,7 @@ def test_an_old_job_goes_in_steps_and_leaves_no_key() -> None:
     assert not world.do(expire, SYSTEM).changed  # it has not finished
     for task in range(3):
         world.do(done("job1", task, 4), SYSTEM)
-    keys = world.machine.recent.state()
+    keys = list(world.machine.recent.capture())
     first = world.apply(expire, SYSTEM)
     assert first.effects[0] == JobChanged("job1")
     assert [effect.name for effect in first.effects if isinstance(effect, FileDeleted)] == [
@@ -94,7 +94,7 @@ def test_an_old_job_goes_in_steps_and_leaves_no_key() -> None:
     assert world.do(c.ExpireJob("job1", 3, world.now_ms - 1), SYSTEM).changed
     assert not world.do(expire, SYSTEM).changed
     assert world.machine.namespace.below(".idunno/jobs/job1/") == [".idunno/jobs/job1/input"]
-    assert world.machine.recent.state() == keys
+    assert list(world.machine.recent.capture()) == keys
     assert world.machine.recount() == world.machine.references
 
 

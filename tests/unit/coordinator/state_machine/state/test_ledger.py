@@ -35,7 +35,9 @@ from tests.support.state_machine import (
     World,
     block,
     done,
+    ledger_state,
     machine_from,
+    namespace_state,
     snapshot_of,
     timing,
 )
@@ -109,11 +111,11 @@ def test_a_second_completion_changes_nothing_and_ends_its_put() -> None:
     world.do(c.BeginPut("p2", name, node=N1), SYSTEM)
     world.do(c.BeginPut("else", "a file"))
     world.do(done("job1", 0, 4, put="else", size=10, blocks=(block("x"),), content=b""), SYSTEM)
-    before = world.machine.ledger.state()
+    before = ledger_state(world.machine.ledger)
     second = world.apply(done("job1", 0, 4, put="p2", size=10, blocks=(block("other"),), content=b""), SYSTEM)
     assert second.result is not None
     assert (second.result.counted, second.result.duplicate) == (False, True)  # type: ignore[attr-defined]
-    assert (second.effects, world.machine.ledger.state()) == ((), before)
+    assert (second.effects, ledger_state(world.machine.ledger)) == ((), before)
     assert [put.put for put in world.machine.namespace.open_puts()] == ["else"]  # not its own to end
     assert world.machine.namespace.latest(name).version == 1
     assert world.machine.registry.rows_done("digits") == 4
@@ -133,10 +135,18 @@ def test_a_second_completion_changes_nothing_and_ends_its_put() -> None:
 def test_a_completion_that_cannot_be_is_refused(change: dict[str, Any]) -> None:
     world = World()
     world.planned(4, 4)
-    before = world.machine.ledger.state(), world.machine.namespace.state(), world.machine.registry.state()
+    before = (
+        ledger_state(world.machine.ledger),
+        namespace_state(world.machine.namespace),
+        world.machine.registry.state(),
+    )
     with pytest.raises(InvalidArgument):
         world.do(msgspec.structs.replace(done("job1", 0, 4), **change), SYSTEM)
-    assert (world.machine.ledger.state(), world.machine.namespace.state(), world.machine.registry.state()) == before
+    assert (
+        ledger_state(world.machine.ledger),
+        namespace_state(world.machine.namespace),
+        world.machine.registry.state(),
+    ) == before
 
 
 def test_no_such_task() -> None:
@@ -273,7 +283,7 @@ def test_a_change_behind_a_capture_copies_a_part_of_the_tasks_and_leaves_the_cap
     before = ledger._jobs["job1"]
     captures = []
     for task in (1, PART_TASKS + 1, 3):
-        captures.append((ledger.capture(), list(Ledger(ledger.state()).capture())))
+        captures.append((ledger.capture(), list(Ledger(ledger_state(ledger)).capture())))
         world.do(done("job1", task, 1), SYSTEM)
         if task == 1:
             after = ledger._jobs["job1"]

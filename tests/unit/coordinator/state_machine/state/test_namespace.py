@@ -18,7 +18,17 @@ from idunno.coordinator.state_machine.schema.records import Block
 from idunno.coordinator.state_machine.state import namespace as ns
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.support.seeds import examples
-from tests.support.state_machine import ADMIN, ALICE, BOB, SYSTEM, World, block, machine_from, snapshot_of
+from tests.support.state_machine import (
+    ADMIN,
+    ALICE,
+    BOB,
+    SYSTEM,
+    World,
+    block,
+    machine_from,
+    namespace_state,
+    snapshot_of,
+)
 from tests.unit.coordinator.state_machine.support import small
 
 
@@ -473,7 +483,7 @@ TestHistories.settings = settings(
 def test_a_refused_command_changes_nothing() -> None:
     world = World()
     world.put("a")
-    before = world.machine.namespace.state()
+    before = namespace_state(world.machine.namespace)
     for command in (
         c.BeginPut("p9", "a", if_version=5),
         c.CommitPut("p9", "a", 10, (block("x"),)),
@@ -483,7 +493,7 @@ def test_a_refused_command_changes_nothing() -> None:
         c.SetRetention("a", -1),
     ):
         assert world.apply(command, ALICE, "r").error is not None
-        assert world.machine.namespace.state() == before
+        assert namespace_state(world.machine.namespace) == before
 
 
 def test_an_entry_that_is_not_known_stops_the_machine() -> None:

@@ -11,6 +11,7 @@ from idunno.coordinator.state_machine.schema.records import VersionRecord
 from idunno.coordinator.state_machine.state import version_list
 from idunno.coordinator.state_machine.state.namespace import Namespace
 from idunno.coordinator.state_machine.state.version_list import History, Versions
+from tests.support.state_machine import namespace_state
 
 
 def record(number: int) -> VersionRecord:
@@ -71,7 +72,7 @@ def test_a_file_of_many_versions_is_found_and_kept_as_one_of_few() -> None:
     namespace = Namespace()
     for number in range(1, 701):
         namespace.add("log", number, (), "ann", f"put-{number}", 1_000 + number, small=False)
-    again = Namespace(namespace.state())
+    again = Namespace(namespace_state(namespace))
     for one in (namespace, again):
         assert one.latest("log") == one.version("log", 700) == record(700)
         assert one.version("log", 257) == one.as_of("log", 1_257) == record(257)
@@ -80,4 +81,4 @@ def test_a_file_of_many_versions_is_found_and_kept_as_one_of_few() -> None:
         assert (done.changed, gone, numbers(tuple(one.history("log")))) == (True, [], list(range(601, 701)))
         assert one.restore("log") == 600
         assert one.delete("log", "d1", "ann", 9_001)[0].versions == 700
-    assert namespace.state() == again.state()
+    assert namespace_state(namespace) == namespace_state(again)
