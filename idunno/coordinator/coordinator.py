@@ -16,7 +16,6 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from idunno.base.disk import Buffer
 from idunno.base.errors import (
     WHEN_LOST,
     Conflict,
@@ -221,7 +220,6 @@ class Coordinator:
         *,
         timeout_s: float,
         actor: Actor | None = None,
-        body: Buffer = b"",
         again: bool,
     ) -> Coroutine[Any, Any, A]:
         """Have the leader respond: with `here(timeout_s)` if it is this node, otherwise with a call
@@ -233,7 +231,7 @@ class Coordinator:
         """
 
         def there(leader: NodeId, left_s: float) -> Awaitable[A]:
-            return self._peers.to(leader).call(method, request, timeout_s=left_s, actor=actor, body=body)
+            return self._peers.to(leader).call(method, request, timeout_s=left_s, actor=actor)
 
         return self._at_leader(method.name, here, there, timeout_s=timeout_s, again=again, changes=method.changes)
 

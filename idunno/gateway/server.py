@@ -66,7 +66,7 @@ class HttpServer(Server):
         service = service or InferenceService(backend, clock)
         access = Access(keys or Keys(), clock, own_user, service.check_caught_up)
         clients, refusal = UserClients(access, connect), request.refusal
-        durable, batches = DurableRoutes(service, access, connect), BatchRoutes(service, access, connect)
+        durable, batches = DurableRoutes(access, connect), BatchRoutes(service, access, connect)
         if address.protocol == GRPC:
             from idunno.gateway.protocols.grpc.routes import GrpcRoutes  # its libraries are an extra
 

@@ -32,7 +32,7 @@ class World:
             own_routes(
                 models,
                 UserClients(access, no_node),
-                DurableRoutes(models, access, no_node),
+                DurableRoutes(access, no_node),
                 BatchRoutes(models, access, no_node),
                 read_large,
             ),

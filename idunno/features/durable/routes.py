@@ -21,7 +21,6 @@ from idunno.gateway.applications.core.runs import SLO_MISSED, ApplicationRespons
 from idunno.gateway.http.request import Request
 from idunno.gateway.http.router import FOR_CALLERS, HttpRoute
 from idunno.gateway.inference.core.request import Body
-from idunno.gateway.inference.service import InferenceService
 from idunno.gateway.protocols.common.predictions import KEY, HttpPrediction, prefers_async
 from idunno.gateway.protocols.common.stage_names import hide_models
 from idunno.scheduler.api.calls import JOB_ID_CHARS, OUTPUTS, JobInfo, JobRequest
@@ -72,8 +71,7 @@ def location(job: str) -> bytes:
 
 
 class DurableRoutes:
-    def __init__(self, service: InferenceService, access: Access, connect: Connect) -> None:
-        self._service = service
+    def __init__(self, access: Access, connect: Connect) -> None:
         self._clients = UserClients(access, connect, WAITING_MAX)
         self._begin = self._clients.action(self._predict)
 
