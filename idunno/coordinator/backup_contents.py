@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from idunno.base.ids import BlockId
+from idunno.base.text import some_of
 from idunno.coordinator import backup_file as b
 from idunno.coordinator.state_machine import snapshot as snapshots
 from idunno.coordinator.state_machine.schema.names import input_of
@@ -52,8 +53,7 @@ def contents_of(path: Path) -> Contents:
 def users_of(path: Path, blocks: Collection[BlockId]) -> str:
     """The files, models and jobs that need one of these blocks, for a message."""
     found = dict.fromkeys(use.by for use in _uses_in(path) if any(one.block in blocks for one in use.blocks))
-    more = f" and {len(found) - NAMED_MAX:,} more" if len(found) > NAMED_MAX else ""
-    return ", ".join(list(found)[:NAMED_MAX]) + more
+    return some_of(list(found), NAMED_MAX)
 
 
 def _records(path: Path) -> Iterator[tuple[bytes, bytes]]:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from idunno.base.errors import DecodeError
+from idunno.base.tasks import is_set_within
 from idunno.gateway.http.errors import TooSlow
 
 BUFFER_BYTES: Final = 1024 * 1024
@@ -49,11 +50,8 @@ class Upload:
         if not self._pieces and self._is_complete is None:
             self._on_full(False)
             self._changed.clear()
-            try:
-                async with asyncio.timeout(SILENT_S):
-                    await self._changed.wait()
-            except TimeoutError:
-                raise TooSlow(f"no more of the request has arrived for {SILENT_S:g} s") from None
+            if not await is_set_within(self._changed, SILENT_S):
+                raise TooSlow(f"no more of the request has arrived for {SILENT_S:g} s")
         if self._is_complete is False:
             raise DecodeError("the request is cut off")
         if not self._pieces:

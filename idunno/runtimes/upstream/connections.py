@@ -15,6 +15,7 @@ from typing import Final, cast
 
 import httptools
 
+from idunno.base.tasks import is_set_within
 from idunno.models.kinds.upstream import CA_VARIABLE, Address
 
 CONNECT_S: Final = 5.0
@@ -78,11 +79,8 @@ class Connection(asyncio.Protocol):
             if self._error:
                 raise Broken(self._error)
             self._arrived.clear()
-            try:
-                async with asyncio.timeout(self._silence_s):
-                    await self._arrived.wait()
-            except TimeoutError:
-                raise Silent(f"was silent for {self._silence_s:g} s") from None
+            if not await is_set_within(self._arrived, self._silence_s):
+                raise Silent(f"was silent for {self._silence_s:g} s")
 
     # -- called by asyncio and httptools -----------------------------------------------------------
 

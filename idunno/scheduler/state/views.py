@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.ids import NodeId
+from idunno.base.text import some_of
 from idunno.base.times import iso_time
 from idunno.coordinator.state_machine import fitting, job_targets
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
@@ -155,7 +156,9 @@ def _model_reason(machine: ClusterStateMachine, record: ModelRecord) -> str:
         paused_names = [
             one.name for one in machine.roster.nodes() if needs_workers and not may_work(one, machine.now_ms)
         ]
-        return record.reason + (f"; paused nodes get no models: {_join_names(paused_names)}" if paused_names else "")
+        return record.reason + (
+            f"; paused nodes get no models: {some_of(paused_names, NAMES_SHOWN)}" if paused_names else ""
+        )
     serving = machine.registry.get(record.model)
     still = f", so version {serving.version} still serves" if serving.version != record.version else ""
     details = (failure.partition(": ") for failure in record.failures)
@@ -170,7 +173,7 @@ def _group_by_status(statuses: Iterable[tuple[str, str]]) -> str:
         group = names.setdefault(status, [])
         if name not in group:
             group.append(name)
-    return "; ".join(f"{_join_names(group)}: {status}" for status, group in list(names.items())[:NAMES_SHOWN])
+    return "; ".join(f"{some_of(group, NAMES_SHOWN)}: {status}" for status, group in list(names.items())[:NAMES_SHOWN])
 
 
 def _state(machine: ClusterStateMachine, worker: WorkerRecord) -> str:
@@ -276,7 +279,7 @@ def _models_wait_for(machine: ClusterStateMachine, record: JobRecord, work: Work
     records = [found for key in versions if (found := machine.registry.version(*key))]
     if why := fitting.why_not_together(machine.roster, records, now=True):
         return why
-    return f"no worker has all of {_join_names(list(dict(versions)))} ready: see `idunno models`"
+    return f"no worker has all of {some_of(list(dict(versions)), NAMES_SHOWN)} ready: see `idunno models`"
 
 
 def _slow_tasks(dispatch: Dispatch) -> dict[str, list[str]]:
@@ -360,12 +363,7 @@ def _load_status(machine: ClusterStateMachine, node: NodeId, dispatch: Dispatch)
 
 
 def _names(machine: ClusterStateMachine, nodes: frozenset[NodeId]) -> str:
-    return _join_names(sorted(machine.roster.name(node) for node in nodes))
-
-
-def _join_names(names: list[str]) -> str:
-    more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
-    return ", ".join(names[:NAMES_SHOWN]) + more
+    return some_of(sorted(machine.roster.name(node) for node in nodes), NAMES_SHOWN)
 
 
 def why_not_called(machine: ClusterStateMachine, model: str, *, is_awaited: bool) -> str:
