@@ -46,6 +46,34 @@ label_option: Final = click.option(
 )
 
 
+def _zone(ctx: click.Context, param: click.Parameter, given: str | None) -> str | None:
+    """The roster would refuse the node only once its directory exists."""
+    if given and (len(given) > 63 or not given.isprintable()):
+        raise click.BadParameter("a zone has at most 63 printable characters")
+    return given
+
+
+zone_option: Final = click.option(
+    "--zone", callback=_zone, metavar="ZONE", help="The node's failure domain, such as a room or rack."
+)
+http_option: Final = click.option(
+    "--http", type=TEXT, metavar="HOST:PORT", help="Where to serve HTTP, as in node.toml. [default: on loopback]"
+)
+exist_ok_option: Final = click.option(
+    "--exist-ok", is_flag=True, help="If DIR already has a node, succeed and change nothing."
+)
+
+
+def _report_existing(directory: Path, token: str | None = None) -> bool:
+    """Make the node that `directory` already has the command's result. False if it has none."""
+    from idunno.node.admin.init_and_join import existing
+
+    if (found := existing(directory, token)) is not None:
+        text = f"{directory} already has the node {found['name']}; the settings in its node.toml were not changed"
+        result({**found, "existed": True}, lambda: note(text))
+    return found is not None
+
+
 def _home() -> Path:
     from idunno.client.connection.locate import home
 
@@ -242,11 +270,19 @@ def _stopped(response: dict[str, Any], where: Path, what: str) -> str:
 @name_option
 @advertise_option
 @label_option
-def init(directory: str, listen: str, name: str | None, advertise: str | None, labels: str) -> None:
+@zone_option
+@http_option
+@exist_ok_option
+def init(
+    directory: str, listen: str, name: str | None, advertise: str | None, exist_ok: bool, **options: str | None
+) -> None:
     """Create a cluster and its first node's directory, and print a token for joining it."""
     from idunno.node.admin import init_and_join
 
-    response = init_and_join.init(Path(directory).absolute(), listen, name, advertise or "", labels)
+    path, given = Path(directory).absolute(), {key: value for key, value in options.items() if value}
+    if exist_ok and _report_existing(path):
+        return
+    response = init_and_join.init(path, listen, name, advertise or "", **given)
 
     def show() -> None:
         click.echo(response["token"])
@@ -264,7 +300,10 @@ def init(directory: str, listen: str, name: str | None, advertise: str | None, l
 )
 @click.argument("address", type=TEXT, required=False)
 @click.option(
-    "--token", type=TEXT, metavar="TOKEN", help="A token from `idunno init` or `idunno token new --role node`."
+    "--token",
+    type=TEXT,
+    metavar="TOKEN",
+    help="A token from `idunno init` or `idunno token new --role node`, or - to read it from standard input.",
 )
 @new_directory_option
 @click.option(
@@ -273,6 +312,9 @@ def init(directory: str, listen: str, name: str | None, advertise: str | None, l
 @name_option
 @advertise_option
 @label_option
+@zone_option
+@http_option
+@exist_ok_option
 @click.option(
     "--adopt", is_flag=True, help="Reuse DIR, a stopped node of another cluster, and keep its blocks and settings."
 )
@@ -283,8 +325,9 @@ def join(
     listen: str | None,
     name: str | None,
     advertise: str | None,
-    labels: str,
+    exist_ok: bool,
     adopt: bool,
+    **options: str | None,
 ) -> None:
     """Make this machine a member of the cluster that has a node at ADDRESS (HOST:PORT).
 
@@ -296,8 +339,13 @@ def join(
     from idunno.client.connection.locate import expanded
     from idunno.node.admin import init_and_join, local_ports
 
-    if adopt and labels:
-        raise usage("--adopt keeps the node's settings: set `labels` in its node.toml")
+    given = {key: value for key, value in options.items() if value}
+    if adopt and given:
+        raise usage(f"--adopt keeps the node's settings: set `{'`, `'.join(given)}` in its node.toml")
+    if adopt and exist_ok:
+        raise usage("--adopt changes the node in DIR, and --exist-ok keeps it: give only one of them")
+    if token == "-":
+        token = _read_token()
     path, beside = Path(directory).absolute(), None
     where = address or settings().cluster or os.environ.get("IDUNNO_CLUSTER")
     if address is None or expanded(address).is_dir():
@@ -309,9 +357,12 @@ def join(
         if adopt:
             _adopt(address, token, path, listen, name, advertise)
             return
-        http = str(next(local_ports.free_addresses(()))) if beside is not None else ""  # not that of a neighbour
+        if exist_ok and _report_existing(path, token):
+            return
+        if beside is not None and "http" not in given:
+            given["http"] = str(next(local_ports.free_addresses(())))  # not that of a neighbour
         response = init_and_join.join(
-            address, token, path, listen or free_address(address), name, advertise or "", http, labels
+            address, token, path, listen or free_address(address), name, advertise or "", **given
         )
     finally:
         if beside is not None:
@@ -322,6 +373,17 @@ def join(
             f"{response['name']} has joined; start it with `idunno node run --dir {shlex.quote(directory)}`"
         ),
     )
+
+
+def _read_token() -> str:
+    from idunno.base.text import document_text
+
+    if sys.stdin.isatty():
+        return str(click.prompt("token", hide_input=True, err=True))
+    try:
+        return document_text(sys.stdin.buffer.read(4096))  # many times a token's length
+    except UnicodeDecodeError:
+        raise usage("standard input is not text: `--token -` reads the token from it") from None
 
 
 def _adopt(

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from idunno.cli.commands.local_nodes import local_directory
-from idunno.cli.common.options import LOCAL, Section, group
+from idunno.cli.common.options import LOCAL, TEXT, Section, group
 from idunno.cli.common.running import note, result
 
 
@@ -54,12 +54,16 @@ def service() -> None:
 
 @service.command("install", example="idunno service install --dir /var/lib/idunno")
 @_options
-def install(directory: str | None, system: bool | None, units: str | None) -> None:
+@click.option("--name", type=TEXT, metavar="NAME", help="The unit's name. [default: as it is, or idunno-NODE-ID]")
+@click.option("--python", type=LOCAL, metavar="FILE", help="The Python whose idunno runs the node. [default: this one]")
+def install(
+    directory: str | None, system: bool | None, units: str | None, name: str | None, python: str | None
+) -> None:
     """Write and enable a systemd unit for the node of DIR."""
     from idunno.node.admin import systemd_units
 
     system, folder, systemctl = _place(system, units)
-    written = systemd_units.install(local_directory(directory), folder, system=system)
+    written = systemd_units.install(local_directory(directory), folder, system=system, name=name, python=python)
     start = f"{systemctl} daemon-reload && {systemctl} start {' '.join(unit.unit for unit in written)}"
 
     def show() -> None:

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -28,17 +28,20 @@ from idunno.coordinator.state_machine.schema.commands import FORMAT, Entry, Gene
 from idunno.coordinator.state_machine.schema.records import STATE_MACHINE_VERSION, NodeRecord, TokenRecord
 from idunno.coordinator.state_machine.voter_policy import voters_of
 from idunno.coordinator.views import member_address
-from idunno.node.directory.config import NodeConfig, parse_address
+from idunno.node.directory.config import NodeConfig, load_config, parse_address
 from idunno.node.directory.identity import (
+    IDENTITY_FILE,
     Identity,
     KnownPeers,
     Secrets,
     check_empty,
     load_identity,
+    load_secrets,
     make_directory,
     new_node_id,
     write_identity,
 )
+from idunno.node.members.self_fencing import has_left
 from idunno.node.run import run_async
 from idunno.node.services.address_check import NONCE_BYTES, check_reachable
 from idunno.node.system.disk import RealDisk, ThreadOffload, replace_file
@@ -124,12 +127,10 @@ async def create_log(directory: Path, payload: bytes | None) -> None:
         await Log.create(disk, payload)
 
 
-def init(
-    directory: Path, listen: str, name: str | None = None, advertise: str = "", labels: str = ""
-) -> dict[str, str]:
+def init(directory: Path, listen: str, name: str | None = None, advertise: str = "", **settings: Any) -> dict[str, str]:
     """Make a new cluster of this one node. Returns {cluster, node, name, token, address,
     directory}."""
-    config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise, labels=labels)
+    config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise, **settings)
     made = make_cluster([directory], [config])
     node = load_identity(directory).node
     return {**made, "node": node, "name": config.name, "address": config.address, "directory": str(directory)}
@@ -142,14 +143,28 @@ def join(
     listen: str,
     name: str | None = None,
     advertise: str = "",
-    http: str = "",
-    labels: str = "",
+    **settings: Any,
 ) -> dict[str, str]:
     """Make `directory` a member of the cluster at `address`. Returns {cluster, node, name,
     directory}."""
-    config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise, labels=labels)
+    config = NodeConfig(name=name or default_name(listen), listen=listen, advertise=advertise, **settings)
     check_empty(directory)
-    return run_async(_join(address, token, directory, replace(config, http=http or config.http)))
+    return run_async(_join(address, token, directory, config))
+
+
+def existing(directory: Path, token: str | None) -> dict[str, str] | None:
+    """The node that `directory` already has, if any: {cluster, node, name, directory}.
+
+    Raises Conflict if it is not a member of the cluster that `token` is for.
+    """
+    if not (directory / IDENTITY_FILE).exists():
+        return None
+    found, name = load_identity(directory), load_config(directory).name
+    if has_left(directory):
+        raise Conflict(f"the node in {directory} has left its cluster: use `idunno join --adopt`, or another --dir")
+    if token is not None and parse_token(token).ca_fingerprint != fingerprint(load_secrets(directory).ca_pem):
+        raise Conflict(f"{directory} belongs to another cluster than this token: check the token, or use another --dir")
+    return {"cluster": found.cluster, "node": found.node, "name": name, "directory": str(directory)}
 
 
 class Newcomer(msgspec.Struct, frozen=True):

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import os
 import pwd
+import shlex
+import shutil
 import sys
 from pathlib import Path
 from typing import Final
@@ -15,6 +17,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.errors import Conflict, InvalidArgument, PermissionDenied
+from idunno.base.ids import check_label
 from idunno.node.admin.up_directory import existing_nodes
 from idunno.node.directory.config import load_config
 from idunno.node.directory.holder import EXIT_AS_CLONE, find_holder
@@ -69,13 +72,18 @@ def usual_folder(*, system: bool) -> Path:
     return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "systemd" / "user"
 
 
-def install(directory: Path, folder: Path, *, system: bool) -> list[Unit]:
+def install(
+    directory: Path, folder: Path, *, system: bool, name: str | None = None, python: str | None = None
+) -> list[Unit]:
     """Write and enable a unit for the node of `directory`, or for each of a directory of `up`.
 
     Raises InvalidArgument, Conflict, PermissionDenied, OSError.
     """
-    units = _units(directory, folder)
-    texts = {node: unit_text(node, unit.node, system=system) for node, unit in units.items()}
+    program = sys.executable if python is None else shutil.which(python)
+    if program is None:
+        raise InvalidArgument(f"{python} is not a program: give bin/python of an environment that has idunno")
+    units = _units(directory, folder, name and f"{check_label('unit', name.removesuffix('.service'))}.service")
+    texts = {node: unit_text(node, unit.node, os.path.abspath(program), system=system) for node, unit in units.items()}
     wanted = folder / f"{_target(system=system)}.wants"
     try:
         wanted.mkdir(parents=True, exist_ok=True)
@@ -97,7 +105,7 @@ def uninstall(directory: Path, folder: Path, *, system: bool) -> list[Unit]:
     return found
 
 
-def unit_text(node: Path, name: str, *, system: bool) -> str:
+def unit_text(node: Path, name: str, python: str, *, system: bool) -> str:
     """Raises InvalidArgument for a path that a unit cannot name."""
     return UNIT.format(
         head=_head(node),
@@ -109,21 +117,34 @@ def unit_text(node: Path, name: str, *, system: bool) -> str:
         clone=EXIT_AS_CLONE,
         stop_s=load_config(node).stop_s + LATE_S,
         user=f"User={_owner(node)}\n" if system else "",
-        python=_program(sys.executable),
+        python=_program(python),
         target=_target(system=system),
     )
 
 
-def _units(directory: Path, folder: Path) -> dict[Path, Unit]:
-    units = {}
-    for node in existing_nodes(directory) or [directory]:
+def _units(directory: Path, folder: Path, chosen: str | None = None) -> dict[Path, Unit]:
+    """A node keeps the unit that it has, because two would compete for its directory."""
+    units, nodes = {}, existing_nodes(directory) or [directory]
+    if chosen and len(nodes) > 1:
+        raise InvalidArgument(f"{directory} has {len(nodes)} nodes: with --name, give the directory of one of them")
+    for node in nodes:
         name = load_config(node).name
+        own = [file.name for file in sorted(folder.glob("*.service")) if not file.is_symlink() and _is_for(node, file)]
+        if chosen and own and chosen not in own:
+            uninstall = f"idunno service uninstall --dir {shlex.quote(str(node))}"
+            raise Conflict(f"{node} already has the unit {own[0]}: stop it, and run `{uninstall}` first")
         # Two clusters of `up` have nodes of the same names, so the id is part of the unit's name.
-        file = folder / f"idunno-{name}-{load_identity(node).node[:6]}.service"
-        if file.exists() and not file.read_text(encoding="utf-8", errors="replace").startswith(f"{_head(node)}\n"):
+        usual = f"idunno-{name}-{load_identity(node).node[:6]}.service"
+        file = folder / (chosen or (own[0] if own and usual not in own else usual))
+        if file.exists() and not _is_for(node, file):
             raise Conflict(f"{file} was not written by `idunno service install` for {node}: move it away first")
         units[node] = Unit(name, file.name, str(file), running=find_holder(node) is not None)
     return units
+
+
+def _is_for(node: Path, file: Path) -> bool:
+    is_readable = file.is_file() and os.access(file, os.R_OK)
+    return is_readable and file.read_text(encoding="utf-8", errors="replace").startswith(f"{_head(node)}\n")
 
 
 def _head(node: Path) -> str:

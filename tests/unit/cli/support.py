@@ -52,7 +52,7 @@ class Terminal:
 
     def __call__(self, *arguments: str, stdin: str | None = None) -> Outcome:
         if stdin is not None:
-            self._monkeypatch.setattr(sys, "stdin", io.StringIO(stdin))
+            self._monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin.encode()), "utf-8"))
         self._capfd.readouterr()
         status = running.run(list(arguments), cli)
         out, err = self._capfd.readouterr()

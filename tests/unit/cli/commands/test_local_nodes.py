@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from idunno.node.directory.config import load_config
 from tests.unit.cli.support import Terminal
 
 
@@ -142,3 +143,26 @@ def test_running_a_node_replaces_the_command_line(
     monkeypatch.setattr(os, "execv", lambda program, arguments: ran.append(arguments))
     idunno.ok("node", "run", "--dir", str(tmp_path), "--seed", "10.0.0.1:7400")
     assert ran[0][1:] == ["-P", "-m", "idunno.node", "--dir", str(tmp_path), "--seed", "10.0.0.1:7400"]
+
+
+def test_init_and_join_can_be_repeated_only_for_the_same_cluster(idunno: Terminal, tmp_path: Path) -> None:
+    node = ["--dir", str(tmp_path / "n"), "--listen", "127.0.0.1:7400", "--json"]
+    made = idunno.ok("init", *node, "--exist-ok", "--zone", "rack 1", "--http", "off").json
+    assert idunno("init", *node).status == 1
+    again = idunno.ok("init", *node, "--exist-ok", "--zone", "other").json
+    assert (again["node"], again["existed"]) == (made["node"], True)
+    assert (load_config(tmp_path / "n").zone, load_config(tmp_path / "n").http) == ("rack 1", "off")
+
+    join = ["join", "127.0.0.1:7401", *node, "--token", "-"]
+    assert idunno(*join, stdin=made["token"]).status == 1
+    assert idunno(*join, "--exist-ok", stdin=f"\ufeff{made['token']}\r\n").json == again
+    other = idunno.ok("init", *node, "--dir", str(tmp_path / "other")).json
+    assert idunno(*join, "--exist-ok", stdin=other["token"]).status == 1
+    (tmp_path / "n/log/left").touch()
+    assert idunno(*join, "--exist-ok", stdin=made["token"]).status == 1
+
+
+@pytest.mark.parametrize("wrong", [["--zone", "z" * 64], ["--zone", "a\nb"], ["--http", "8000"]])
+def test_a_wrong_setting_makes_no_node(idunno: Terminal, tmp_path: Path, wrong: list[str]) -> None:
+    assert idunno("init", "--dir", str(tmp_path / "n"), "--listen", "127.0.0.1:7400", *wrong).error
+    assert not (tmp_path / "n").exists()

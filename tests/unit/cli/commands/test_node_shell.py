@@ -116,7 +116,7 @@ def test_a_neighbour_lets_a_node_in_without_a_token(
 ) -> None:
     joined: list[tuple[Any, ...]] = []
 
-    def join(*words: Any) -> dict[str, str]:
+    def join(*words: Any, **_: str) -> dict[str, str]:
         joined.append(words)
         return {"cluster": "c", "node": "1", "name": "n9", "directory": str(words[2])}
 

@@ -68,3 +68,24 @@ def test_a_path_that_would_add_a_line_to_the_unit_is_refused(idunno, node, tmp_p
     moved = node.rename(tmp_path / "a\nUser=root")
     assert "without quotes" in idunno("service", "install", "--dir", str(moved), "--units", str(tmp_path / "units")).err
     assert not (tmp_path / "units").exists()
+
+
+def test_a_node_keeps_the_unit_that_was_named_for_it(idunno, node):
+    (unit,) = install(idunno, node, "--name", "idunno").json["units"]
+    assert unit["unit"] == "idunno.service"
+    assert install(idunno, node).json["units"] == install(idunno, node, "--name", unit["unit"]).json["units"] == [unit]
+    place = ["--dir", str(node), "--units", str(Path(unit["file"]).parent)]
+    assert "idunno.service" in idunno("service", "install", *place, "--name", "second").error
+    assert idunno.ok("service", "uninstall", *place, "--json").json["units"] == [unit]
+
+
+@pytest.mark.parametrize("words", [["--name", "../up"], ["--name", "a b"], ["--python", "/no/python"]])
+def test_a_wrong_name_or_python_writes_nothing(idunno, node, tmp_path, words):
+    assert idunno("service", "install", "--dir", str(node), "--units", str(tmp_path / "units"), *words).error
+    assert not (tmp_path / "units").exists()
+
+
+def test_the_python_of_another_environment_is_not_resolved(idunno, node, tmp_path):
+    (tmp_path / "python").symlink_to(sys.executable)
+    (unit,) = install(idunno, node, "--python", str(tmp_path / "python")).json["units"]
+    assert f'ExecStart="{tmp_path}/python"' in Path(unit["file"]).read_text()
