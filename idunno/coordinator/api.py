@@ -196,6 +196,7 @@ class MemberEvents(msgspec.Struct, frozen=True):
 class Status(msgspec.Struct, frozen=True):
     # Ask only for what the node itself knows: the leader is not asked to complete the response.
     own: bool = False
+    every_problem: bool = False  # many problems of one kind do not become one entry
 
 
 NO_QUORUM: Final = "The cluster has no quorum"

@@ -161,6 +161,8 @@ class Process:
         self.dispatcher.outbound.retain_nodes(routes.nodes)
 
     def _stats(self, message: GetStats) -> ControlResponse:
+        if message.health:
+            return ControlResponse(message.id, failing=self.service.health.check())
         self.service.kept.flush()  # the node has these once it has the response
         if message.counts:
             return ControlResponse(message.id, counts=self.service.all_counts())

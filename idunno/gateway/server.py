@@ -119,6 +119,7 @@ class HttpServer(Server):
             bytes_max=max(config.BODY_BYTES_MAX, min(config.MEMORY_BYTES_MAX, memory) // share),
         )
         self._site.refusal, self._site.needs_key = refusal, needs_key
+        self._site.errors = service.http_errors
         self._site.origins, self._site.is_public = origins, bool(address.public)
         if refusal is request.refusal and not is_web_app:
             self._site.below = openai_errors.PREFIX, chat_errors.refusal

@@ -145,6 +145,8 @@ class Node(Parts):
         self._to_stop.add("keys of secrets", self.secret_keys.stop)
         await self.agent.start()
         self.agent.background.begin(self.proofs.check_for_ever(), "proofs of models")
+        self.health.start(None if self.dashboard is None else self.dashboard.drift_tracker)
+        self._to_stop.add("health", self.health.stop)
         self.schedules.start()
         self._to_stop.add("schedules", self.schedules.stop)
         self.user_code.start()

@@ -40,6 +40,8 @@ from idunno.features.durable.service import DurableRequests
 from idunno.features.execution.service import serve_parts
 from idunno.features.gpus.service.checks import GpuChecks
 from idunno.features.gpus.service.uses import DeviceUses
+from idunno.features.health.service.exchange import HealthExchange
+from idunno.features.health.service.own_report import OwnReport
 from idunno.features.locations.service.service import LocationService
 from idunno.features.machines.api import Resources, checked_labels
 from idunno.features.model_logs.service import ModelLogService
@@ -437,6 +439,10 @@ class Parts:
             secrets_key=self.secret_keys.for_backup,
             ca_key_pem=lambda: self.keys.ca_key_pem,
         )
+        report = OwnReport(name, platform, self.proofs, None if self.serving is None else self.serving.stats)
+        self.health = HealthExchange(
+            report, self.driver, self.peers, self.server, self.membership.view, self.clocks.now_ms
+        )
         statuses = StatusService(
             name,
             self.machine,
@@ -447,6 +453,7 @@ class Parts:
             self.server,
             files=self.files.leading,
             scheduler=self.scheduler,
+            health=self.health,
             now_ms=self.clocks.now_ms,
             shortage=platform.shortage,
             clock_problem=self.clocks.problem,

@@ -85,6 +85,8 @@ class Platform(msgspec.Struct, frozen=True, kw_only=True):
     count_lines: CountLines | None = None
     examine: Callable[[], Facts] | None = None
     """Measures this machine, and blocks meanwhile. None: `doctor` is not served."""
+    certificate_days: Callable[[], float] | None = None
+    """Reads the days until `http_certificate` expires. None: the node uses its own, which lasts."""
     trace_export: Export | None = None
     """The URL to which traces are sent; "": none."""
     log_tail: LogTail | None = None
@@ -163,6 +165,11 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
 
         return examination.examine(directory, config)
 
+    def certificate_days() -> float:
+        from idunno.node.directory import examination
+
+        return examination.certificate_days(Path(config.http_certificate))
+
     def close() -> None:
         log_offload.close()
         offload.close()
@@ -189,6 +196,7 @@ def real_platform(directory: Path, config: NodeConfig, identity: Identity, log_t
         count_lines=count_lines,
         log_tail=log_tail,
         examine=examine,
+        certificate_days=certificate_days if config.http_certificate else None,
         trace_export=export_of(os.environ),
         server_tls=server_context(certificate, key, held.ca_pem),
         client_tls=client_context(certificate, key, held.ca_pem),

@@ -95,6 +95,9 @@ class FakePredictions:
     def cancel(self, prediction: InferenceRequest) -> None:
         self.cancelled.append(prediction)
 
+    def forget_poison(self, model: str) -> None:
+        pass
+
     def go(self, prediction: InferenceRequest) -> None:
         try:
             answer = self._answer(prediction)

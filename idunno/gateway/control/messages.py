@@ -12,6 +12,7 @@ import msgspec
 from idunno.base.structs import message_decoder
 from idunno.features.canary.core.pairs import Sample
 from idunno.gateway.access.core.keys import Key
+from idunno.gateway.inference.core.health import FailingVersion
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.gateway.inference.core.request import ModelRoute
 from idunno.gateway.inference.core.stats import Counts
@@ -150,14 +151,15 @@ class Drain(msgspec.Struct, frozen=True, tag="drain"):
 
 
 class GetStats(msgspec.Struct, frozen=True, tag="look"):
-    """The node wants the last requests (inference/core/history.py), or the statistics of all
-    models."""
+    """The node wants the last requests (inference/core/history.py), or the statistics or health of
+    all models."""
 
     id: int
     after: int = 0
     limit: int = KEPT_MAX
     only_traced: bool = False
     counts: bool = False
+    health: bool = False
 
 
 class Invite(msgspec.Struct, frozen=True, tag="invite"):
@@ -200,6 +202,7 @@ class ControlResponse(msgspec.Struct, frozen=True, tag="seen"):
     requests: list[PastRequest] = []
     counts: list[Counts] = []
     invitation: Invitation = Invitation()
+    failing: list[FailingVersion] | None = None
 
 
 class GetInvitation(msgspec.Struct, frozen=True, tag="meet"):

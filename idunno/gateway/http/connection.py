@@ -15,7 +15,7 @@ import re
 import socket
 import struct
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, cast
@@ -61,6 +61,7 @@ class Site:
         self.router, self.memory, self.clock = router, memory, clock
         self.connections: set[Connection] = set()
         self.connections_max = 0
+        self.errors = Counter[int]()  # responses, by their status
         self.refusal: Callable[[IdunnoError], tuple[int, bytes, bytes]] = refusal
         # A prefix of paths with errors of their own, which have further headers.
         self.below: tuple[bytes, Callable[[Request, IdunnoError], tuple[int, bytes, bytes, bytes]]] | None = None
@@ -395,6 +396,8 @@ class Connection(asyncio.Protocol):
         if status == 200 and kind is JSON:
             response = b"%b%d\r\n%b\r\n%b" % (self.site.ok_prefix, len(body), headers, sent)
         else:
+            if status >= 400:
+                self.site.errors[status] += 1
             response = b"HTTP/1.1 %d %b\r\ncontent-type: %b\r\n%bcontent-length: %d\r\n%b\r\n%b" % (
                 *(status, REASONS.get(status, b""), kind, self.site.common, len(body), headers, sent),
             )

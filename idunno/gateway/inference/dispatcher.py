@@ -78,7 +78,7 @@ class Dispatcher:
         self._draining: dict[int, LocalChannel] = {}  # channels that close after their last batch or stream
         self._past_batches: dict[str, int] = {}  # batches sent by deleted pools, by model
         self._peaks: defaultdict[tuple[str, int], PeakLatency] = defaultdict(PeakLatency)
-        self._poison: dict[bytes, tuple[float, str]] = {}  # by request digest: expiry time, crash reason
+        self._poison: dict[bytes, tuple[float, str, str]] = {}  # by request digest: expiry time, crash reason, model
         self._sweep_timer: asyncio.TimerHandle | None = None  # set while any request or drain is unfinished
         self._suspects: dict[str, float] = {}  # the nodes that are tried last, and until when
         self._meter, self._demand_due = Meter(), 0.0
@@ -97,7 +97,7 @@ class Dispatcher:
             finish(request, self._refusal)
             return
         try:
-            if self._poison and request.web_step is None:
+            if self._poison and request.web_step is None and not request.is_probe:
                 self._check_poison(request)
             is_bundle = request.count > 1
             if is_bundle and (request.failed_attempts or self._poison):
@@ -128,6 +128,9 @@ class Dispatcher:
 
     def cancel(self, request: InferenceRequest) -> None:
         request.finished = True
+
+    def forget_poison(self, model: str) -> None:
+        self._poison = {key: found for key, found in self._poison.items() if found[2] != model}
 
     def load(self, model: str) -> Load:
         pools = [pool for (name, _), pool in self._pools.items() if name == model]
@@ -470,17 +473,19 @@ class Dispatcher:
             self._announce_processes()
 
     def _mark_poison(self, request: InferenceRequest, version: int, reason: str) -> None:
+        request = request.parent if isinstance(request, RequestPart) else request  # clients resend the unsplit request
+        if request.is_probe:
+            return
         log.warning("request refused from now on: it killed two processes", extra={"model": request.model})
         while len(self._poison) >= POISON_MAX:
             del self._poison[next(iter(self._poison))]
-        request = request.parent if isinstance(request, RequestPart) else request  # clients resend the unsplit request
-        self._poison[digest(request, version)] = self._loop.time() + POISON_S, reason
+        self._poison[digest(request, version)] = self._loop.time() + POISON_S, reason, request.model
 
     def _check_poison(self, request: InferenceRequest) -> None:
         """Raises ModelFailed for a request that killed two processes of this version."""
         route = self.routes.get(request.model)
         version = request.version or (route.version if route is not None else 0)
-        until_s, reason = self._poison.get(digest(request, version), (0.0, ""))
+        until_s, reason, _ = self._poison.get(digest(request, version), (0.0, "", ""))
         if until_s > self._loop.time():
             text = f"this request is refused for {POISON_S / 60:g} minutes, since it killed two processes"
             raise ModelFailed(f"{text} of model {request.model}{_crash_note(reason, request)}")

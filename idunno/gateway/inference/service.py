@@ -11,14 +11,14 @@ import asyncio
 import logging
 import random
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Hashable, Mapping
 from functools import partial
 from typing import Any, Final
 
 import msgspec
 
-from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, InvalidArgument, NotFound, NotReady
+from idunno.base.errors import CATCHING_UP, Conflict, IdunnoError, InvalidArgument, ModelFailed, NotFound, NotReady
 from idunno.base.ids import APPLICATION_PREFIX
 from idunno.features.accuracy.core.segments import Collector
 from idunno.formats.ensembles import CLASS_PARTS
@@ -28,6 +28,7 @@ from idunno.gateway.applications.core.runs import INVALID_ERRORS, ApplicationRes
 from idunno.gateway.inference.core.breaker import Breaker
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.calls import Answered, Calls, OpenCall, Timer, check_api, serves
+from idunno.gateway.inference.core.health import UNAVAILABLE, ModelHealth
 from idunno.gateway.inference.core.history import ERROR_CHARACTERS_MAX, Entry, History
 from idunno.gateway.inference.core.packing import packer
 from idunno.gateway.inference.core.request import (
@@ -87,6 +88,10 @@ class ModelEndpoint:
         signatures = [route.signature for route in (self.route, *self.route.others)]
         return not is_application and any(one is None or one.streams for one in signatures)
 
+    def count_refusal(self, error: IdunnoError) -> None:
+        """Count a request that is refused before it becomes a ClientRequest."""
+        self.stats.add_failure(0.0, error.code, is_fault=error.http_status >= 500)
+
     def pack(self, body: bytes) -> PackedRows | None:
         """None: the body is not plain JSON rows of numbers."""
         return self.packer.pack(body) if self.packer is not None and len(body) <= PACKED_BYTES_MAX else None
@@ -122,11 +127,14 @@ class InferenceService:
         self.cache = Cache(backend, clock)
         self.history = History(clock, time.time, rng.getrandbits(32))
         self.kept = Collector(self.history.prefix, _later)
-        self.applications = Applications(backend, self.cache, clock, _later)
+        self.health = ModelHealth(backend, clock, self._on_recovered)
+        self.applications = Applications(backend, self.cache, self.health, clock, _later)
         self.calls = Calls(backend, clock, _later, rng.getrandbits(62))
         backend.run_in_steps = self.calls.predict
         self.clashes: frozenset[tuple[str, str]] = frozenset()
         """Aliases that hide a name of another owner, each with that name (base/aliases.py)."""
+        self.http_errors = Counter[int]()
+        """Error responses at all addresses, by status. Many are sent before a model is known."""
         self._models: dict[str, ModelEndpoint] = {}
         self._applications: dict[str, ModelEndpoint] = {}
 
@@ -154,8 +162,7 @@ class InferenceService:
                 else:
                     self.backend.submit(request)
         except IdunnoError as error:
-            request.finished = True
-            request.refuse(error)
+            request.turn_away(error)
 
     def call(self, request: ClientRequest, api: str, step: Step | None = None) -> None:
         """Submit a request for this endpoint of the OpenAI API, which ends with an Answered.
@@ -171,8 +178,7 @@ class InferenceService:
             if rollout is not None:
                 request.version = self.applications.next_version(rollout, partial(serves, api=api), call.prefixes.key)
         except IdunnoError as error:
-            request.finished = True
-            request.refuse(error)
+            request.turn_away(error)
         else:
             call.start()
 
@@ -239,6 +245,11 @@ class InferenceService:
         """Raises NotReady until the node has reported all models."""
         if not self.backend.is_caught_up:
             raise NotReady(CATCHING_UP)
+
+    def _on_recovered(self, model: str) -> None:
+        self.backend.forget_poison(model)
+        if model in self._models:
+            self._models[model].breaker.record_success()
 
 
 class ClientRequest(InferenceRequest):
@@ -313,6 +324,8 @@ class ClientRequest(InferenceRequest):
         """The client has gone."""
         if not self.has_streamed and not self.finished:  # a client may stop a stream that works
             self._pair(None)
+            if not isinstance(self.operation, Run):
+                self.service.health.abandoned(self, self.service.clock() - self.started)
         operation, self.operation = self.operation, None
         if operation is None:
             self.service.cache.cancel(self)
@@ -331,7 +344,7 @@ class ClientRequest(InferenceRequest):
         return self.send_chunk(value)
 
     def done(self, outputs: Outputs) -> None:
-        if self.operation is not None:
+        if (operation := self.operation) is not None:
             self._pair(self.service.clock() - self.started)
         service, endpoint, content, self.operation = self.service, self.endpoint, self.content, None
         history, now = service.history, service.clock()
@@ -345,6 +358,8 @@ class ClientRequest(InferenceRequest):
             if endpoint.plan is not None:
                 service.applications.record(endpoint.plan, self.version, now - self.started)
         endpoint.breaker.record_success()
+        if type(outputs) is not ApplicationResponse:  # else its stages have counted
+            service.health.succeeded(self, outputs.version, now - self.started, operation is None)
         endpoint.crowding = CROWDING if self.trip is endpoint.last_trip else endpoint.crowding - 1
         endpoint.last_trip = self.trip
         self.respond(outputs)
@@ -359,7 +374,7 @@ class ClientRequest(InferenceRequest):
             self._pair(None)
         if isinstance(self.operation, OpenCall) and not self.operation.is_generator and self.endpoint.plan is not None:
             self.service.applications.record(self.endpoint.plan, self.version, None)
-        self.operation = None
+        operation, self.operation = self.operation, None
         try:
             if isinstance(error, Conflict) and self._resubmit():
                 return
@@ -370,7 +385,7 @@ class ClientRequest(InferenceRequest):
         history = self.service.history
         order = history.next_number()
         self.number = self.number or order
-        endpoint.stats.add_failure(now - self.started, error.code)
+        endpoint.stats.add_failure(now - self.started, error.code, is_fault=self._judge(operation, error, now))
         counts = self.trips_breaker and not (self.has_streamed or self.is_background)
         if counts and endpoint.breaker.record_failure(error, now - self.started, now):
             log.warning("model keeps failing: circuit breaker open", extra={"model": self.model, "code": error.code})
@@ -379,6 +394,12 @@ class ClientRequest(InferenceRequest):
         self._add_to_history(
             history.failed, order, self.version or endpoint.route.version, error.http_status, text, 0, now
         )
+
+    def turn_away(self, error: IdunnoError) -> None:
+        """End a request that no model has got."""
+        self.finished = True
+        self.endpoint.stats.add_failure(0.0, error.code, is_fault=self.service.health.failed(self, error, 0.0))
+        self.refuse(error)
 
     def shadowed(self, outputs: Outputs) -> None:
         if self.endpoint.route.is_tracked:
@@ -403,6 +424,20 @@ class ClientRequest(InferenceRequest):
             route = self.service.backend.routes.get(model)
             if route is not None and route.is_tracked and last.mode == "split" and last.output in CLASS_PARTS:
                 self.keep(model, outputs, False)
+
+    def _judge(self, operation: Run | OpenCall | None, error: IdunnoError, now: float) -> bool:
+        """Count a failure for the model's health, and return whether it is a fault."""
+        if isinstance(operation, Run):  # its stages have counted
+            return operation.has_fault
+        if not self.endpoint.route.version:  # an application
+            return error.http_status >= 500
+        if self.has_streamed and error.code != ModelFailed.code:  # the client may have stopped reading
+            return False
+        # An API answers bad requests with statuses of its own.
+        is_of_server = operation is not None and not operation.is_generator and error.code == ModelFailed.code
+        return self.service.health.failed(
+            self, error, now - self.started, self.caller, UNAVAILABLE if is_of_server else ""
+        )
 
     def _pair(self, seconds: float | None) -> None:
         """Report the end of a call to the rule of its rollout. None: it has failed."""

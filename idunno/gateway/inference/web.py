@@ -12,6 +12,7 @@ import msgspec
 from idunno.base.errors import IdunnoError, ModelFailed
 from idunno.gateway.applications.core.plans import Plan
 from idunno.gateway.applications.core.shadows import FirstOutcome, Shadow
+from idunno.gateway.inference.core.health import RAISES, UNAVAILABLE
 from idunno.gateway.inference.core.request import Body, Outputs
 from idunno.gateway.inference.core.web_calls import WebCall
 from idunno.gateway.inference.core.web_calls import WebResponse as WebResponse
@@ -46,9 +47,11 @@ class WebClientRequest(ClientRequest):
         self.respond(outputs)
         if status < 500:
             endpoint.stats.add(1, self.started, now, self.trip)
+            if status < 400:
+                self._count_success(outputs.version, now - self.started)
             self._add_to_history(history.succeeded, order, outputs.version, status, "", 1, now)
         else:
-            endpoint.stats.add_failure(now - self.started, ModelFailed.code)
+            self._count_server_error(outputs.version, now - self.started)
             self._add_to_history(history.failed, order, outputs.version, status, f"the app responded {status}", 0, now)
         if endpoint.plan is None and not endpoint.route.is_tracked:
             return
@@ -65,6 +68,19 @@ class WebClientRequest(ClientRequest):
         if self.endpoint.plan is not None:
             self.service.applications.record(self.endpoint.plan, self.version, None)
         super().failed(error)
+
+    def _count_success(self, version: int, seconds: float) -> None:
+        health = self.service.health
+        health.succeeded(self, version, seconds, is_plain=False)
+        if self.model not in health.sampled and (row := self._row_for(version)) is not None:
+            health.keep(self.model, row, True, seconds)
+
+    def _count_server_error(self, version: int, seconds: float) -> None:
+        """Many apps answer a bad row with 500. Only on the declared route can a probe tell."""
+        health = self.service.health
+        cause = RAISES if health.can_probe(self) and self._row_for(version) is not None else UNAVAILABLE
+        is_fault = health.failed(self, ModelFailed(), seconds, self.caller, cause)
+        self.endpoint.stats.add_failure(seconds, ModelFailed.code, is_fault=is_fault)
 
     def _begin(self, first: WebResponse) -> None:
         self.has_streamed, self.number, self._app_status = True, self.service.history.next_number(), first.status

@@ -71,11 +71,15 @@ def examine(directory: Path, config: NodeConfig) -> Facts:
         facts.disk_error = reason(error)
     if config.http_certificate:
         try:
-            ends = _certificate_of(Path(config.http_certificate), Path(config.http_key)).not_valid_after_utc
-            facts.http_certificate_days = (ends.timestamp() - time.time()) / 86_400
+            facts.http_certificate_days = certificate_days(Path(config.http_certificate), Path(config.http_key))
         except ValueError as error:
             facts.key_faults.append((str(error), "correct `http_certificate` and `http_key` in node.toml"))
     return facts
+
+
+def certificate_days(path: Path, key: Path | None = None) -> float:
+    """The days until this certificate expires. Raises ValueError."""
+    return (_certificate_of(path, key).not_valid_after_utc.timestamp() - time.time()) / 86_400
 
 
 def _test_disk(directory: Path, *, is_full: bool) -> tuple[float, float]:

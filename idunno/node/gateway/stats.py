@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from idunno.gateway.control.messages import ControlResponse, GetStats, Invitation, Invite
+from idunno.gateway.inference.core.health import FailingVersion
 from idunno.gateway.inference.core.history import KEPT_MAX, PastRequest
 from idunno.gateway.inference.core.stats import Counts
 
@@ -29,6 +30,10 @@ class GatewayStats:
     async def counts(self) -> list[Counts]:
         """The statistics of all models. They restart at 0 with each gateway."""
         return (await self._call(GetStats(next(self._numbers), counts=True))).counts
+
+    async def failing(self) -> list[FailingVersion] | None:
+        """The versions that fail its requests. None: the gateway does not respond."""
+        return (await self._call(GetStats(next(self._numbers), health=True))).failing
 
     async def invitation(self, node: str) -> Invitation:
         """An invitation for the gateway of `node`."""

@@ -8,13 +8,14 @@
 # Rule 4: notifications send an entry's title and command, so these hold names, but no error text.
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import chain
 from typing import Final, NamedTuple
 
 from idunno.base.text import sentence, some_of
 from idunno.coordinator.api import NO_QUORUM, Attention, Member, StatusResponse
+from idunno.coordinator.state_machine.schema.records import ModelRecord
 from idunno.features.canary.api import CanaryReport
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.streams.api import StreamInfo
@@ -30,6 +31,7 @@ KINDS: Final = {
     "files-lost": ("losses of files", "idunno repair"),
     "clock": ("wrong clocks", "idunno clock"),
     "node-failed": ("machines do not respond", "idunno members"),
+    "gateway": ("gateways do not respond", "idunno doctor"),
     "model-failing": ("models fail their requests", "idunno top"),
     "model-unready": ("models could not be set up", "idunno models"),
     "model-setup": ("setups of models fail on single machines", "idunno models"),
@@ -84,11 +86,13 @@ def attention(
     """One entry for each problem. `since`: when each member entered its state, by name.
     `rolled_back`: each with its time. `reported`: what single nodes know (features/health/)."""
     waiting = [model for model in models if model.has_failed or now - model.since >= NO_WORKER_S]
+    # While a version is retried, its state in the registry alternates. The nodes' reports do not.
+    retried = {entry.model for entry in reported if entry.kind == "model-setup"}
     return [
         *_of_the_cluster(status, members, clock_problem),
         *(_failed(status, member, since.get(member.name, 0.0)) for member in members if member.state == "failed"),
         *(_stopped(member, since.get(member.name, 0.0)) for member in members if member.state == "stopped"),
-        *map(_unready, waiting),
+        *(_unready(model) for model in waiting if model.serving or model.model not in retried),
         *map(_broken, applications),
         *(_rolled_back(report, at) for report, at in rolled_back if now - at < ROLLED_BACK_S),
         *(_halted(one) for one in status.streams if one.reason),
@@ -104,6 +108,19 @@ def shortened(entries: Sequence[Attention]) -> list[Attention]:
     for entry in entries:
         by_kind.setdefault(entry.kind, []).append(entry)
     return sorted(chain.from_iterable(map(_few, by_kind.values())), key=lambda entry: entry.level != "now")
+
+
+def lacking_workers(models: Iterable[ModelRecord], reported: Sequence[Attention]) -> Iterator[Attention]:
+    """The models with fewer workers than their minimum, unless another entry says why. So a worker
+    that is away counts."""
+    explained = {entry.model for entry in reported if entry.kind == "model-setup"}
+    for record in models:
+        if record.workers_min > 1 and record.state == "deployed" and not record.unloaded_by:
+            name, count = record.model, sum(worker.state != "failed" for worker in record.workers)
+            if count < record.workers_min and name not in explained:
+                title = f"{name} has {count} of at least {record.workers_min} workers"
+                why = "No other machine can take it. Add one, or lower its --min-workers."
+                yield Attention("soon", title, why, f"idunno explain {name}", model=name, kind="model-workers")
 
 
 def _of_the_cluster(status: StatusResponse, members: Sequence[Member], clock_problem: str) -> Iterator[Attention]:

@@ -31,6 +31,8 @@ from idunno.coordinator.state_machine import fitting
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.canary.service import rolled_back
+from idunno.features.health.core import merged
+from idunno.features.health.service.exchange import HealthExchange
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.streams.api import StreamInfo
@@ -38,7 +40,7 @@ from idunno.features.streams.service.handlers import StreamService
 from idunno.membership.detector import Membership
 from idunno.node.compat import NodeReleases
 from idunno.node.members.known_members import MemberDirectory
-from idunno.node.services.attention import BrokenApplication, UnreadyModel
+from idunno.node.services.attention import BrokenApplication, UnreadyModel, lacking_workers
 from idunno.node.services.status_report import (
     BLOCKS_SHOWN_MAX,
     LeaderView,
@@ -82,6 +84,7 @@ class StatusService:
         *,
         files: Leading,
         scheduler: SchedulerService,
+        health: HealthExchange,
         now_ms: Callable[[], int],
         shortage: Callable[[], str],
         clock_problem: Callable[[], str],
@@ -92,7 +95,7 @@ class StatusService:
         schedules: ScheduleService | None = None,
     ) -> None:
         self._http, self._http_warnings, self._streams = http, http_warnings, streams
-        self._schedules = schedules
+        self._schedules, self._health = schedules, health
         self._name, self._machine, self._driver, self._membership = name, machine, driver, membership
         self._known, self._peers, self._files, self._scheduler = known, peers, files, scheduler
         self._now_ms, self._releases = now_ms, NodeReleases(machine, peers)
@@ -102,17 +105,18 @@ class StatusService:
         registrar.register(STATUS, self._status)
         registrar.register(KNOWN_MEMBERS, self._known_members)
 
-    def own_status(self) -> StatusResponse:
+    def own_status(self, *, every_problem: bool = False) -> StatusResponse:
         """The status from what this node knows without asking others."""
         leader_view = self._leader_view(errors=True) if self._driver.is_leader else None
-        return status(self._seen(leader_view, self._streams.own_view() if self._streams else []))
+        streams = self._streams.own_view() if self._streams else []
+        return status(self._seen(leader_view, streams), every_problem=every_problem)
 
     async def problems(self) -> Problems:
         """The problems of the whole cluster on the leader, and those that it can see elsewhere."""
         streams = await self._streams.overview() if self._streams and self._driver.is_leader else []
         view = self._leader_view(errors=False) if self._driver.is_leader else None
         entries = status(self._seen(view, streams), every_problem=True).attention
-        return Problems(entries, view is not None and not view.recovering)
+        return Problems(entries, view is not None and not view.recovering and self._health.is_complete)
 
     def own_members(self) -> MembersResponse:
         view = {member.node: member for member in self._membership.view()}
@@ -164,10 +168,13 @@ class StatusService:
         )
 
     async def _status(self, call: Call[Status]) -> StatusResponse:
+        streams: list[StreamInfo] = []
         if self._streams is None or call.request.own:
-            return status(self._seen(await self._view_for(call), [], call.actor))
-        leader_view, streams = await asyncio.gather(self._view_for(call), self._streams.overview())
-        return status(self._seen(leader_view, streams, call.actor))
+            leader_view = await self._view_for(call)
+        else:
+            leader_view, streams = await asyncio.gather(self._view_for(call), self._streams.overview())
+        response = status(self._seen(leader_view, streams, call.actor), every_problem=call.request.every_problem)
+        return replace(response, attention=merged(response.attention))
 
     async def _view_for(self, call: Call[Status]) -> LeaderView | None:
         if self._driver.is_leader:
@@ -177,8 +184,9 @@ class StatusService:
     async def _ask_leader(self, actor: Actor) -> LeaderView | None:
         leader = self._driver.leader
         assert leader is not None
+        request = Status(own=True, every_problem=True)
         try:
-            response = await self._peers.to(leader).call(STATUS, Status(own=True), timeout_s=LEADER_S, actor=actor)
+            response = await self._peers.to(leader).call(STATUS, request, timeout_s=LEADER_S, actor=actor)
         except IdunnoError as error:
             log.info("leader did not complete status", extra={"error": str(error)})
             return None
@@ -195,6 +203,7 @@ class StatusService:
             response.unconfined,
             response.mismatched,
             response.unsettled or (),
+            response.attention,
         )
 
     def _leader_view(self, *, errors: bool) -> LeaderView:
@@ -233,6 +242,7 @@ class StatusService:
     ) -> StatusInputs:
         machine = self._machine
         tasks = machine.ledger.unfinished_tasks()
+        reported = self._health.problems(leader_view.problems if leader_view else None)
         return StatusInputs(
             cluster=machine.roster.cluster,
             me=self._driver.me,
@@ -259,6 +269,8 @@ class StatusService:
             rolled_back=rolled_back(machine.registry),
             streams=streams,
             http_warnings=self._http_warnings(),
+            reported=[*reported, *lacking_workers(machine.registry.models(), reported)],
+            awaited=list(self._health.awaited()),
             broken=list(broken_applications(machine)),
             schedules=list(self._schedules_for(actor)),
         )

@@ -42,6 +42,7 @@ class LeaderView(msgspec.Struct, frozen=True):
     unconfined: Mapping[str, str] = msgspec.field(default_factory=dict)  # why workers have no sandbox, by name
     mismatched: Mapping[str, list[str]] = msgspec.field(default_factory=dict)  # as in StatusResponse
     unsettled: Sequence[str] = ()  # as in StatusResponse
+    problems: Sequence[Attention] | None = None  # its list, if another node has fetched this view
 
 
 class StatusInputs(msgspec.Struct, frozen=True):

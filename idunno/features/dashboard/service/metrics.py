@@ -2,19 +2,20 @@
 #
 # Rule 1: the node calls no other node. Only the scheduler exports what only it knows, so that no
 #         node reports 0 for an unknown value.
-# Rule 2: a label is a state from a fixed list, a model, a stream or a schedule. Prometheus adds
-#         the node's own.
+# Rule 2: a label is a state from a fixed list, or a name. Prometheus adds the node's own.
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from idunno.coordinator.api import StatusResponse
+from idunno.coordinator.api import Attention, StatusResponse
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.features.dashboard.api import METRICS, METRICS_MODELS_MAX, Metric, Metrics
 from idunno.features.dashboard.service.datasets import DatasetCounters, seconds_of
+from idunno.features.health.core import merged
 from idunno.features.schedules.api import ScheduleInfo
+from idunno.node.services.attention import shortened
 from idunno.scheduler.state.views import model_info
 from idunno.wire.calls import Call, Empty, Registrar
 
@@ -83,9 +84,11 @@ class NodeMetrics:
 
 def of_cluster(status: StatusResponse) -> Iterator[Metric]:
     leads = status.scheduler == status.node
-    levels = Counter(entry.level for entry in status.attention)
+    levels = Counter(entry.level for entry in shortened(status.attention))
     yield _gauge("healthy", "1 if this node sees the cluster as healthy.", status.healthy)
     yield _by("level", ("now", "soon"), "attention", "Issues that need attention.", levels)
+    problems = [(_labels(entry), 1.0) for entry in merged(status.attention)]
+    yield Metric("idunno_problem", "gauge", "1 for each open problem.", problems)
     yield _by("state", MEMBER_STATES, "members", "Members as this node sees them.", status.members)
     yield _gauge("raft_term", "Current Raft term.", status.term)
     yield _gauge("raft_is_leader", "1 on the scheduler.", leads)
@@ -168,6 +171,12 @@ def of_models(machine: ClusterStateMachine, rates: Mapping[str, float]) -> Itera
     yield _by("model", names, "job_rate", "Job rows per second over the last 10 s.", rates)
     yield _by("model", names, "job_queries_waiting", "Job rows that are not processed yet.", waiting)
     yield _by("model", names, "model_queries_total", "Rows of jobs and requests since the first deploy.", done)
+
+
+def _labels(entry: Attention) -> dict[str, str]:
+    labels = {"kind": entry.kind, "level": entry.level, "subject": entry.subject, "member": entry.node}
+    labels["model"] = entry.model  # a key for some models sees only series with this label
+    return {name: text for name, text in labels.items() if text}
 
 
 def _gauge(name: str, help_: str, value: float) -> Metric:

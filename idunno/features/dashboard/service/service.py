@@ -2,6 +2,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 from idunno.base.tasks import Tasks
@@ -76,7 +77,7 @@ class DashboardService:
         )
         applier.subscribe(history.follow, TaskCompleted)
         VitalsService(name, platform, history, serving.stats, server, task_times=task_times, now_s=now_s)
-        differences = DriftTracker(machine, self._drift.of_cluster)
+        differences = self.drift_tracker = DriftTracker(machine, self._drift.of_cluster)
         self._drift.reported = differences.record
         self._snapshots = Snapshots(
             me,
@@ -105,7 +106,7 @@ class DashboardService:
             machine,
             platform,
             server,
-            status=statuses.own_status,
+            status=partial(statuses.own_status, every_problem=True),
             job_rates=statuses.job_rates,
             blocks=blocks,
             queries=lambda: history.queries,

@@ -22,6 +22,7 @@ SYNC_SLOW_MS: Final = 50.0
 WRITE_SLOW_MB_PER_S: Final = 20.0
 FILES_FEW: Final = 4_096
 """Each model takes 3 files, and each connection 1."""
+RENEW_STEP: Final = "renew the file that `http_certificate` in node.toml names; the node reloads it automatically"
 RENEW_DAYS: Final = 14
 
 
@@ -182,8 +183,7 @@ def _certificates(one: Facts) -> Iterator[Finding]:
         yield Finding("certificates", "problem", text, step, one.node)
     if (days := one.http_certificate_days) is not None and days < RENEW_DAYS:
         level, when = ("problem", "has expired") if days <= 0 else ("warning", f"expires in {days:.0f} days")
-        step = "renew the file that `http_certificate` in node.toml names; the node reloads it automatically"
-        yield Finding("certificates", level, f"its HTTP certificate {when}", step, one.node)
+        yield Finding("certificates", level, f"its HTTP certificate {when}", RENEW_STEP, one.node)
 
 
 def of_clocks(clocks: Mapping[str, Clock]) -> list[Finding]:

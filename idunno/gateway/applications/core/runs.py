@@ -44,6 +44,7 @@ from idunno.gateway.applications.core.plans import Plan, StageState, VariantStat
 from idunno.gateway.applications.core.shadows import FirstOutcome, Shadow
 from idunno.gateway.inference.core.cache import Cache
 from idunno.gateway.inference.core.calls import Timer
+from idunno.gateway.inference.core.health import ModelHealth
 from idunno.gateway.inference.core.parameters import attach, declared_by, select, take_contributions, with_contributions
 from idunno.gateway.inference.core.request import (
     Backend,
@@ -93,10 +94,12 @@ class Applications:
         self,
         backend: Backend,
         cache: Cache,
+        health: ModelHealth,
         clock: Callable[[], float],
         later: Callable[[float, Callable[[], None]], Timer],
     ) -> None:
         self.backend, self.cache, self.clock, self.later = backend, cache, clock, later
+        self.health = health
         self.plans: dict[str, Plan] = {}
         self._rollouts: dict[str, tuple[tuple[int, int], Plan]] = {}
         self.shadow_bytes = 0  # in flight
@@ -164,7 +167,7 @@ class Run:
 
     __slots__ = (
         *("_requests", "_input", "_pending", "_max_age_s", "note", "_parent", "_rows", "_shadows", "_stage"),
-        *("_timer", "_variants", "_kept", "_contributions", "applications", "plan"),
+        *("_timer", "_variants", "_kept", "_contributions", "applications", "has_fault", "plan"),
     )
 
     def __init__(self, applications: Applications, plan: Plan, parent: InferenceRequest, max_age_s: int) -> None:
@@ -178,6 +181,7 @@ class Run:
         self._kept: list[tuple[str, Outputs, bool]] = []  # until the request has its id
         self._contributions = False  # whether the last stage adds them
         self.note = ""
+        self.has_fault = False  # a model has failed, which is not the caller's fault
         self._timer: Timer | None = None
 
     def begin(self) -> None:
@@ -549,12 +553,15 @@ class _StageRequest(InferenceRequest):
             self._rollout.cancel()
         else:
             self._run.applications.cache.cancel(self)
+            self._run.applications.health.abandoned(self, self._run.applications.clock() - self._began)
 
     def done(self, response: Outputs) -> None:
         stats, self.seconds = self.state.stats, self._run.applications.clock() - self._began
         stats.answered += 1
         stats.seconds += self.seconds
         self.served = response.version
+        if type(response) is not ApplicationResponse:  # else the rollout's own request has counted
+            self._run.applications.health.succeeded(self, response.version, self.seconds)
         self.row_outputs, self._parent.trip = response.values, self.trip
         self._run.plan.late_requests -= self.is_late
         self._run.on_done(self, response)
@@ -570,5 +577,9 @@ class _StageRequest(InferenceRequest):
             self.submit(0)
             return
         self.state.stats.failed += 1
+        if self._rollout is None:
+            run.has_fault = run.applications.health.failed(self, error, run.applications.clock() - self._began)
+        else:
+            run.has_fault = self._rollout.has_fault
         self._run.plan.late_requests -= self.is_late
         self._run.on_failed(self, error)

@@ -20,6 +20,10 @@ SLOW_S: Final = 5.0
 QUICK_S: Final = 0.5
 
 
+class BreakerOpen(NotReady):
+    """The refusal of a request that was not tried."""
+
+
 class Breaker:
     """The circuit breaker of one model version on this node."""
 
@@ -34,7 +38,7 @@ class Breaker:
         if self._failures < FAILURES:
             return
         if now < self._open_until:
-            raise NotReady(
+            raise BreakerOpen(
                 f"model {model} failed the last {self._failures} requests to this node, so it is not tried again for "
                 f"{self._open_until - now:.1f} s: {self._reason}"
             )

@@ -43,7 +43,7 @@ class RequestPart(InferenceRequest):
         self._split.on_part_done(self._index, outputs)
 
     def failed(self, error: IdunnoError) -> None:
-        self.parent.trip = self.trip
+        self.parent.trip, self.parent.failed_attempts = self.trip, self.failed_attempts
         if isinstance(error, ModelFailed):  # the client counts the rows of its whole request
             text = str(error)
             if found := _match_row(text):

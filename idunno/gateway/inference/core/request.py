@@ -154,6 +154,8 @@ class InferenceRequest:
     is_background = False
     """No client waits for it. So an application's SLO and default do not apply, and its failure
     does not count for the circuit breaker."""
+    is_probe = False
+    """The model has answered it before (health.py), so it is never poison."""
 
     def __init__(
         self,
@@ -325,6 +327,10 @@ class Backend(Protocol):
     def load(self, model: str) -> Load: ...
 
     def submit(self, request: InferenceRequest) -> None: ...
+
+    def forget_poison(self, model: str) -> None:
+        """Accept the requests again during which the model has crashed: they were not the cause."""
+        ...
 
     def cancel(self, request: InferenceRequest) -> None:
         """The client left: drop the request. It may be finished already."""

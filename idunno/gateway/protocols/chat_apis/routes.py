@@ -73,6 +73,9 @@ def _serve(request: Request, service: InferenceService, translate: Translate) ->
         call = translate(service, request, endpoint, msgspec.json.decode(data))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ApiError(f"the body is not valid JSON: {error}") from error
+    except IdunnoError as error:
+        endpoint.count_refusal(error)
+        raise
     return call.start(name)
 
 

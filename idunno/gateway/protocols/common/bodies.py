@@ -12,7 +12,7 @@ import re
 from contextlib import suppress
 from typing import Final
 
-from idunno.base.errors import InvalidArgument
+from idunno.base.errors import IdunnoError, InvalidArgument
 from idunno.formats.detection import HEAD_BYTES, SUFFIXES, is_text
 from idunno.gateway.http.forms import PLAIN_BYTES_MAX, Field, fields, plain_fields
 from idunno.gateway.http.request import Request
@@ -41,6 +41,16 @@ def content_of(
 ) -> tuple[PackedRows | Body, str]:
     """The content with the request's parameters, and a note on ignored ones. `packed`: its rows, if
     they are packed. Raises InvalidArgument, DecodeError, TooLarge."""
+    try:
+        return _with_parameters(service, request, endpoint, packed)
+    except IdunnoError as error:
+        endpoint.count_refusal(error)
+        raise
+
+
+def _with_parameters(
+    service: InferenceService, request: Request, endpoint: ModelEndpoint, packed: PackedRows | None
+) -> tuple[PackedRows | Body, str]:
     offered = of_query(request.target) if b"?" in request.target else {}
     if packed is not None:
         return attach(service, endpoint, packed, offered)

@@ -124,6 +124,7 @@ class Bundle(ClientRequest):
         # The requests were read one after the other, so the middle one has their mean latency.
         endpoint.stats.add(self.count, requests[self.count // 2].began, now, trip, self.count)
         endpoint.breaker.record_success()
+        service.health.succeeded(self, version, now - self.started)
         endpoint.crowding, endpoint.last_trip, written = CROWDING, trip, service.clock()
         history.succeeded.extend([
             (number, model, version, user or one.connection.client, 200, "", 1, one.began, one.began, trip, now, written, number)
@@ -138,7 +139,7 @@ class Bundle(ClientRequest):
         else:
             self._run_each()
 
-    refuse = failed
+    refuse = turn_away = failed
 
     def _keep_each(self, numbers: range, outputs: Outputs) -> None:
         version, values, tensors = outputs.version, outputs.values, outputs.tensors

@@ -62,6 +62,7 @@ def render(
     models: Iterable[Counts], of_node: Iterable[Metric] = (), *, rights: Rights = UNLIMITED, with_triton: bool = True
 ) -> bytes:
     requests = _Family("idunno_requests_total", "counter", "Requests by outcome: ok, or the error code.")
+    faults = _Family("idunno_request_faults_total", "counter", "Failed requests that are not their callers' fault.")
     seconds = _Family(
         "idunno_request_seconds", "histogram", "Latency of successful requests, from the last byte received."
     )
@@ -97,6 +98,7 @@ def render(
         if stats.first_token_classes:
             first_token.add_histogram(stats.first_token_classes, stats.first_token_s, ours, FIRST_TOKEN_BOUNDS_S)
         for family, labels, value in (
+            (faults, ours, stats.faults),
             (rows, ours, stats.rows),
             (batches, ours, counts.batches),
             (waiting, ours, counts.waiting),
@@ -110,7 +112,7 @@ def render(
         ):
             family.add(value, labels)
     families = (
-        *(requests, seconds, rows, batches, waiting, prompt, completion, first_token),
+        *(requests, faults, seconds, rows, batches, waiting, prompt, completion, first_token),
         *((success, failure, count, executions, pending, duration, queued) if with_triton else ()),
         left_out,
         *(_family(metric, rights) for metric in of_node),

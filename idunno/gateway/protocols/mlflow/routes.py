@@ -100,6 +100,15 @@ def _version(request: Request, service: InferenceService, endpoint: ModelEndpoin
 
 
 def _invoke(request: Request, service: InferenceService, endpoint: ModelEndpoint) -> None:
+    try:
+        prediction = _read(request, service, endpoint)
+    except IdunnoError as error:
+        endpoint.count_refusal(error)
+        raise
+    prediction.submit()
+
+
+def _read(request: Request, service: InferenceService, endpoint: ModelEndpoint) -> HttpPrediction:
     signature, is_application = endpoint.route.signature, not endpoint.route.version
     if signature is None and not is_application:
         check_serves(endpoint.route)
@@ -107,7 +116,7 @@ def _invoke(request: Request, service: InferenceService, endpoint: ModelEndpoint
     by_mlflow = signature is not None and _is_mlflow(signature) and not _asks_contributions(request, signature)
     prediction = (_OfMlflow if by_mlflow else _OfRows)(service, request, endpoint, Body(b""))
     prediction.content = prediction.repack(endpoint)
-    prediction.submit()
+    return prediction
 
 
 def _asks_contributions(request: Request, signature: Signature) -> bool:

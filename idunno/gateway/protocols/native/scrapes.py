@@ -35,6 +35,7 @@ async def scrape(request: Request, service: InferenceService, clients: UserClien
         with suppress(IdunnoError):  # the scraper has no key, or the cluster no quorum
             async with clients.cluster(request, http_keys.METRICS) as cluster:
                 of_node += (await cluster.session.call(ACCURACY_METRICS, Empty(), timeout_s=NODE_TIMEOUT_S)).metrics
-    metrics.respond(
-        request, service.all_counts(), [responded, *of_node, *metrics.of_keys(clients.access.keys, request.rights)]
-    )
+    by_status = [({"status": str(status)}, float(count)) for status, count in sorted(service.http_errors.items())]
+    errors = Metric("idunno_http_errors_total", "counter", "Error responses of the gateway, on any route.", by_status)
+    of_keys = metrics.of_keys(clients.access.keys, request.rights)
+    metrics.respond(request, service.all_counts(), [responded, errors, *of_node, *of_keys])

@@ -51,7 +51,11 @@ class RpcRequests:
             call.note = ""
             service.call(call, api)
             return
-        body, note = (body, "") if message.is_replay else attach(service, endpoint, body, {})
+        try:
+            body, note = (body, "") if message.is_replay else attach(service, endpoint, body, {})
+        except IdunnoError as error:
+            endpoint.count_refusal(error)
+            raise
         kind = _Replay if message.is_replay else _RpcPrediction
         request = self.open[message.id] = kind(self, endpoint, message, body)
         request.note = note

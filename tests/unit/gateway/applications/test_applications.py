@@ -14,6 +14,7 @@ from idunno.base.errors import Exhausted, IdunnoError, InvalidArgument, ModelFai
 from idunno.gateway.applications.core.runs import Applications
 from idunno.gateway.applications.core.stage_rows import check_type, difference, differences, estimate_rows
 from idunno.gateway.inference.core.cache import Cache
+from idunno.gateway.inference.core.health import ModelHealth
 from idunno.gateway.inference.core.request import Body, InferenceRequest, ModelRoute, Outputs, Stopping, Tensor
 from idunno.models.signature import Signature, TensorSpec
 from idunno.scheduler.api.applications import Application, Stage, Variant
@@ -34,7 +35,8 @@ class Gateway:
         self.routes = {name: ModelRoute(model=name, version=1, state="deployed") for name in MODELS}
         self.second("deployed")
         self.waiting, self.timers, self.asked = [], [], []
-        self.applications = Applications(self, Cache(self, lambda: 0.0), lambda: 0.0, self.later)
+        health = ModelHealth(self, lambda: 0.0, print)
+        self.applications = Applications(self, Cache(self, lambda: 0.0), health, lambda: 0.0, self.later)
         listed = [one if isinstance(one, Stage) else Stage([Variant(one)]) for one in stages]
         self.applications.change([Application("app", listed, **more)], [])
         self.plan = self.applications.plans["app"]

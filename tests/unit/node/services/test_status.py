@@ -16,7 +16,7 @@ def test_status_counts_the_tasks_of_unfinished_jobs_without_a_walk_over_them(mon
     world.planned(4, 4, "job2")
     world.do(done("job1", 0, 4), SYSTEM)
     rest = MagicMock()  # the rest of a node, of which the tasks say nothing
-    others = dict.fromkeys(("files", "scheduler", "now_ms", "shortage", "clock_problem", "loop_late"), rest)
+    others = dict.fromkeys(("files", "scheduler", "health", "now_ms", "shortage", "clock_problem", "loop_late"), rest)
     seat = StatusService("n1", world.machine, rest, rest, rest, rest, rest, **others)
     monkeypatch.delattr(
         Ledger, "unfinished"

@@ -1,0 +1,77 @@
+# The problems that only one node can see, and how the reports of all nodes become one list.
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from idunno.base.text import sentence
+from idunno.coordinator.api import Attention
+from idunno.features.doctor.core.findings import RENEW_DAYS, RENEW_STEP
+
+REPORTED_KINDS: Final = frozenset(("model-failing", "model-setup", "drift", "certificate", "system-limit", "gateway"))
+PER_KIND_MAX: Final = 100
+"""The most entries of one kind that a message carries."""
+ERROR_CHARACTERS_MAX: Final = 500
+
+
+def failing_model(model: str, version: int, cause: str, node: str) -> Attention:
+    why = (
+        f"Most requests to version {version} fail, as {node} sees it: {cause}. "
+        f"`idunno restart {model}` or `idunno rollback {model}` may help."
+    )
+    command = f"idunno logs --model {model}"
+    return Attention("now", f"{model} fails its requests", why, command, model=model, kind="model-failing")
+
+
+def failed_setup(model: str, version: int, error: str, node: str) -> Attention:
+    why = sentence(f"version {version} is tried again at least every minute: {error[:ERROR_CHARACTERS_MAX]}")
+    return Attention(
+        "now", f"{node} cannot set up {model}", why, f"idunno explain {model}", node, model, kind="model-setup"
+    )
+
+
+def drifted_model(model: str) -> Attention:
+    """The entry names no column, since any reader sees it."""
+    why = "Its owner and admins can see what has changed."
+    return Attention("soon", f"{model} has drifted", why, f"idunno drift {model}", model=model, kind="drift")
+
+
+def certificate_problems(node: str, days: float | None, error: str = "") -> Iterator[Attention]:
+    """The problem of an HTTP certificate that expires in `days`, or cannot be read."""
+    if days is not None and days < RENEW_DAYS:
+        level, what = ("now", "has expired") if days <= 0 else ("soon", f"expires in {days:.0f} days")
+    elif error:
+        level, what = "soon", "cannot be used"
+    else:
+        return
+    title = f"The HTTP certificate of {node} {what}"
+    yield Attention(level, title, sentence(error or RENEW_STEP), "idunno doctor", node, kind="certificate")
+
+
+def near_limit(node: str, shortage: str) -> Attention:
+    title = f"{node} is near a system limit"
+    return Attention("soon", title, sentence(shortage), "idunno doctor", node, kind="system-limit")
+
+
+def silent_gateway(node: str) -> Attention:
+    title, why = f"The gateway of {node} does not respond", "That node serves no requests. Its log has the cause."
+    return Attention("now", title, why, "idunno grep -i gateway --since 1h", node, kind="gateway")
+
+
+def merged(entries: Iterable[Attention]) -> list[Attention]:
+    """The first entry for each problem, up to PER_KIND_MAX of a kind."""
+    found, counts = dict[str, Attention](), Counter[str]()
+    for entry in entries:
+        if entry.key not in found and counts[entry.kind] < PER_KIND_MAX:
+            found[entry.key] = entry
+            counts[entry.kind] += 1
+    return list(found.values())
+
+
+def dated(entries: Iterable[Attention], before: Iterable[Attention], now_s: float) -> list[Attention]:
+    """The entries, each with the time at which it was first listed."""
+    since = {entry.key: entry.since for entry in before}
+    return [replace(entry, since=since.get(entry.key) or now_s) for entry in entries]

@@ -1,0 +1,128 @@
+# Makes one list of the problems that single nodes report, and keeps it on all nodes
+# (docs/internals/decisions/0084-health-is-what-clients-get.md).
+#
+# Rule 1: the leader asks each live node for its report, and sends the list along if it has changed.
+# Rule 2: a node's problems stay listed while it is silent, and a drift until it is measured again.
+#         So a restart or a new leader closes nothing.
+# Rule 3: a node knows its own problems best, also without a leader, or with one that never asks.
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from idunno.base.errors import Incompatible
+from idunno.base.ids import NodeId
+from idunno.base.tasks import Tasks, until_beat_s
+from idunno.consensus.driver import RaftDriver
+from idunno.coordinator.api import Attention
+from idunno.features.dashboard.service.drift import DriftTracker
+from idunno.features.health import core
+from idunno.features.health.service.own_report import OwnReport, Report
+from idunno.membership.core.messages import MemberView
+from idunno.wire.calls import Call, Method, Peers, Registrar, Role
+from idunno.wire.fan_out import ask_all
+
+ROUND_S: Final = 3.0
+TIMEOUT_S: Final = 2.0
+STALE_S: Final = 30.0
+"""A node that no leader has asked for this long shows only its own problems."""
+
+
+class AskReport(msgspec.Struct, frozen=True):
+    problems: list[Attention] | None  # of the cluster; None: as last time
+
+
+REPORT: Final = Method("node.health", AskReport, Report, Role.NODE)
+
+
+class HealthExchange:
+    """This node's end of the exchange. `now_ms`: state machine time."""
+
+    def __init__(
+        self,
+        own: OwnReport,
+        driver: RaftDriver,
+        peers: Peers,
+        server: Registrar,
+        members: Callable[[], Sequence[MemberView]],
+        now_ms: Callable[[], int],
+    ) -> None:
+        self._own, self._driver, self._peers, self._members, self._now_ms = own, driver, peers, members, now_ms
+        self._listed: list[Attention] = []
+        self._stale_at = 0.0
+        self._tasks = Tasks()
+        # Of the last round that this node has led. A key is a node with its boot number.
+        self._term = -1
+        self._reports: dict[tuple[NodeId, int], Report] = {}
+        self._has_news = True
+        server.register(REPORT, self._report)
+
+    def start(self, drift: DriftTracker | None) -> None:
+        self._tasks.begin(self._run(drift), "health")
+
+    async def stop(self) -> None:
+        await self._tasks.end()
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether this node leads, and has asked the others since it does."""
+        return self._driver.is_leader and self._term == self._driver.term
+
+    def problems(self, of_leader: Sequence[Attention] | None = None) -> list[Attention]:
+        """The reported problems. `of_leader`: the leader's list, if it was fetched just now."""
+        if of_leader is None:
+            of_leader = self._listed if asyncio.get_running_loop().time() < self._stale_at else ()
+        others = [one for one in of_leader if one.kind in core.REPORTED_KINDS and one.node != self._own.name]
+        return core.merged([*others, *core.dated(self._own.current().problems, of_leader, 0.0)])
+
+    def awaited(self) -> Iterator[str]:
+        """What must happen before an empty list means that all is well."""
+        yield from self._own.current().awaited
+        for member in self._members() if self._driver.is_leader else ():
+            if member.is_alive and member.node != self._driver.me:
+                report = self._reports.get((member.node, member.boot)) if self.is_complete else None
+                yield from [f"{member.name} has not reported its health yet"] if report is None else report.awaited
+
+    async def _run(self, drift: DriftTracker | None) -> None:
+        while True:
+            await self._own.refresh()
+            if self._driver.is_leader:
+                await self._gather(drift)
+                if drift is not None and drift.is_due():
+                    self._tasks.begin(drift.poll(), "drift")
+            await asyncio.sleep(until_beat_s(ROUND_S))
+
+    async def _gather(self, drift: DriftTracker | None) -> None:
+        term, members = self._driver.term, self._members()
+        boots = {one.node: one.boot for one in members if one.is_alive and one.node != self._driver.me}
+        if drift is not None and not self.is_complete:
+            drift.reset()  # another leader has measured since
+        reports, _ = await ask_all(boots, lambda node: self._ask(node, boots[node]))
+        reports[self._driver.me] = self._own.current()
+        silent = {one.name for one in members if one.node not in reports and one.state != "left"}
+        found = [entry for report in reports.values() for entry in report.problems]
+        found += [entry for entry in self._listed if entry.node in silent]
+        if drift is not None:
+            found += map(core.drifted_model, drift.drifted({one.model for one in self._listed if one.kind == "drift"}))
+        listed = core.dated(core.merged(found), self._listed, self._now_ms() / 1000)
+        self._term, self._has_news = term, listed != self._listed
+        self._reports = {(node, boot): reports[node] for node, boot in boots.items() if node in reports}
+        self._store(listed)
+
+    async def _ask(self, node: NodeId, boot: int) -> Report:
+        has_list = self.is_complete and not self._has_news and (node, boot) in self._reports
+        request = AskReport(None if has_list else self._listed)
+        try:
+            return await self._peers.to(node).call(REPORT, request, timeout_s=TIMEOUT_S)
+        except Incompatible:  # a node before 0.5.0
+            return Report()
+
+    async def _report(self, call: Call[AskReport]) -> Report:
+        self._store(self._listed if call.request.problems is None else call.request.problems)
+        return self._own.current()
+
+    def _store(self, listed: list[Attention]) -> None:
+        self._listed, self._stale_at = listed, asyncio.get_running_loop().time() + STALE_S

@@ -1,0 +1,70 @@
+# What this node knows about its own gateway, models, certificate and limits.
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from idunno.base.text import some_of
+from idunno.coordinator.api import Attention
+from idunno.features.health import core
+from idunno.gateway.inference.core.health import FailingVersion
+from idunno.node.gateway.stats import GatewayStats
+from idunno.scheduler.state.printed_lines import without_lines
+from idunno.worker.proofs import Proofs
+
+if TYPE_CHECKING:
+    from idunno.node.platform import Platform
+
+SILENT_POLLS: Final = 10
+"""A gateway that crashes is back long before it has missed so many polls."""
+
+
+class Report(msgspec.Struct, frozen=True):
+    """One node's part of the cluster's health."""
+
+    problems: list[Attention] = []
+    awaited: list[str] = []  # what it has yet to do before it is known to work
+
+
+class OwnReport:
+    """The source of this node's reports. `gateway` is None on a node without one."""
+
+    def __init__(self, name: str, platform: Platform, proofs: Proofs, gateway: GatewayStats | None) -> None:
+        self.name, self._platform, self._proofs, self._gateway = name, platform, proofs, gateway
+        self._failing: list[FailingVersion] = []
+        self._certificate: list[Attention] = []
+        self._missed_polls = int(gateway is not None)
+
+    async def refresh(self) -> None:
+        """Read what is outside this process."""
+        if (certificate_days := self._platform.certificate_days) is not None:
+            try:
+                days, error = await self._platform.offload(certificate_days), ""
+            except ValueError as unreadable:
+                days, error = None, str(unreadable)
+            self._certificate = list(core.certificate_problems(self.name, days, error))
+        if self._gateway is not None:
+            if (failing := await self._gateway.failing()) is None:
+                self._missed_polls += 1
+            else:
+                self._failing, self._missed_polls = failing, 0
+
+    def current(self) -> Report:
+        name, failures, awaited = self.name, self._proofs.failures(), []
+        problems = [
+            *(core.failing_model(one.model, one.version, one.cause, name) for one in self._failing),
+            *(core.failed_setup(*key, without_lines(failure.error), name) for key, failure in failures.items()),
+            *self._certificate,
+        ]
+        if shortage := self._platform.shortage():
+            problems.append(core.near_limit(name, shortage))
+        if self._missed_polls >= SILENT_POLLS:
+            problems.append(core.silent_gateway(name))
+        elif self._missed_polls:
+            awaited.append(f"the gateway of {name} has not responded yet")
+        if (unproved := self._proofs.unproved()) is None:
+            awaited.append(f"{name} has not caught up with the cluster yet")
+        elif unproved:
+            awaited.append(f"{name} has yet to load {some_of(sorted({model for model, _ in unproved}))}")
+        return Report(core.merged(problems), awaited)
