@@ -141,6 +141,7 @@ nav:
       - reference/jobs.md
       - reference/datasets.md
       - reference/errors.md
+      - reference/problems.md
       - reference/metrics.md
       - reference/limits.md
       - reference/plugins.md

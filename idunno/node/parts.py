@@ -454,6 +454,7 @@ class Parts:
             files=self.files.leading,
             scheduler=self.scheduler,
             health=self.health,
+            clones=self.clones.refused,
             now_ms=self.clocks.now_ms,
             shortage=platform.shortage,
             clock_problem=self.clocks.problem,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from idunno.base.errors import IdunnoError, ModelFailed, NotFound
-from idunno.cli.common import owners, render
+from idunno.cli.common import attention, owners, render
 from idunno.cli.common.options import ANY, BATCH, LOCAL, MODEL, TEXT, Count, Section, command
 from idunno.cli.common.project_options import key_values, project_options, repeat_in_suggestions
 from idunno.cli.common.running import agree, can_ask, note, result, seconds_since, usage, work
@@ -561,7 +561,8 @@ def explain(what: str) -> None:
     response = work(body)
 
     def show() -> None:
-        click.echo(f"{render.printable(response.what)}: {render.printable(response.waits_for) or 'waits for nothing'}")
+        state = response.waits_for or ("needs attention" if response.attention else "waits for nothing")
+        click.echo("\n".join([render.printable(f"{response.what}: {state}"), *attention.lines(response.attention)]))
         if response.restarts:
             click.echo(f"restarts after a crash or kill: {response.restarts}; see `idunno logs --model {what}`")
         if response.decisions:

@@ -10,6 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from idunno.base.errors import (
     Conflict,
     DeadlineExceeded,
@@ -42,6 +44,7 @@ from idunno.client.serving.signatures import (
 )
 from idunno.client.sources import models as sources
 from idunno.client.sources.provenance import Resolved, fingerprint_with
+from idunno.coordinator.api import STATUS, Status
 from idunno.features.accuracy.api import ACCURACY, GetAccuracy
 from idunno.features.canary.api import CANARY, SET_RULE, CanaryReport, CanaryRule, GetCanary, SetCanaryRule
 from idunno.features.canary.core import rules
@@ -638,13 +641,17 @@ class Models(Base):
                 return found
 
     async def explain(self, what: str) -> Explanation:
-        """Return the recent decisions about a model, job or node, and what it is waiting for.
+        """Return the recent decisions about a model, job or node, its problems, and what it awaits.
 
         `what` is its name or id. Raises NotFound.
 
         >>> (await cluster.explain("digits")).waits_for
         """
-        return await self._call(EXPLAIN, Explain(what))
+        explanation = await self._call(EXPLAIN, Explain(what))
+        problems = (await self._call(STATUS, Status(every_problem=True))).attention
+        return msgspec.structs.replace(
+            explanation, attention=[one for one in problems if what in (one.model, one.node)]
+        )
 
 
 def _changed_since(seen: ModelInfo) -> Callable[[float], GetModel]:

@@ -29,7 +29,7 @@ def failing_model(model: str, version: int, cause: str, node: str) -> Attention:
 def failed_setup(model: str, version: int, error: str, node: str) -> Attention:
     why = sentence(f"version {version} is tried again at least every minute: {error[:ERROR_CHARACTERS_MAX]}")
     return Attention(
-        "now", f"{node} cannot set up {model}", why, f"idunno explain {model}", node, model, kind="model-setup"
+        "now", f"{node} cannot set up {model}", why, f"idunno restart {model}", node, model, kind="model-setup"
     )
 
 

@@ -42,6 +42,7 @@ KINDS: Final = {
     "stream": ("streams have problems", "idunno stream ls"),
     "schedule": ("schedules have problems", "idunno schedule ls"),
     "node-stopped": ("machines are stopped", "idunno members"),
+    "clone": ("copies of running machines were started", "idunno join --help"),
     "certificate": ("certificates need to be renewed", "idunno doctor"),
     "disk-full": ("machines cannot store new data", "idunno repair"),
     "disk-corrupt": ("disks corrupt data", "idunno doctor"),
@@ -121,6 +122,11 @@ def lacking_workers(models: Iterable[ModelRecord], reported: Sequence[Attention]
                 title = f"{name} has {count} of at least {record.workers_min} workers"
                 why = "No other machine can take it. Add one, or lower its --min-workers."
                 yield Attention("soon", title, why, f"idunno explain {name}", model=name, kind="model-workers")
+
+
+def refused_clone(node: str, address: str) -> Attention:
+    why = f"It advertised {address}, and has exited. To add that machine, join it with an empty directory."
+    return Attention("soon", f"A copy of {node} was started", why, "idunno join --help", node, kind="clone")
 
 
 def _of_the_cluster(status: StatusResponse, members: Sequence[Member], clock_problem: str) -> Iterator[Attention]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -40,7 +40,7 @@ from idunno.features.streams.service.handlers import StreamService
 from idunno.membership.detector import Membership
 from idunno.node.compat import NodeReleases
 from idunno.node.members.known_members import MemberDirectory
-from idunno.node.services.attention import BrokenApplication, UnreadyModel, lacking_workers
+from idunno.node.services.attention import BrokenApplication, UnreadyModel, lacking_workers, refused_clone
 from idunno.node.services.status_report import (
     BLOCKS_SHOWN_MAX,
     LeaderView,
@@ -91,11 +91,12 @@ class StatusService:
         loop_late: Callable[[], dict[str, int]],
         http: Callable[[Sequence[Member]], Awaitable[list[Member]]] | None = None,
         http_warnings: Callable[[], list[str]] = list,
+        clones: Callable[[], Mapping[str, str]] = dict,
         streams: StreamService | None = None,
         schedules: ScheduleService | None = None,
     ) -> None:
         self._http, self._http_warnings, self._streams = http, http_warnings, streams
-        self._schedules, self._health = schedules, health
+        self._schedules, self._health, self._clones = schedules, health, clones
         self._name, self._machine, self._driver, self._membership = name, machine, driver, membership
         self._known, self._peers, self._files, self._scheduler = known, peers, files, scheduler
         self._now_ms, self._releases = now_ms, NodeReleases(machine, peers)
@@ -243,6 +244,7 @@ class StatusService:
         machine = self._machine
         tasks = machine.ledger.unfinished_tasks()
         reported = self._health.problems(leader_view.problems if leader_view else None)
+        reported += [refused_clone(node, address) for node, address in self._clones().items()]
         return StatusInputs(
             cluster=machine.roster.cluster,
             me=self._driver.me,

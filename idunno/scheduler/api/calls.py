@@ -7,6 +7,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from idunno.base.structs import AsDataclass
+from idunno.coordinator.api import Attention
 from idunno.features.canary.api import CanaryRule
 from idunno.features.datasets.api import DatasetInfo
 from idunno.features.machines.api import CPU, StatedNeeds
@@ -424,6 +425,7 @@ class Explanation(msgspec.Struct, AsDataclass, frozen=True):
     waits_for: str
     decisions: list[Decision]  # newest first
     restarts: int = 0  # a model's processes that crashed or were killed, since their nodes started
+    attention: list[Attention] = []  # its open problems, as in the status
 
 
 RATES: Final = Method("stats.rates", Empty, Rates, Role.READER)

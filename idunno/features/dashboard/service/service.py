@@ -11,13 +11,13 @@ from idunno.coordinator.applier import Applier
 from idunno.coordinator.ports import Log
 from idunno.coordinator.state_machine.schema.effects import JobChanged, TaskCompleted
 from idunno.features.dashboard.service.datasets import DatasetCounters
-from idunno.features.dashboard.service.drift import DriftTracker
 from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.metrics import NodeMetrics
 from idunno.features.dashboard.service.sign_in import SignInService
 from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.features.dashboard.service.vitals import VitalsService
 from idunno.features.drift.service import DriftService
+from idunno.features.health.service.drift import DriftTracker
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.node.gateway.serving import Serving

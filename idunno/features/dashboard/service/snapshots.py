@@ -34,10 +34,10 @@ from idunno.features.dashboard.core.snapshot import (
 from idunno.features.dashboard.core.task_bars import SHOWN_S, followed
 from idunno.features.dashboard.core.traffic import STEP_S, Charts, Traffic, together
 from idunno.features.dashboard.service.datasets import schedule_row
-from idunno.features.dashboard.service.drift import DriftTracker
 from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.rows import Rows, shortfall
 from idunno.features.dashboard.service.vitals import VITALS, AskVitals, Vitals
+from idunno.features.health.service.drift import DriftTracker
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.gateway.inference.core.stats import BOUNDS_S
 from idunno.node.gateway.user_calls import ANONYMOUS_READER

@@ -18,8 +18,8 @@ from idunno.base.ids import NodeId
 from idunno.base.tasks import Tasks, until_beat_s
 from idunno.consensus.driver import RaftDriver
 from idunno.coordinator.api import Attention
-from idunno.features.dashboard.service.drift import DriftTracker
 from idunno.features.health import core
+from idunno.features.health.service.drift import DriftTracker
 from idunno.features.health.service.own_report import OwnReport, Report
 from idunno.membership.core.messages import MemberView
 from idunno.wire.calls import Call, Method, Peers, Registrar, Role

@@ -109,6 +109,7 @@ class Cache:
                 self._backend.submit(member)
             else:
                 member.finished, member.trip = True, merged.trip
+                member.failed_attempts = merged.failed_attempts
                 member.failed(error)
 
     # -- inside ------------------------------------------------------------------------------------

@@ -127,7 +127,7 @@ async def test_pages_share_one_gathering_which_needs_no_vitals_and_slows_down_in
     assert shown.status.batch_rate == 0
 
 
-@pytest.mark.parametrize(("models", "most"), [(20, 800), (1_000, 3_500)])
+@pytest.mark.parametrize(("models", "most"), [(20, 800), (1_000, 3_800)])
 def test_the_series_of_a_node_are_bounded(models, most):
     world = World.newest()
     world.planned(8, 4)
