@@ -154,6 +154,11 @@ class GatewaySupervisor:
             self._is_caught_up = self._routes_due = True
             self.sync()
 
+    @property
+    def is_needed(self) -> bool:
+        """Whether a gateway should be running."""
+        return self._start_requested.is_set() and not self._stopping.is_set()
+
     def check_caught_up(self) -> None:
         """Raises NotReady."""
         if not self._is_caught_up:

@@ -9,7 +9,7 @@ from idunno.base.text import some_of
 from idunno.coordinator.api import Attention
 from idunno.features.health import core
 from idunno.gateway.inference.core.health import FailingVersion
-from idunno.node.gateway.stats import GatewayStats
+from idunno.node.gateway.supervisor import GatewaySupervisor
 from idunno.scheduler.state.printed_lines import without_lines
 from idunno.worker.proofs import Proofs
 
@@ -30,11 +30,11 @@ class Report(msgspec.Struct, frozen=True):
 class OwnReport:
     """The source of this node's reports. `gateway` is None on a node without one."""
 
-    def __init__(self, name: str, platform: Platform, proofs: Proofs, gateway: GatewayStats | None) -> None:
+    def __init__(self, name: str, platform: Platform, proofs: Proofs, gateway: GatewaySupervisor | None) -> None:
         self.name, self._platform, self._proofs, self._gateway = name, platform, proofs, gateway
         self._failing: list[FailingVersion] = []
         self._certificate: list[Attention] = []
-        self._missed_polls = int(gateway is not None)
+        self._missed_polls = 0
 
     async def refresh(self) -> None:
         """Read what is outside this process."""
@@ -44,8 +44,8 @@ class OwnReport:
             except ValueError as unreadable:
                 days, error = None, str(unreadable)
             self._certificate = list(core.certificate_problems(self.name, days, error))
-        if self._gateway is not None:
-            if (failing := await self._gateway.failing()) is None:
+        if self._gateway is not None and self._gateway.is_needed:
+            if (failing := await self._gateway.stats.failing()) is None:
                 self._missed_polls += 1
             else:
                 self._failing, self._missed_polls = failing, 0
