@@ -327,6 +327,8 @@ def model_waits_for(machine: ClusterStateMachine, record: ModelRecord, dispatch:
         detail = _group_by_status((name, w.error or _node_status(machine, w.node, w.state)) for name, w in unready)
         state = "has failed" if record.state == "failed" else f"is {shown_state(record)}"
         details = detail or _model_reason(machine, record)
+        if record.state == "failed" and record.before != NEVER_SERVED and not record.denied:
+            details += f"; it is retried every minute, or now with `idunno restart {record.model}`"
         return f"model {record.model} {state}: {ready} of {len(workers)} workers ready; {details}"
     if dispatch is not None and not any(
         record.version in w.ready.get(record.model, ()) for w in dispatch.workers.values()

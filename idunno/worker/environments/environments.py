@@ -209,7 +209,8 @@ class Environments(ModelCode):
             if wheels is not None:
                 return wheels
             # With another Python, pip needs the index only for the stored wheels that do not fit.
-            for wheel in filter(can_install, dict.fromkeys(wheel for one in stored.lists for wheel in one.wheels)):
+            reusable = [] if wanted.mode == requirements.RELAX else stored.lists  # relaxing needs the index
+            for wheel in filter(can_install, dict.fromkeys(wheel for one in reusable for wheel in one.wheels)):
                 await stored.get(wheel, f"{folder}/{BROUGHT}/{os.path.basename(wheel.file)}")
             for file in files:
                 if is_wheel(file.path):

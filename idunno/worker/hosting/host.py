@@ -199,10 +199,8 @@ class ModelHost:
 
     async def restart(self) -> None:
         """Replace the processes in turn, or load the model if it has none. Raises IdunnoError."""
-        if self.state == "ready":
-            await self._join(self._begin_once("replace", self.restarts.replace_now))
-        else:
-            await self._ensure_loaded()
+        name, work = ("replace", self.restarts.replace_now) if self.state == "ready" else ("wake", self._wake)
+        await self._join(self._begin_once(name, work))
 
     def _wait_reason(self) -> str:
         if self.state in ("waking", "waiting for memory") and not self._loader.memory.models[self.key].processes:

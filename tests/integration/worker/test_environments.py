@@ -12,7 +12,7 @@ import pytest
 
 from idunno.base.errors import InvalidArgument, ModelFailed
 from idunno.ipc.last_lines import LastLines
-from idunno.models.requirements import read_requirements, with_preferences
+from idunno.models.requirements import FIT, read_requirements, with_preferences
 from idunno.scheduler.core.common.messages import Assignment
 from idunno.worker.environments.installed import Installed
 from idunno.worker.environments.keyring import with_passwords
@@ -49,6 +49,16 @@ async def test_one_worker_resolves_and_others_install_the_same_without_an_index(
         del store.named[name]
     assert await installed(worker(tmp_path / "n2", store), files) == first  # after a restart it has them
     assert not list((tmp_path / "n2" / "environments" / "work").iterdir())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["", FIT])
+async def test_another_python_needs_no_index_for_stored_wheels_that_fit(tmp_path, index, monkeypatch, mode):
+    store = Store()
+    files = [store.file("requirements.txt", f"{mode}\ntop\n".encode())]
+    first = await installed(worker(tmp_path / "n1", store, PIP_INDEX_URL=index), files)
+    monkeypatch.setattr("idunno.worker.environments.wheel_lists.PLATFORM", "another")
+    assert await installed(worker(tmp_path / "n2", store), files) == first
 
 
 @pytest.mark.slow

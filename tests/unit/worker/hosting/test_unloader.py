@@ -72,6 +72,20 @@ async def test_quick_models_are_unloaded_stay_ready_and_are_not_all_loaded_after
         assert sorted(processes.loads) == sorted(preloaded + asleep)
 
 
+@pytest.mark.parametrize(("software", "count"), [(quick_loads.SOFTWARE, 3), ("newer", 5)], ids=["same", "newer"])
+async def test_quick_models_share_a_proof_until_the_software_changes(tmp_path, monkeypatch, software, count):
+    async with deployed(tmp_path, timed()) as w:
+        await until(lambda: loaded(w) == "scd")
+    monkeypatch.setattr(quick_loads, "SOFTWARE", software)
+    processes = timed()
+    async with deployed(tmp_path, processes, before=w) as w:
+        await until(lambda: len(loaded(w)) >= 3)
+        for name in "sabcd":
+            assert await w.agent.host(name, 1).prove()
+        assert len(set(processes.loads)) == count
+        assert w.agent.model_usage()["s"] == (NEED, 0)
+
+
 async def test_a_damaged_record_of_load_times_is_made_again(tmp_path: Path) -> None:
     (tmp_path / "node").mkdir()
     (tmp_path / "node" / quick_loads.FILE).write_bytes(b'{"\xff')
