@@ -89,6 +89,7 @@ nav:
           - guides/load-balancer.md
           - guides/dashboard.md
           - guides/monitoring.md
+          - guides/notifications.md
           - guides/logs.md
           - guides/tracing.md
           - guides/drift.md

@@ -35,6 +35,7 @@ from idunno.features.doctor import cli as doctor
 from idunno.features.drift import cli as drift
 from idunno.features.locations import cli as locations
 from idunno.features.network import cli as network
+from idunno.features.notify import cli as notify
 from idunno.features.owners import cli as owners
 from idunno.features.schedules import cli as schedules
 from idunno.features.secrets import cli as secrets
@@ -94,6 +95,7 @@ for _module in (
     top,
     dashboard,
     doctor,
+    notify,
     service,
     logins,
     tokens_and_users,

@@ -3,7 +3,7 @@
 # Rule 1: each line is run by the same commands as on the command line, so nothing works only here.
 # Rule 2: Ctrl-C ends the command that runs, or clears the line that is typed. It never ends the
 #         shell.
-# Rule 3: a line with a secret (--token) is not written to the history.
+# Rule 3: a line with a secret (--token, `notify add`) is not written to the history.
 # Rule 4: completion is best effort. It calls the cluster with a short timeout, and offers nothing
 #         if that fails.
 from __future__ import annotations
@@ -112,7 +112,7 @@ def interact(root: click.Group) -> int:
 
     class Kept(FileHistory):
         def store_string(self, string: str) -> None:
-            if "--token" not in string:
+            if "--token" not in string and not ("notify" in string and "://" in string):
                 with contextlib.suppress(
                     OSError
                 ):  # if the disk is full, the line is remembered only until the shell ends

@@ -37,6 +37,7 @@ from idunno.features.doctor.client import Doctor
 from idunno.features.locations.client import Locations
 from idunno.features.model_logs.client import ModelLogs
 from idunno.features.network.client import Network
+from idunno.features.notify.client import Notifications
 from idunno.features.owners.client import Owners
 from idunno.features.schedules.client import Schedules
 from idunno.features.secrets.client.methods import Secrets
@@ -71,6 +72,7 @@ class Cluster(
     Schedules,
     Owners,
     Network,
+    Notifications,
     Audit,
     ModelLogs,
     Operations,

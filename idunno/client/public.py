@@ -75,6 +75,7 @@ from idunno.features.gpus.core.devices import Device, DeviceUse
 from idunno.features.locations.api import Location, LocationCheck
 from idunno.features.model_logs.api import ModelLog, ModelLogLine
 from idunno.features.network.api import NetworkGrant
+from idunno.features.notify.api import NotificationTarget
 from idunno.features.owners.api import OwnerChange, Ownership
 from idunno.features.replay.api import Replay
 from idunno.features.schedules.api import ScheduleInfo
@@ -245,6 +246,7 @@ __all__ = [
     "NodePause",
     "NotFound",
     "NotReady",
+    "NotificationTarget",
     "OutputInfo",
     "Owned",
     "OwnerChange",

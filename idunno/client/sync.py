@@ -362,10 +362,14 @@ class Cluster(_Mirror[api.Cluster]):
     unshare = _waits(api.Cluster.unshare)
     audit = _waits(api.Cluster.audit)
 
-    # the network of models
+    # the network of models, and notifications
     network_grants = _waits(api.Cluster.network_grants)
     grant_network = _waits(api.Cluster.grant_network)
     revoke_network = _waits(api.Cluster.revoke_network)
+    add_notification = _waits(api.Cluster.add_notification)
+    notifications = _waits(api.Cluster.notifications)
+    remove_notification = _waits(api.Cluster.remove_notification)
+    test_notifications = _waits(api.Cluster.test_notifications)
 
     # the cluster itself
     members = _waits(api.Cluster.members)

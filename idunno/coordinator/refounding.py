@@ -74,7 +74,7 @@ def what_is_there(machine: ClusterStateMachine) -> str:
         (machine.namespace.trash.versions, "versions in the trash"),
         (len(machine.registry.models()), "models"),
         (len(machine.applications.each()), "applications"),
-        (len(machine.secrets.records()), "secrets"),
+        (len(machine.secrets.records()), "secrets or notification targets"),
         (sum(1 for _ in machine.ledger.jobs()), "jobs"),
     ]
     return ", ".join(f"{count} {what}" for count, what in found if count)

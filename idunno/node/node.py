@@ -143,6 +143,8 @@ class Node(Parts):
         self._to_stop.add("directors", self.directors.stop)
         self.secret_keys.start()
         self._to_stop.add("keys of secrets", self.secret_keys.stop)
+        await self.notifier.start()
+        self._to_stop.add("notifier", self.notifier.tasks.end)
         await self.agent.start()
         self.agent.background.begin(self.proofs.check_for_ever(), "proofs of models")
         self.health.start(None if self.dashboard is None else self.dashboard.drift_tracker)
@@ -188,6 +190,7 @@ class Node(Parts):
         steps = self._to_stop
         steps.begin()
         if not hurry:
+            self.notifier.tasks.cancel()  # the others may be stopping too
             if self.serving is not None:
                 await steps.wait("notice to load balancers", self.serving.turn_unready(), self.config.unready_s)
             if self.streams is not None:  # before the drain, because their batches need the gateway

@@ -47,6 +47,7 @@ from idunno.features.machines.api import Resources, checked_labels
 from idunno.features.model_logs.service import ModelLogService
 from idunno.features.network.service import NetworkService
 from idunno.features.notebook.service import ExampleService
+from idunno.features.notify.service import Notifier
 from idunno.features.owners.service import OwnerService
 from idunno.features.pipelines.service.stages import Directors
 from idunno.features.pipelines.service.tasks import new_task
@@ -463,6 +464,9 @@ class Parts:
             http_warnings=list if self.serving is None else self.serving.warnings,
             streams=self.streams,
             schedules=self.schedules,
+        )
+        self.notifier = Notifier(
+            platform, self.coordinator, self.server, self.secret_keys, statuses, self.membership, self.known
         )
         if self.serving is not None:
             self.dashboard = DashboardService(

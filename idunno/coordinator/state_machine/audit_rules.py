@@ -21,7 +21,7 @@ from idunno.coordinator.state_machine.schema.names import SYSTEM, description_na
 from idunno.coordinator.state_machine.schema.records import NEVER_SERVED
 from idunno.coordinator.state_machine.schema.results import Done, ModelResult, PutDone
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
-from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
+from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret, SetTarget
 from idunno.coordinator.state_machine.schema.team_commands import RecordChange, Share, Transfer
 from idunno.coordinator.state_machine.state.audit_log import AUTOMATIC
 from idunno.models.hosted.access import port_list
@@ -243,6 +243,7 @@ RULES: Final[dict[type[Any], Rule]] = {
     Share: _share,
     SetSecret: _plain("secret.set", "{c.name}"),
     RemoveSecret: _plain("secret.remove", "{c.name}"),
+    SetTarget: lambda command, _: [RecordChange("notify.add" if command.sealed else "notify.remove", command.name)],
     RecordChange: lambda command, machine: [command],
 }
 """Every command that a user may give is here or in NOT_CHANGES."""

@@ -16,7 +16,7 @@ from idunno.base.ids import check_file_name
 from idunno.coordinator.state_machine.schema import commands as c
 from idunno.coordinator.state_machine.schema import dataset_commands, team_commands
 from idunno.coordinator.state_machine.schema.names import check_request
-from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
+from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret, SetTarget
 from idunno.features.machines.api import StatedNeeds, checked_labels
 from idunno.features.secrets.core import variables
 from idunno.models.hosted.access import checked_ports
@@ -172,4 +172,5 @@ _CHECKS: Final[dict[type[Any], Callable[[Any], None]]] = {
     team_commands.RecordChange: _change,
     SetSecret: _secret,
     RemoveSecret: _secret,
+    SetTarget: lambda command: _check_size("a target", len(command.name) + len(command.sealed), SEALED_BYTES_MAX),
 }

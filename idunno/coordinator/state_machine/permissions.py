@@ -27,7 +27,7 @@ from idunno.coordinator.state_machine.schema.names import (
     model_of,
 )
 from idunno.coordinator.state_machine.schema.records import UPSTREAM, ModelFile
-from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
+from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetOutbox, SetSecret, SetTarget
 from idunno.coordinator.state_machine.schema.team_commands import (
     APPLICATION,
     FILE,
@@ -390,6 +390,8 @@ RULES: Final[dict[type[Any], tuple[Role, Check | None]]] = {
     RecordChange: (Role.USER, None),
     SetSecret: (Role.USER, None),
     RemoveSecret: (Role.USER, None),
+    SetTarget: (Role.ADMIN, None),
+    SetOutbox: (Role.NODE, None),
     key_commands.NoteKeyUse: (Role.NODE, None),
 }
 """The minimum role for each command, and its additional check."""

@@ -18,13 +18,14 @@ from idunno.coordinator.state_machine.schema.commands import Deploy
 from idunno.coordinator.state_machine.schema.names import model_directory
 from idunno.coordinator.state_machine.schema.records import ModelRecord, deployer_of
 from idunno.coordinator.state_machine.schema.results import Done
-from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
-from idunno.coordinator.state_machine.state.secrets import SecretRecord
+from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetOutbox, SetSecret, SetTarget
+from idunno.coordinator.state_machine.state.secrets import CLUSTER, SecretRecord
 from idunno.models.hosted.access import Access, port_list
 from idunno.wire.calls import Role
 
 SECRETS_MAX: Final = 200
 """Of one user."""
+TARGETS_MAX: Final = 10
 REVOKED: Final = "its secrets and ports ended when its deployer was revoked: deploy it again"
 
 
@@ -114,4 +115,28 @@ def _remove_secret(machine: MachineState, command: RemoveSecret, caller: Caller)
     return machine.once(command, command.name, caller, remove)
 
 
-HANDLERS: Final[Handlers] = {SetSecret: _set_secret, RemoveSecret: _remove_secret}
+def _set_target(machine: MachineState, command: SetTarget, caller: Caller) -> Done:
+    if (command.name in machine.secrets.targets()) == bool(command.sealed):
+        return Done(changed=False)
+    if not command.sealed:
+        machine.secrets.remove(CLUSTER, command.name)
+    elif len(machine.secrets.targets()) < TARGETS_MAX:
+        machine.secrets.put(SecretRecord(CLUSTER, command.name, command.sealed, machine.now_ms))
+    else:
+        raise Exhausted(f"there are {TARGETS_MAX} targets, which is the limit: `idunno notify rm` makes room")
+    return machine.emit_if(Done(), e.SecretSet())
+
+
+def _set_outbox(machine: MachineState, command: SetOutbox, caller: Caller) -> Done:
+    if (old := machine.secrets.find(CLUSTER, command.name)) is None or old.serial != command.serial:
+        return Done(changed=False)
+    machine.secrets.put(SecretRecord(CLUSTER, old.name, old.sealed, old.at_ms, command.outbox, old.serial + 1))
+    return Done()
+
+
+HANDLERS: Final[Handlers] = {
+    SetSecret: _set_secret,
+    RemoveSecret: _remove_secret,
+    SetTarget: _set_target,
+    SetOutbox: _set_outbox,
+}

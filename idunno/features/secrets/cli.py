@@ -28,14 +28,14 @@ def set_secret(name: str) -> None:
     """
     if "=" in name or click.get_current_context().args:
         raise usage("give only the name, and the value at the prompt or on standard input: others can see arguments")
-    value = _value(check_name(name))
+    value = read_secret(f"value of {check_name(name)}", f"secret set {name}")
     work(lambda cluster: cluster.set_secret(name, value, told=note))
     result({"name": name}, lambda: click.echo(f"{name} is set"))
 
 
-def _value(name: str) -> str:
+def read_secret(prompt: str, command: str) -> str:
     if sys.stdin.isatty():
-        return str(click.prompt(f"value of {name}", hide_input=True, err=True))
+        return str(click.prompt(prompt, hide_input=True, err=True))
     content = sys.stdin.buffer.read(BYTES_MAX + 1)
     if len(content) > BYTES_MAX:
         raise usage(f"standard input is too long: a secret has at most {BYTES_MAX:,} bytes")
@@ -44,7 +44,7 @@ def _value(name: str) -> str:
     except UnicodeDecodeError:
         raise usage("standard input is not text: encode it, for example with `base64`") from None
     if not value:  # the command before the pipe has probably failed
-        raise usage(f"standard input is empty: give the value, as in `idunno secret set {name} < FILE`")
+        raise usage(f"standard input is empty: give the value, as in `idunno {command} < FILE`")
     return value
 
 

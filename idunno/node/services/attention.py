@@ -49,6 +49,7 @@ KINDS: Final = {
     "tasks-fail": ("machines fail their tasks", "idunno doctor"),
     "configuration": ("machines have a configuration problem", "idunno doctor"),
     "system-limit": ("machines are near a system limit", "idunno doctor"),
+    "notification": ("targets of notifications fail", "idunno notify ls"),
 }
 """The kinds in the order of the list, each with the title and command of an entry for many."""
 

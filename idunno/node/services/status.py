@@ -33,6 +33,7 @@ from idunno.coordinator.state_machine.schema.applications import variants
 from idunno.features.canary.service import rolled_back
 from idunno.features.health.core import merged
 from idunno.features.health.service.exchange import HealthExchange
+from idunno.features.notify.core import failing_targets
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.features.schedules.service.service import ScheduleService
 from idunno.features.streams.api import StreamInfo
@@ -245,6 +246,7 @@ class StatusService:
         tasks = machine.ledger.unfinished_tasks()
         reported = self._health.problems(leader_view.problems if leader_view else None)
         reported += [refused_clone(node, address) for node, address in self._clones().items()]
+        reported += failing_targets(machine.secrets)
         return StatusInputs(
             cluster=machine.roster.cluster,
             me=self._driver.me,

@@ -16,6 +16,7 @@ import pytest
 import idunno
 from tests.cluster.harness import Cluster, until
 from tests.cluster.users import log_in
+from tests.integration.features.notify.servers import serving
 
 pytestmark = pytest.mark.cluster
 MARK = "s3cr3t"
@@ -220,7 +221,8 @@ def test_a_recovery_and_a_restore_with_keys_keep_the_key(project, tmp_path):
 
     (tmp_path / "passphrase").write_text("correct horse battery")
     backup, keys = str(tmp_path / "backup"), ("--with-keys", "--passphrase-file", str(tmp_path / "passphrase"))
-    with Cluster(1) as old:
+    with Cluster(1) as old, serving() as (address, _):
+        old.command("notify", "add", f"http://{address}/200")
         with idunno.connect(old.directory) as client:
             client.set_secret("TOKEN", "kept")
             client.deploy("m", project, secrets=["TOKEN"])
@@ -228,6 +230,8 @@ def test_a_recovery_and_a_restore_with_keys_keep_the_key(project, tmp_path):
         old.command("recover", "--yes", "--dir", str(old.directory / "n1"))
         old.up()
         assert token(old) == "kept"
+        old.command("notify", "test")
+        old.command("notify", "rm", old.json("notify", "ls")[0]["name"])
         old.look("snapshot", backup, *keys)
     for options, expected in ((keys, "kept"), ((), "again")):
         with Cluster(1) as new:

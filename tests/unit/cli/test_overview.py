@@ -24,7 +24,7 @@ def test_models_come_first(idunno: Terminal) -> None:
     assert lines[first + 1].split()[0] == "deploy"
 
 
-@pytest.mark.parametrize(("columns", "lines"), [(80, 52), (200, 52), (50, 92)])
+@pytest.mark.parametrize(("columns", "lines"), [(80, 53), (200, 53), (50, 94)])
 def test_the_overview_fits_a_terminal_and_cuts_nothing(
     idunno: Terminal, monkeypatch: pytest.MonkeyPatch, columns: int, lines: int
 ) -> None:

@@ -22,7 +22,7 @@ from idunno.coordinator.state_machine.schema.records import (
     Receipt,
 )
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
-from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
+from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetOutbox, SetSecret, SetTarget
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from idunno.wire.calls import Actor
 from tests.support.state_machine import (
@@ -97,6 +97,7 @@ def _story(rng: random.Random, world: World, job: str) -> None:
     if world.machine.roster.machine_version >= 8:
         steps += [(c.GrantPorts("alice", (443, 5432)), ADMIN), (c.GrantPorts("alice", (443,), remove=True), ADMIN)]
         steps += [(SetSecret(f"S{version % 3}", job.encode()), ALICE), (RemoveSecret("S0"), ALICE)]
+        steps += [(SetTarget("t", b""), ADMIN), (SetTarget("t", b"url"), ADMIN), (SetOutbox("t", 0, b"{}"), SYSTEM)]
     for command, actor in steps:
         for _ in range(2):
             world.now_ms += rng.randrange(10)

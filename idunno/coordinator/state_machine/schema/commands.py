@@ -437,6 +437,8 @@ Command: TypeAlias = (
     | key_commands.NoteKeyUse
     | secret_commands.SetSecret
     | secret_commands.RemoveSecret
+    | secret_commands.SetTarget
+    | secret_commands.SetOutbox
 )
 
 
@@ -469,6 +471,8 @@ SINCE: Final[dict[type[Any], int]] = {
     key_commands.NoteKeyUse: 7,
     secret_commands.SetSecret: 8,
     secret_commands.RemoveSecret: 8,
+    secret_commands.SetTarget: 8,
+    secret_commands.SetOutbox: 8,
     GrantPorts: 8,
 }
 """The state machine version that brought a command, for commands that MACHINE_VERSION_LEAST lacks.

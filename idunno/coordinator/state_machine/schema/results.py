@@ -170,6 +170,8 @@ TYPES: Final[dict[type[Any], type[msgspec.Struct]]] = {
     key_commands.NoteKeyUse: Done,
     secret_commands.SetSecret: Done,
     secret_commands.RemoveSecret: Done,
+    secret_commands.SetTarget: Done,
+    secret_commands.SetOutbox: Done,
 }
 """The result type of every command."""
 

@@ -1,4 +1,4 @@
-"""The commands for secrets, from state machine version 8 on. Each is about its actor's own."""
+"""The commands for secrets, from state machine version 8 on. Users change only their own."""
 
 from __future__ import annotations
 
@@ -12,3 +12,14 @@ class SetSecret(Record, frozen=True, tag="set-secret"):
 
 class RemoveSecret(Record, frozen=True, tag="remove-secret"):
     name: str
+
+
+class SetTarget(Record, frozen=True, tag="set-target"):
+    name: str
+    sealed: bytes  # the URL for notifications; b"" removes the target
+
+
+class SetOutbox(Record, frozen=True, tag="set-outbox"):
+    name: str
+    serial: int  # nothing changes unless the target still has it
+    outbox: bytes

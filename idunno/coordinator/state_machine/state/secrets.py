@@ -7,12 +7,16 @@ from collections.abc import Iterable, Iterator
 from idunno.coordinator.state_machine.schema.records import ModelRecord, Record, deployer_of
 from idunno.coordinator.state_machine.schema.snapshot_rows import Row
 
+CLUSTER = "(cluster)@local"  # owns the notification targets; like any local admin, it is never revoked
+
 
 class SecretRecord(Record, frozen=True):
     owner: str
     name: str  # of the variable; of an .env file: `env_file_name`
     sealed: bytes  # only features/secrets/ can decrypt it
     at_ms: int
+    outbox: bytes = b""  # of a notification target (decision 86)
+    serial: int = 0  # counts the changes of the outbox
 
     @property
     def is_env_file(self) -> bool:
@@ -28,10 +32,13 @@ class SecretTable:
         self._records = {(record.owner, record.name): record for record in records}
 
     def capture(self) -> Iterator[Row]:
-        return (("secret", record, 1 + len(record.sealed) // 100) for record in self.records())
+        return (("secret", record, 1 + len(record.sealed + record.outbox) // 100) for record in self.records())
 
     def records(self) -> list[SecretRecord]:
         return list(self._records.values())
+
+    def targets(self) -> dict[str, SecretRecord]:
+        return {name: record for (owner, name), record in self._records.items() if owner == CLUSTER}
 
     def find(self, owner: str, name: str) -> SecretRecord | None:
         return self._records.get((owner, name))

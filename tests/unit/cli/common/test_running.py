@@ -53,7 +53,7 @@ def test_all_commands_of_this_version_are_there() -> None:
         "login logins logout token users network try secret members status "
         "put get get-versions versions ls where store delete retain trash repair scrub "
         "deploy rollback undeploy models predict infer jobs cancel forget results rates times batch-size assignments "
-        "track feedback drift location schedule owner audit retention "
+        "notify track feedback drift location schedule owner audit retention "
         "explain grep logs docs shell promote app apply export service train trainings top doctor trace dashboard stream"
     )
     assert sorted(cli.commands) == sorted(promised.split())

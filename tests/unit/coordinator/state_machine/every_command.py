@@ -8,7 +8,7 @@ from idunno.coordinator.state_machine.schema.applications import ApplicationReco
 from idunno.coordinator.state_machine.schema.key_commands import NoteKeyUse
 from idunno.coordinator.state_machine.schema.records import ModelFile, Receipt
 from idunno.coordinator.state_machine.schema.retention_commands import RetainJob, RetainJobs
-from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetSecret
+from idunno.coordinator.state_machine.schema.secret_commands import RemoveSecret, SetOutbox, SetSecret, SetTarget
 from idunno.coordinator.state_machine.state.block_checks import small_block
 from tests.support.state_machine import (
     N1,
@@ -90,6 +90,8 @@ COMMANDS: list[c.Command] = [
     team.RecordChange("stream.add", "clicks", "digits", "alice"),
     SetSecret("TOKEN", b"sealed"),
     RemoveSecret("TOKEN"),
+    SetTarget("webhook-1", b"sealed"),
+    SetOutbox("webhook-1", 0, b"{}"),
     NoteKeyUse((("k1", 1),)),
 ]
 
