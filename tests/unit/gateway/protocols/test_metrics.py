@@ -1,12 +1,12 @@
 # /metrics, as the parser of Prometheus' own client reads it.
 from __future__ import annotations
 
-import shutil
 import subprocess
 
 import pytest
 
 from idunno.base.errors import NotReady
+from tests.connectors.servers import program
 from tests.support.fake_gateway import World
 
 parser = pytest.importorskip("prometheus_client.parser", reason="the extra `test` has it")
@@ -39,12 +39,12 @@ def test_metrics_are_what_prometheus_reads() -> None:
     assert models == {None, *world.predictions.routes}
 
 
-@pytest.mark.skipif(not shutil.which("promtool"), reason="there is no promtool on PATH")
+@pytest.mark.slow
 def test_without_the_names_of_triton_promtool_finds_nothing() -> None:
     world = World()
     world.ask("POST", "/models/digits", b"[1, 2, 3, 4]")
     assert world.ask("GET", "/metrics?triton=no")[0] == 400
     world.send("GET", "/metrics?triton=false")
     text = world.client.answers()[-1][2]
-    done = subprocess.run(["promtool", "check", "metrics"], input=text, capture_output=True, check=False)
+    done = subprocess.run([program("promtool"), "check", "metrics"], input=text, capture_output=True, check=False)
     assert (done.returncode, done.stderr, b"idunno_rows_total{" in text) == (0, b"", True)

@@ -1,0 +1,75 @@
+"""What one node knows is listed on all, whoever leads."""
+
+import asyncio
+from functools import partial
+
+import pytest
+
+from idunno.base.errors import Incompatible, ModelFailed
+from idunno.coordinator.api import STATUS, Status
+from idunno.features.health.service.exchange import HealthExchange
+from tests.simulation.fakes import models
+from tests.simulation.online import MODEL
+from tests.simulation.scenario import make
+from tests.simulation.scenarios.support import lead, node_of
+from tests.support.seeds import seeds
+
+
+async def status_at(world, machine):
+    return await world.inside(machine.name, partial(node_of(machine).local.call, STATUS, Status(), timeout_s=5))
+
+
+def setups(status):
+    return [(entry.node, entry.model) for entry in status.attention if entry.kind == "model-setup"]
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+def test_no_node_passes_the_check_while_one_cannot_load_a_model(monkeypatch, seed):
+    cluster, broken, load = make(seed, 3, clients=1, gateways=True), [], models.ServingRunner.load
+
+    async def load_or_fail(runner, *arguments, **more):
+        if any(runner._cost is machine.cost for machine in broken):
+            raise ModelFailed("a library is gone")
+        return await load(runner, *arguments, **more)
+
+    monkeypatch.setattr(models.ServingRunner, "load", load_or_fail)
+
+    async def story(world):
+        await cluster.begin(jobs=False)
+        client, victim = cluster.clients[0], await world.has_leader()
+        assert await client.inside(partial(client.deploy, MODEL))
+        broken.append(victim)
+        await world.stop(victim.name)
+        world.start(victim.name)
+        for _ in range(60):
+            await asyncio.sleep(0.25)
+            for machine in world.machines:
+                status = await status_at(world, machine)
+                assert status.unsettled or setups(status)
+        for leader in world.machines:  # a retry or a new leader closes nothing
+            await lead(world, leader)
+            for machine in world.machines * 10:
+                assert setups(await status_at(world, machine)) == [(victim.name, MODEL)]
+                await asyncio.sleep(1)
+        broken.clear()
+        await asyncio.sleep(65)
+        for machine in world.machines:
+            status = await status_at(world, machine)
+            assert (status.healthy, status.attention, status.unsettled) == (True, [], [])
+
+    cluster.world.run(story)
+
+
+def test_nodes_of_the_last_release_do_not_hold_the_check_up(monkeypatch):
+    async def unknown(self, call):
+        raise Incompatible("no such method")
+
+    monkeypatch.setattr(HealthExchange, "_report", unknown)
+
+    async def story(world):
+        world.start()
+        leader = await world.has_leader()
+        await asyncio.sleep(15)
+        assert (await status_at(world, leader)).unsettled == []
+
+    make("older", 3, clients=0).world.run(story)
