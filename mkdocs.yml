@@ -78,6 +78,7 @@ nav:
           - guides/fsspec.md
       - Operate a cluster:
           - guides/operations.md
+          - guides/ansible.md
           - guides/sizing.md
           - guides/unequal-machines.md
           - guides/gpus.md

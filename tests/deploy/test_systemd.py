@@ -16,6 +16,7 @@ import pytest
 from idunno.node.admin.init_and_join import init
 from idunno.node.directory.config import load_config, save_config
 from tests.cluster.harness import free_ports, until
+from tests.deploy.hosts import own_control_group, remove_control_group
 from tests.deploy.programs import environment, need_root, run
 
 SYSTEMD = Path("/lib/systemd/systemd")
@@ -25,14 +26,6 @@ exec unshare --mount --cgroup sh -ec '
   mount -t tmpfs none /run; mkdir -p /run/systemd/system; mount -t cgroup2 none /sys/fs/cgroup
   exec {SYSTEMD} --user --unit=basic.target'
 """
-
-
-def own_control_group():
-    mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines() if " cgroup2 " in line]
-    if not mounts or not os.access(mounts[0], os.W_OK):
-        pytest.skip("there is no hierarchy of cgroup2 to write to")
-    own = next(line[4:] for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::"))
-    return Path(mounts[0], own)
 
 
 @pytest.fixture
@@ -50,9 +43,7 @@ def systemctl(tmp_path):
     finally:
         systemd.terminate()
         systemd.wait(60)
-        until(lambda: "populated 0" in (group / "cgroup.events").read_text(), "an empty control group")
-        for folder, _, _ in os.walk(group, topdown=False):
-            os.rmdir(folder)
+        remove_control_group(group)
 
 
 def ask(port, path, body=None):

@@ -1,0 +1,24 @@
+# What to install. A change makes a new environment beside the old one.
+idunno_wheel: "" # its absolute path on the control machine
+idunno_python: python3 # on the hosts: 3.11 or later, with the module venv
+idunno_extras: [] # such as [grpc, s3]
+idunno_pip_args: [] # such as [--no-index, --find-links, /srv/wheels]
+
+# The node. A change restarts it.
+idunno_address: "{{ ansible_host | default(inventory_hostname) }}" # at which the other nodes reach it
+idunno_port: 7400
+idunno_zone: ""
+idunno_http: 127.0.0.1:8000
+idunno_settings: {} # further settings of node.toml, such as {model_memory: 8 GB}
+idunno_environment: {} # its environment variables
+
+# These must not change once the node exists.
+idunno_name: "{{ inventory_hostname }}"
+idunno_user: idunno
+idunno_dir: /var/lib/idunno/node
+idunno_prefix: /opt/idunno
+
+# For one run, with --extra-vars.
+idunno_wait_s: 300 # how long each check may take to pass
+idunno_force: false # go on although the check fails, as long as all nodes are up and no copy is missing
+idunno_finalize: false # run `idunno upgrade` at the end, which cannot be undone

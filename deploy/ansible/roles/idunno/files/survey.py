@@ -1,0 +1,52 @@
+"""Prints what a host has, as JSON, and changes nothing. Arguments: the node's directory, and the
+prefix."""
+
+import json
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+STARTING_S = 10
+"""A node that systemd has restarted more recently counts as one that keeps crashing."""
+
+
+def read(path):
+    return path.read_text(encoding="utf-8", errors="replace") if path.is_file() else ""
+
+
+def is_running(unit):
+    shown = subprocess.check_output(["systemctl", "show", unit], text=True, timeout=60)
+    state = dict(line.partition("=")[::2] for line in shown.splitlines())
+    age_s = time.monotonic() - int(state["ActiveEnterTimestampMonotonic"]) / 1e6
+    return state["ActiveState"] == "active" and (state["NRestarts"] == "0" or age_s > STARTING_S)
+
+
+if sys.version_info < (3, 11):  # noqa: UP036
+    sys.exit("idunno needs Python 3.11 or later: install one, and set idunno_python")
+node, prefix = map(Path, sys.argv[1:])
+head = "# Written by `idunno service install` for "
+texts = {file.name: read(file) for file in Path("/etc/systemd/system").glob("*.service") if not file.is_symlink()}
+units = [name for name, text in sorted(texts.items()) if text.startswith(f"{head}{node}. ")]
+cluster = json.loads(read(node / "identity.json") or '{"cluster": ""}')["cluster"]
+others = [name for name, text in texts.items() if text.startswith(head) and name not in units]
+if others and not cluster:
+    sys.exit(f"{others[0]} runs a node outside {node}: set idunno_dir to its directory, or remove that unit")
+if len(units) > 1:
+    sys.exit(f"{' and '.join(units)} are units of the same node: remove all but one")
+if (node / "log/left").exists():
+    sys.exit(f"this node has left the cluster: take the host out of the inventory, or delete {node} to join again")
+found = {
+    "python": [os.path.realpath(sys.executable), *sys.version_info[:2]],
+    "cluster": cluster,
+    "owner": node.owner() if cluster else "",
+    "unit": units[0] if units else "idunno.service",
+    "has_unit": bool(units),
+    "running": bool(cluster and units) and is_running(units[0]),
+    "settings": read(node / "node.toml"),
+    "has_tool": (prefix / "tool").exists(),
+    "applied": "",
+    "checked": True,
+}
+json.dump(found | json.loads(read(prefix / "state.json") or "{}"), sys.stdout)

@@ -1,0 +1,74 @@
+# Each release has its own environment, because a running node starts processes from its package.
+- name: Create the user and the node's directory
+  when: idunno_found.cluster == ''
+  block:
+    - name: Look for the user
+      ansible.builtin.getent:
+        database: passwd
+        key: "{{ idunno_user }}"
+        fail_key: false
+
+    - name: Create the user
+      ansible.builtin.user:
+        name: "{{ idunno_user }}"
+        system: true
+        home: /var/lib/{{ idunno_user }}
+        shell: /usr/sbin/nologin
+      when: not ansible_facts.getent_passwd[idunno_user]
+
+    - name: Create the node's directory
+      ansible.builtin.file:
+        path: "{{ idunno_dir }}"
+        state: directory
+        owner: "{{ idunno_user }}"
+        mode: "0700"
+
+- name: Look for the release
+  ansible.builtin.stat:
+    path: "{{ idunno_release }}/complete"
+  register: idunno_complete
+
+- name: Build the environment
+  when: not idunno_complete.stat.exists
+  block:
+    - name: Create an empty environment
+      ansible.builtin.shell: umask 022 && {{ idunno_python | quote }} -I -m venv --clear {{ idunno_release | quote }}
+      changed_when: true
+
+    - name: Copy the wheel
+      ansible.builtin.copy:
+        src: "{{ idunno_wheel }}"
+        dest: "{{ idunno_release }}/"
+        mode: "0644"
+
+    # Ansible's pip module would need the package `packaging` in the host's own Python.
+    - name: Install the wheel
+      ansible.builtin.shell: >-
+        umask 022 && {{ idunno_release | quote }}/bin/python -I -m pip install --quiet --disable-pip-version-check
+        {{ idunno_pip_args | map('quote') | join(' ') }} {{ idunno_requirement | quote }}
+        && sync --file-system {{ idunno_release | quote }} && touch {{ idunno_release | quote }}/complete
+      vars:
+        idunno_requirement: "{{ idunno_release }}/{{ idunno_wheel | basename }}{{ '[%s]' % idunno_extras | join(',') if idunno_extras else '' }}"
+      changed_when: true
+
+- name: Check the settings with the release
+  ansible.builtin.command:
+    argv: ["{{ idunno_release }}/bin/python", -I, "-", "{{ idunno_dir }}", "{{ idunno_found.has_unit | string }}", "{{ idunno_toml }}"]
+    stdin: "{{ lookup('file', 'check_node.py') }}"
+    expand_argument_vars: false
+  become: true
+  become_user: "{{ idunno_user }}"
+  changed_when: false
+  when: idunno_found.outdated
+
+# The command of 0.4.0 lacks the options that these tasks use, so the newer one stays on the way back to it.
+- name: Link the command
+  ansible.builtin.file:
+    src: "{{ item.src }}"
+    dest: "{{ item.dest }}"
+    state: link
+    follow: false
+  loop:
+    - {src: "{{ idunno_release }}", dest: "{{ idunno_prefix }}/tool"}
+    - {src: "{{ idunno_command }}", dest: /usr/local/bin/idunno}
+  when: not idunno_is_old_wheel

@@ -1,0 +1,290 @@
+# deploy/ansible against the hosts of hosts.py. The tests share one cluster, and each leaves it
+# sound. The hosts have no package index, so the dependencies are downloaded first.
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import re
+import shutil
+import signal
+import ssl
+import subprocess
+import sys
+import threading
+import zipfile
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import count
+
+import pytest
+import yaml
+
+from tests.cluster.harness import TOP, until
+from tests.cluster.membership.test_releases import PREVIOUS, PREVIOUS_COMMIT, git
+from tests.connectors.servers import program
+from tests.deploy.hosts import Host, make_ssh_config, make_tree
+from tests.deploy.pods import Network
+from tests.deploy.programs import DEPLOY, need_root, run
+
+PLAYBOOK = DEPLOY / "ansible/playbook.yaml"
+WHEELS, PYTHON = TOP / ".venv-deploy/wheels", TOP / ".venv-deploy/python3.12"
+NODE = "/var/lib/idunno/node"
+PIP_ARGS = ["--no-index", "--find-links=/srv/wheels"]
+TOKEN = re.compile(r"idunno-[a-z2-7]{100}")
+SECRET = "hush \"$HOME\" \\ 100% 'é'"
+RUN_S = 1500
+
+
+def build_wheel(source, folder):
+    run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder, cwd=source, timeout_s=RUN_S)
+    return next(folder.glob("*.whl"))
+
+
+def write_model(folder):
+    """A model with a wheel that fits only Python 3.11."""
+    (folder / "wheels").mkdir(parents=True)
+    (folder / "model.py").write_text("import own\ndef predict(batch):\n    return batch[:, 0] * own.FACTOR\n")
+    (folder / "requirements.txt").write_text("own\n")
+    tag = f"cp311-cp311-linux_{os.uname().machine}"
+    with zipfile.ZipFile(folder / f"wheels/own-1-{tag}.whl", "w") as wheel:
+        wheel.writestr("own.py", "FACTOR = 2\n")
+        wheel.writestr("own-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: own\nVersion: 1\n")
+        wheel.writestr("own-1.dist-info/WHEEL", f"Wheel-Version: 1.0\nRoot-Is-Purelib: false\nTag: {tag}\n")
+        wheel.writestr("own-1.dist-info/RECORD", "")
+
+
+class Site:
+    """Hosts, their inventory, and the machine that runs Ansible."""
+
+    def __init__(self, stack, folder, wheel):
+        self.folder, self.hosts, self._stack, self._runs = folder, {}, stack, count()
+        self.network = stack.enter_context(Network(folder))
+        make_ssh_config(folder)
+        write_model(folder / "files/double")
+        self.variables = yaml.safe_load(PLAYBOOK.with_name("inventory.example.yaml").read_text())["idunno"]["vars"] | {
+            "idunno_wheel": str(wheel),
+            "idunno_pip_args": PIP_ARGS,
+            "idunno_settings": {"unready_s": 2, "labels": ["ssd"], "warm_runner": False},
+            "idunno_environment": {"PIP_NO_INDEX": 1, "PIP_FIND_LINKS": "/srv/wheels", "SECRET": SECRET},
+        }
+        self.add("abc")
+
+    def add(self, names):
+        shared = {"/srv/wheels": WHEELS, "/opt/python3.12": PYTHON, "/srv/files": self.folder / "files"}
+        for name in names:
+            self.hosts[name] = self._stack.enter_context(Host(self.network, name, ord(name), shared))
+            self.hosts[name].wait_for_ssh()
+
+    @contextmanager
+    def playing(self, *words, order=None, **variables):
+        hosts = {
+            name: {"ansible_host": self.hosts[name].address, "idunno_zone": f"rack {name}"}
+            for name in order or self.hosts
+        }
+        inventory, log = self.folder / "inventory.json", self.folder / f"run-{next(self._runs)}.log"
+        inventory.write_text(json.dumps({"idunno": {"hosts": hosts, "vars": self.variables | variables}}))
+        settings = {
+            "PATH": os.environ["PATH"],
+            "HOME": str(self.folder),
+            "LC_ALL": "C.UTF-8",
+            "ANSIBLE_SSH_ARGS": f"-F {self.folder}/ssh_config -o ControlMaster=auto -o ControlPersist=15",
+        }
+        command = [*self.network.enter(self.network.hub), "ansible-playbook", "-i", inventory, PLAYBOOK, *words]
+        with log.open("w") as out:
+            process = subprocess.Popen(
+                command, env=settings, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True
+            )
+        try:
+            yield process, log
+        finally:
+            process.send_signal(signal.SIGINT)
+            process.wait(60)
+
+    def play(self, *words, fails=False, **options):
+        with self.playing("--diff", *words, **options) as (process, log):
+            status, output = process.wait(RUN_S), log.read_text()
+        assert bool(status) == fails, output[-5000:]
+        assert not TOKEN.search(output)
+        assert "hush" not in output
+        return output
+
+    def interrupt(self, task, **options):
+        with self.playing(**options) as (process, log):
+            until(lambda: task in log.read_text() or process.poll() is not None, task, timeout_s=RUN_S)
+            assert process.poll() is None, log.read_text()[-5000:]
+
+    def members(self, field):
+        return {one["name"]: one[field] for one in self.hosts["b"].idunno("members") if one["state"] == "active"}
+
+    @contextmanager
+    def restarting(self, names):
+        """Asserts that exactly these nodes start meanwhile."""
+        before = {name: host.process() for name, host in self.hosts.items()}
+        yield
+        assert {name for name in before if self.hosts[name].process() != before[name]} == set(names)
+
+    @contextmanager
+    def serving(self, program="idunno"):
+        """Asserts that no request fails meanwhile. As a balancer would, it asks each node that is
+        ready, but it never retries."""
+        key = self.hosts["b"].idunno("token", "new", "--http", "shop", program=program)["token"]
+        context = ssl.create_default_context(cadata=self.hosts["b"].sudo("cat", f"{NODE}/ca.pem"))
+        outcomes, done = Counter(), threading.Event()
+
+        def ask(host, path, body=None):
+            with closing(http.client.HTTPConnection(host.address, 8000)) as connection, suppress(OSError):
+                plain = self.network.connect(host.address, 8000)
+                plain.settimeout(60)
+                connection.sock = context.wrap_socket(plain, server_hostname=host.address)
+                connection.request("POST" if body else "GET", path, body, {"Authorization": f"Bearer {key}"})
+                response = connection.getresponse()
+                return 200 if response.status == 200 else (host.name, response.status, response.read())
+            return f"no response from {host.name}"
+
+        def send():
+            while not done.wait(0.1):
+                ready = (host for host in self.hosts.values() if ask(host, "/readyz") == 200)
+                outcomes.update([ask(host, "/models/double", "[4]") for host in ready] or ["no node is ready"])
+
+        with ThreadPoolExecutor(1) as pool:
+            sender = pool.submit(send)
+            try:
+                yield
+            finally:
+                done.set()
+                sender.result()
+                sys.stdout.write(f"responses: {dict(outcomes)}\n")
+        assert list(outcomes) == [200]
+
+
+def changed(output):
+    recap = dict(re.findall(r"^(\w+) +: ok=\d+ +changed=(\d+)", output, re.MULTILINE))
+    assert recap
+    return {name for name, tasks in recap.items() if tasks != "0"}
+
+
+@pytest.fixture(scope="module")
+def wheel(tmp_path_factory):
+    need_root("boot hosts", "ansible-playbook", "debootstrap", "systemd-nspawn", "ssh", "micromamba")
+    make_tree()
+    if not (PYTHON / "bin/python").exists():
+        run("micromamba", "create", "--yes", "-p", PYTHON, "-c", "conda-forge", "python=3.12", timeout_s=RUN_S)
+    built = build_wheel(TOP, tmp_path_factory.mktemp("wheel"))
+    for version in ("3.11", "3.12"):
+        download = ["download", "--only-binary=:all:", "--python-version", version, "--dest", WHEELS]
+        run(sys.executable, "-m", "pip", *download, built, timeout_s=RUN_S)
+    return built
+
+
+def test_the_playbook_passes_ansible_lint(tmp_path):
+    copy = shutil.copytree(PLAYBOOK.parent, tmp_path / "ansible")  # it leaves a cache
+    run(program("ansible-lint"), "--offline", "--strict", "--profile=production", cwd=copy, timeout_s=RUN_S)
+
+
+class TestOneCluster:
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def site(tmp_path_factory, wheel):
+        with ExitStack() as stack:
+            site = Site(stack, tmp_path_factory.mktemp("site"), wheel)
+            assert changed(site.play("--check")) == set("abc")
+            site.interrupt("Write the unit")
+            site.play("-vvv", order="cba")
+            site.hosts["a"].idunno("deploy", "double", "/srv/files/double")
+            yield site
+
+    def test_an_interrupted_install_ends_in_one_cluster_and_then_changes_nothing(self, site):
+        assert site.members("zone") == {name: f"rack {name}" for name in site.hosts}
+        for host in site.hosts.values():
+            assert not TOKEN.search(host.sudo("journalctl", "--all", "--output=json"))
+            pid = host.sudo("systemctl", "show", "--value", "--property=MainPID", "idunno")
+            assert f"SECRET={SECRET}" in host.sudo("cat", f"/proc/{pid}/environ").split("\0")
+        with site.restarting(""):
+            assert not changed(site.play())
+            assert not changed(site.play("--check"))
+
+    def test_a_wrong_inventory_restarts_nothing(self, site):
+        with site.restarting(""):
+            assert "unknown field 'colour'" in site.play(fails=True, idunno_settings={"colour": "red"})
+            assert "runs a node outside" in site.play(fails=True, idunno_dir="/var/lib/other")
+            assert "no wheel at '/no.whl'" in site.play(fails=True, idunno_wheel="/no.whl")
+
+    def test_an_upgrade_stops_at_the_first_node_that_cannot_serve_and_can_be_undone(self, site):
+        newer = {"idunno_python": "/opt/python3.12/bin/python", "idunno_wait_s": 45}
+        with site.serving(), site.restarting("a"):
+            assert re.search(r"since a was started.*double", site.play(fails=True, **newer))
+            assert "since a was started" in site.play(fails=True, order=reversed(site.hosts), **newer)
+            assert "b was not restarted" in site.play("--limit=b", fails=True, **newer)
+            site.play(order=reversed(site.hosts))
+
+    def test_another_wheel_of_the_same_version_reaches_all_nodes_after_an_interruption(self, site, wheel, tmp_path):
+        site.variables["idunno_wheel"] = shutil.copy(wheel, tmp_path)
+        with zipfile.ZipFile(site.variables["idunno_wheel"], "a") as archive:
+            archive.writestr("idunno/patched.py", "")
+        with site.serving(), site.restarting(site.hosts):
+            site.interrupt("Record what the node runs")
+            site.play()
+        for host in site.hosts.values():
+            pid = host.sudo("systemctl", "show", "--value", "--property=MainPID", "idunno")
+            host.sudo(host.sudo("cat", f"/proc/{pid}/cmdline").split("\0")[0], "-c", "import idunno.patched")
+
+    def test_force_passes_a_model_that_fails_but_not_a_node_that_is_down(self, site):
+        forced = {"idunno_force": True, "idunno_wait_s": 30}
+        with site.restarting("a"):
+            site.play(fails=True, idunno_settings={"listen": "192.0.2.250:7400"}, **forced)
+        with site.restarting("ab"):
+            site.play("--limit=a,b", idunno_settings={"model_memory": "1 MB"}, **forced)
+            site.play(**forced)
+        assert not changed(site.play())
+
+    def test_a_node_starts_at_boot(self, site):
+        host = site.hosts["c"]
+        host.power_off()
+        host.power_on()
+        host.wait_for_ssh()
+        host.idunno("status", "--wait=120")
+
+    def test_a_new_or_wiped_first_host_joins(self, site):
+        site.add("d")
+        assert "Add a member to --limit" in site.play("--limit=d", fails=True)
+        with site.restarting("d"):
+            assert changed(site.play(order="dabc")) == {"d"}
+        site.hosts["a"].sudo("sh", "-c", f"systemctl stop idunno && rm -r {NODE}")
+        assert "idunno remove a" in site.play(fails=True)
+        site.hosts["b"].idunno("remove", "a")
+        site.play()
+        assert set(site.members("id")) == set("abcd")
+
+
+def test_a_cluster_of_the_previous_release_is_taken_over_and_can_go_back_until_it_is_finalized(tmp_path_factory, wheel):
+    source, old = tmp_path_factory.mktemp("previous"), "/opt/old/bin/idunno"
+    subprocess.run(["tar", "-x", "-C", source], input=git("archive", PREVIOUS_COMMIT), check=True)
+    with ExitStack() as stack:
+        site = Site(stack, tmp_path_factory.mktemp("site"), wheel)
+        previous, first, verb = build_wheel(source, site.folder / "files"), site.hosts["a"], ["init"]
+        for host in site.hosts.values():
+            host.sudo("sh", "-c", "useradd -rm -d /var/lib/idunno idunno && python3 -m venv /opt/old")
+            host.sudo("sh", "-c", r"printf '[global]\nno-index=1\nfind-links=/srv/wheels\n' >/etc/pip.conf")
+            host.sudo("/opt/old/bin/pip", "install", f"/srv/files/{previous.name}")
+            made = host.idunno(*verb, "--dir", NODE, "--name", host.name, f"--listen={host.address}:7400", program=old)
+            if host is first:
+                verb = ["join", f"{first.address}:7400", "--token", made["token"]]
+            edit = 's/^http = .*/http = "0.0.0.0:8000"/; s/^unready_s = .*/unready_s = 2/'
+            host.sudo("sed", "-i", edit, f"{NODE}/node.toml")
+            host.sudo("sh", "-c", json.loads(host.sudo(old, "service", "install", "--dir", NODE, "--json"))["start"])
+            host.sudo("-u", "idunno", "sh", "-c", f"until {old} members --cluster {NODE}; do sleep 1; done")
+        first.idunno("deploy", "double", "/srv/files/double", program=old)
+
+        assert "{'unready_s': 2}" in site.play(fails=True, idunno_settings={})
+        with site.serving(old):
+            site.play()
+            assert PREVIOUS not in site.members("version").values()
+            site.play(idunno_wheel=str(previous))
+            assert set(site.members("version").values()) == {PREVIOUS}
+            site.play(idunno_finalize=True)
+        versions = first.idunno("upgrade", "--check")
+        assert versions["version"] == versions["next"]
+        with site.restarting(""):
+            assert "state machine version" in site.play(fails=True, idunno_wheel=str(previous))
