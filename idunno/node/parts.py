@@ -480,6 +480,7 @@ class Parts:
                 self.server,
                 now_ms=self.clocks.now_ms,
                 task_times=self.agent.task_times,
+                usage=self.agent.model_usage,
                 blocks=self.blocks.__len__,
                 gossip=lambda: self.membership.counters,
                 schedules=self.schedules,

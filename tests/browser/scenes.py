@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from idunno.coordinator.api import Attention
 from idunno.features.dashboard.api import Viewer
 from idunno.features.dashboard.core import snapshot as s
-from idunno.features.dashboard.core.traffic import STEP_S, STEPS, Charts
+from idunno.features.dashboard.core.traffic import FINE_STEP_S, FINE_STEPS, STEP_S, STEPS, Charts
 from idunno.features.datasets.api import FailedFile
 from idunno.features.gpus.core.devices import Device
 
@@ -87,7 +87,9 @@ def snapshot(scene: Scene, now: float) -> s.Snapshot:
             for job, why in [(jobs[(at // 2 + place) % len(jobs)], "model-failed" * ((at + place) % 41 == 0))]
         ],
         requests=[_request(int(now) - age, models, alive, scene.mark) for age in range(20 * bool(models))],
-        history=_day(now),
+        history=_charts(now, STEP_S, STEPS),
+        recent=_charts(now, FINE_STEP_S, FINE_STEPS),
+        recent_lacks=dead,
     )
 
 
@@ -136,6 +138,10 @@ def _model(at, mark, alive, now):
         rate=round(40 + 9 * math.sin(now + at), 1) if at < 30 else 0.0,
         median=0.001 if at < 30 else None,
         p99=0.004 if at < 30 else None,
+        requests=2400,
+        error_rate=0.004 * (at == 2),
+        memory=GB // 5,
+        rollback_to=1,
         takes_images=at == 0,
         differs=f"petal length{mark}" if at == 1 else "",
     )
@@ -214,8 +220,8 @@ def _request(at, models, alive, mark):
     )
 
 
-def _day(now):
-    wave = [None if 60 <= at < 72 else 1.2 + math.sin(at / 20) for at in range(STEPS)]  # it was off for two hours
+def _charts(now, step_s, steps):
+    wave = [None if 60 <= at < 72 else 1.2 + math.sin(at / 20) for at in range(steps)]  # it was off for a while
     rate, p95, batch = ([value and value * scale for value in wave] for scale in (50, 0.004, 300))
     failed = [value and int(at % 17 == 0) for at, value in enumerate(wave)]
-    return Charts((int(now // STEP_S) - STEPS + 1) * STEP_S, STEP_S, 3_000_000, rate, failed, p95, batch)
+    return Charts((int(now // step_s) - steps + 1) * step_s, step_s, 3_000_000, rate, failed, p95, batch, failed)

@@ -18,6 +18,7 @@ from idunno.features.dashboard.core.log_lines import ShownLine
 from idunno.features.dashboard.core.snapshot import changes
 from idunno.features.dashboard.routes.pages import CONTENT_TYPES, POLICY
 from idunno.features.drift.api import ColumnDifference, ColumnProfile, Drift, DriftDay
+from idunno.features.model_logs.api import ModelLog, ModelLogLine
 from idunno.features.training.api import TrainingInfo
 from idunno.models.signature import TensorSpec
 from tests.browser.scenes import SCENES, snapshot
@@ -44,6 +45,10 @@ class Handler(BaseHTTPRequestHandler):
         elif url.path == "/api/events":
             with suppress(ConnectionError):
                 self.events(scene)
+        elif url.path.endswith("/log"):
+            at = int(dict(parse_qsl(url.query)).get("n1", 0)) + 1
+            line = ModelLogLine("2026-03-02T10:00:00.000Z", "n1", 2, 71, f"line {at}{scene.mark}")
+            self.answer(ModelLog([line], {"n1": at}))
         elif url.path.startswith("/api/models/"):
             self.answer(about(unquote(url.path.removeprefix("/api/models/")), scene.mark))
         elif url.path == "/api/trainings":

@@ -171,6 +171,23 @@ def test_the_keyboard_changes_views_and_reads_a_chart(page, node):
     assert page.text(".stats .note").startswith("at ")
 
 
+def test_a_models_log_grows_as_text_and_a_stranger_has_neither_log_nor_buttons(page, node):
+    show(page, node, "markup", "models")
+    page.click("a.name[href*=iris]")
+    page.shows(f"line 1{MARKUP}line 2{MARKUP}", ".printed")
+    assert page.run("document.images.length") == 0
+    show(page, node, "not-signed-in", "models/iris")
+    page.shows("215 MB", ".health")
+    assert not page.run("document.querySelectorAll('.health button, .printed').length")
+
+
+def test_the_charts_of_15_minutes_name_the_nodes_that_they_lack(page, node):
+    show(page, node, "two-dead")
+    page.click(".periods button")
+    page.shows("n2, n4", ".periods")
+    assert page.run("document.querySelector('.day input').max") == "89"
+
+
 def test_the_page_says_so_while_its_node_is_gone(page, node):
     show(page, node, "calm")
     node.is_gone.set()

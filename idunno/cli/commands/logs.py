@@ -1,6 +1,8 @@
 # `idunno grep` and `idunno logs`.
 from __future__ import annotations
 
+import os
+import sys
 import time
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +23,9 @@ CONTEXT_MAX = 100
 """Lines around a match."""
 LIMIT_MAX = 100_000
 RECENT_MINUTES = 10
+FOLLOW_S = 2.0
+"""The least pause between two searches, each of which starts a process on every node."""
+COLOURS = {"warning": "yellow", "error": "red", "critical": "red"}
 
 
 @command(
@@ -82,6 +87,7 @@ def grep(
     limit: int,
     by_time: bool,
     files: str | None,
+    is_readable: bool = False,
 ) -> None:
     """Search the logs of all nodes for the regular expression PATTERN. For a node that is down, the
     last lines are searched in the copies that other nodes keep."""
@@ -93,9 +99,7 @@ def grep(
             found.extend(lines)  # at most `limit` a node
             return
         for line in lines:
-            mark = "-" if line.context else ":"
-            about = "(gone) " if line.gone else f"{render.printable(line.file)}: " if files else ""
-            click.echo(f"{line.node}{mark}{line.line}{mark} {about}{render.printable(line.text)}")
+            click.echo(_readable(line) if is_readable else _raw(line, with_file=bool(files)))
 
     async def body(cluster: Cluster) -> QueryResponse:
         return await cluster.grep(
@@ -121,9 +125,26 @@ def grep(
     elif count_only:
         for node, count in sorted(response.counts.items()):
             click.echo(f"{node}: {count}{' (gone)' if node in response.gone else ''}")
-    _summary(response)
+    _summary(response, with_counts=not is_readable or not any(response.counts.values()))
     if files and not response.counts:  # otherwise a mistyped path would pass for a file without matches
         raise click.ClickException(f"no node has searched {files}")
+
+
+def _raw(line: Line, *, with_file: bool = False) -> str:
+    mark = "-" if line.context else ":"
+    about = "(gone) " if line.gone else f"{render.printable(line.file)}: " if with_file else ""
+    return f"{line.node}{mark}{line.line}{mark} {about}{render.printable(line.text)}"
+
+
+def _readable(line: Line) -> str:
+    """The further lines of a stack trace are indented, so that none passes for an entry."""
+    from idunno.features.dashboard.core.log_lines import readable
+
+    shown = readable(line)
+    head = render.printable(f"{shown.time} {line.node}{' (gone)' * line.gone} {shown.level:<7}")
+    if not os.environ.get("NO_COLOR"):
+        head = click.style(head, fg=COLOURS.get(shown.level), dim=shown.level not in COLOURS)
+    return f"{head} " + "\n    ".join(map(render.printable, shown.text.rstrip().split("\n")))
 
 
 def _document(found: list[Line], response: QueryResponse) -> dict[str, Any]:
@@ -141,13 +162,14 @@ def _document(found: list[Line], response: QueryResponse) -> dict[str, Any]:
     }
 
 
-def _summary(response: QueryResponse) -> None:
+def _summary(response: QueryResponse, *, with_counts: bool) -> None:
     parts = [
         f"{node} {count} in {response.node_seconds.get(node, 0.0):.3f} s"
         for node, count in sorted(response.counts.items())
     ]
     found = render.counted(sum(response.counts.values()), "match", "matches")
-    note(f"{found} ({', '.join(parts) or 'no node has searched'}) in {response.seconds:.3f} s")
+    if with_counts:
+        note(f"{found} ({', '.join(parts) or 'no node has searched'}) in {response.seconds:.3f} s")
     if response.truncated:
         note("not all are shown: give a narrower pattern or a larger --limit")
     for node, why in sorted(response.unreachable.items()):
@@ -156,16 +178,38 @@ def _summary(response: QueryResponse) -> None:
         note(f"{node} is gone: only its last lines, until {copy.until}, were searched, in the copy on {copy.holder}")
 
 
+async def _follow(cluster: Cluster, pattern: str, options: dict[str, Any], *, is_readable: bool) -> None:
+    import asyncio
+
+    from idunno.grep.follow import Follower
+
+    filters = {name: options[name] for name in ("ignore_case", "invert", "level", "nodes", "limit") if options[name]}
+    follower, silent = Follower(options["since"]), set[str]()
+    while True:
+        began_ms = time.time_ns() // 1_000_000
+        found = await cluster.grep(pattern, since_ms=follower.since_ms, by_time=True, **filters)
+        lines = follower.new(found.matches, began_ms, truncated=found.truncated)
+        if lines and settings().json:
+            json_line(_document(lines, found))
+        elif lines:
+            click.echo("\n".join(map(_readable if is_readable else _raw, lines)))
+        if found.truncated or found.unreachable.keys() - silent:
+            _summary(found, with_counts=False)
+        silent = set(found.unreachable)
+        # Reading long logs may take a tenth of a node's core.
+        await asyncio.sleep(max(FOLLOW_S, 10 * max(found.node_seconds.values(), default=0.0)))
+
+
 @command("logs", section=Section.TOOLS, brief="show recent log lines", example="idunno logs --level warning --since 1h")
 @click.argument("pattern", type=Text(empty=True), required=False)
 @click.option(
     "--model", type=MODEL, metavar="NAME", help="Print what this model has printed instead (owners and admins)."
 )
-@click.option("-f", "--follow", is_flag=True, help="With --model, keep printing new lines.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new lines, until Ctrl-C.")
 @click.pass_context
 def logs(ctx: click.Context, /, pattern: str | None, model: str | None, follow: bool, **options: Any) -> None:
-    """Print the last 10 minutes of all nodes' logs, merged by time. With PATTERN, this is the same
-    as `idunno grep`.
+    """Print the last 10 minutes of all nodes' logs, merged by time: as text on a terminal, and
+    otherwise as they are stored. With PATTERN, this is the same as `idunno grep`.
 
     With --model, print that model's recent prints, warnings and tracebacks, from all workers."""
     if model is not None:
@@ -173,14 +217,18 @@ def logs(ctx: click.Context, /, pattern: str | None, model: str | None, follow: 
             raise usage("--model takes no pattern or filter: pipe its output into grep")
         work(lambda cluster: show_model_log(cluster, model, follow=follow))
         return
-    if follow:
-        raise usage("--follow needs --model NAME")
+    if follow and any(options[name] for name in ("count_only", "after", "before", "around", "until", "files")):
+        raise usage("--follow does not work with --count, -A, -B, -C, --until or --files")
+    is_readable = pattern is None and sys.stdout.isatty() and not (settings().json or options["files"])
+    if (pattern is None or follow) and options["since"] is None and options["files"] is None:
+        options["since"] = max(0, (options["until"] or time.time_ns() // 1_000_000) - RECENT_MINUTES * 60_000)
+        note(f"showing the last {RECENT_MINUTES} minutes; use --since for more")
     if pattern is None:
         pattern, options["by_time"] = "^", True
-        if options["since"] is None and options["files"] is None:
-            options["since"] = max(0, (options["until"] or time.time_ns() // 1_000_000) - RECENT_MINUTES * 60_000)
-            note(f"showing the last {RECENT_MINUTES} minutes; use --since for more")
-    ctx.invoke(grep, pattern=pattern, **options)
+    if follow:
+        work(lambda cluster: _follow(cluster, pattern, options, is_readable=is_readable))
+    else:
+        ctx.invoke(grep, pattern=pattern, is_readable=is_readable, **options)
 
 
 logs.params[3:] = grep.params[1:]

@@ -20,7 +20,9 @@ from idunno.cli.common.running import result, work
 )
 def top(every: int) -> None:
     """Show machines, models and jobs live, until q is pressed. Without a terminal, print them
-    once."""
+    once.
+
+    Latency and `errors` cover the last minute. `bad` counts the callers' mistakes apart."""
     from rich.console import Console
 
     from idunno.cli.commands.top_loop import poll, watch

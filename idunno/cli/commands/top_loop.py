@@ -15,12 +15,14 @@ import tty
 from collections.abc import Awaitable, Iterator
 from typing import Final, TypeVar
 
+import msgspec
 from rich.console import Console
 from rich.live import Live
 
 from idunno.base.errors import IdunnoError, PermissionDenied
-from idunno.cli.commands.top_screen import Screen, screen
+from idunno.cli.commands.top_screen import ModelRequests, Screen, screen
 from idunno.client.api import Cluster
+from idunno.features.dashboard.api import WATCH, Watch
 from idunno.scheduler.api.calls import JobInfo
 
 POLL_S: Final = 2.0
@@ -48,8 +50,18 @@ async def poll(cluster: Cluster) -> Screen:
     workers, rates, models, jobs = await asyncio.gather(
         attempt(cluster.assignments()), attempt(cluster.rates()), attempt(cluster.models()), attempt(_jobs(cluster))
     )
+    requests = await attempt(_requests(cluster)) if models else None
     rows = rates.models if rates is not None else []
-    return Screen(status, members or [], workers or [], models or [], rows, jobs or [], problems[:1])
+    return Screen(status, members or [], workers or [], models or [], rows, jobs or [], problems[:1], requests or [])
+
+
+async def _requests(cluster: Cluster) -> list[ModelRequests]:
+    content = bytearray()
+    async with cluster.session.open(WATCH, Watch(), timeout_s=POLL_S) as stream:
+        while (item := await stream.receive()) is not None:
+            content += item.body
+        await stream.response()
+    return msgspec.convert(msgspec.json.decode(content)["models"], list[ModelRequests])
 
 
 async def _jobs(cluster: Cluster) -> list[JobInfo]:

@@ -1,7 +1,7 @@
 # Lays out one screen of `idunno top`.
 #
 # Rule: when the screen is too short, each table keeps its rows that matter most: unhealthy
-#       machines, the busiest models, the oldest jobs, waiting streams.
+#       machines, failing and busy models, the oldest jobs, waiting streams.
 from __future__ import annotations
 
 import time
@@ -22,6 +22,16 @@ DECISIONS_SHOWN: Final = 4
 PROGRESS_WIDTH: Final = 20
 
 
+class ModelRequests(msgspec.Struct, frozen=True):
+    """A model's requests of the last minute, from its row in the dashboard."""
+
+    model: str
+    median: float | None = None
+    p99: float | None = None
+    error_rate: float | None = None
+    rejected: int = 0
+
+
 class Screen(msgspec.Struct, frozen=True):
     """The cluster at one moment."""
 
@@ -32,6 +42,7 @@ class Screen(msgspec.Struct, frozen=True):
     rates: list[ModelRate] = []
     jobs: list[JobInfo] = []
     problems: list[str] = []  # why parts are missing
+    requests: list[ModelRequests] = []
 
 
 class _Section(NamedTuple):
@@ -113,18 +124,28 @@ def _machines(snapshot: Screen) -> _Section:
 def _models(snapshot: Screen) -> _Section:
     rates = {row.model: row for row in snapshot.rates}
     pairs = [(model, rates.get(model.model) or ModelRate(model.model, 0.0, 0, 0, 0)) for model in snapshot.models]
-    pairs.sort(key=lambda pair: (pair[0].state != "failed", -pair[1].rate, -pair[1].waiting))
+    requests = {row.model: row for row in snapshot.requests}
+    failing = {row.model for row in snapshot.requests if row.error_rate}
+    pairs.sort(
+        key=lambda pair: (pair[0].state != "failed", pair[0].model not in failing, -pair[1].rate, -pair[1].waiting)
+    )
     rows = [
         [
             f"{model.model} v{model.version}",
             render.model_state(model),
             f"{rate.rate:,.1f}",
             f"{rate.waiting:,}",
+            *_request_cells(requests.get(model.model) or ModelRequests(model.model)),
             model.reason or ", ".join(worker.node for worker in model.workers if worker.state == "ready"),
         ]
         for model, rate in pairs
     ]
-    return _Section(("model", "state", "queries/s", "waiting", "workers"), rows)
+    return _Section(("model", "state", "queries/s", "waiting", "p50 ms", "p99 ms", "errors", "bad", "workers"), rows)
+
+
+def _request_cells(row: ModelRequests) -> list[str]:
+    latencies = ["-" if seconds is None else f"{1000 * seconds:,.1f}" for seconds in (row.median, row.p99)]
+    return latencies + (["-", "-"] if row.error_rate is None else [f"{row.error_rate:.1%}", f"{row.rejected:,}"])
 
 
 def _jobs(snapshot: Screen) -> _Section:

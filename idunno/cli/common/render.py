@@ -1,8 +1,8 @@
 # Tables and progress bars.
 #
 # Rule 1: on a terminal, a table is made to fit: ids are short, and less important columns are left
-#         out. If it still does not fit, or the output is not a terminal, the table is plain aligned
-#         text: one line for each row, and nothing is cut.
+#         out, and named. If it still does not fit, or the output is not a terminal, the table is
+#         plain aligned text: one line for each row, and nothing is cut.
 # Rule 2: a progress bar is drawn on standard error, and only when that is a terminal.
 # Rule 3: untrusted text (logs, names, errors) never reaches a terminal with its control characters.
 from __future__ import annotations
@@ -103,6 +103,9 @@ def _on_terminal(whole: _Table, ids: Collection[str], spare: Sequence[str], reas
                 for text, names in reasons.items():
                     more = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
                     click.echo(f"{', '.join(names[:NAMES_SHOWN])}{more}: {text}")
+            filled = (title for at, title in enumerate(whole.columns) if any(row[at] not in ("", "-") for row in texts))
+            if hidden := [title for title in filled if title not in (*kept, reason)]:
+                click.echo(f"too narrow for {', '.join(hidden)}: use a wider terminal, a pipe or --json", err=True)
             return True
     return False
 

@@ -1,4 +1,4 @@
-# Lines of the nodes' logs as a page shows them.
+# Lines of the nodes' logs as a page or a terminal shows them.
 from __future__ import annotations
 
 import heapq
@@ -24,14 +24,15 @@ class ShownLine(msgspec.Struct, frozen=True):
 
 def newest(lines: Iterable[Line]) -> list[ShownLine]:
     """The newest first."""
-    return [_shown(line) for line in heapq.nlargest(SHOWN, lines, key=lambda line: (line.text[_TIME], line.line))]
+    found = map(readable, heapq.nlargest(SHOWN, lines, key=lambda line: (line.text[_TIME], line.line)))
+    return [msgspec.structs.replace(line, text=line.text[:CHARACTERS_MAX]) for line in found]
 
 
-def _shown(line: Line) -> ShownLine:
+def readable(line: Line) -> ShownLine:
     try:
         fields = msgspec.json.decode(line.text, type=dict[str, Any])
     except (msgspec.DecodeError, UnicodeError):  # it was truncated, or something else wrote it
-        return ShownLine(line.node, "", "", line.text[:CHARACTERS_MAX], line.gone)
+        return ShownLine(line.node, "", "", line.text, line.gone)
     time, level, _, part, text = (str(fields.pop(name, "")) for name in ("time", "level", "node", "part", "text"))
     words = " ".join([f"{part}: {text}", *(f"{name}={value}" for name, value in fields.items())])
-    return ShownLine(line.node, time, level, words[:CHARACTERS_MAX], line.gone)
+    return ShownLine(line.node, time, level, words, line.gone)

@@ -92,8 +92,15 @@ class ModelRow(msgspec.Struct, frozen=True, kw_only=True):
     versions: list[VersionRow]
     loaded: list[str] = []  # workers that have it in memory
     rate: float = 0.0  # queries/s, of requests and jobs
-    median: float | None = None  # of requests
+    median: float | None = None  # this and the next four: of the last minute's requests
     p99: float | None = None
+    requests: int = 0
+    error_rate: float | None = None  # the share of faults in those that were not rejected
+    rejected: int = 0  # by the caller's fault
+    memory: int | None = None  # of all its processes
+    restarts: int = 0
+    rollback_to: int = 0  # the version that serves after a rollback; 0: there is none
+    problems: list[Attention] = []
     waiting: int = 0
     queries_done: int = 0
     takes_images: bool = msgspec.field(default=False, name="takes_pictures")
@@ -208,6 +215,8 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     tasks: list[TaskRow]
     requests: list[RequestRow]  # the newest first
     history: Charts
+    recent: Charts  # the last 15 minutes
+    recent_lacks: list[str] = []  # the nodes that have not reported theirs
 
 
 def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
@@ -241,6 +250,7 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
     return msgspec.structs.replace(
         snapshot,
         you=Viewer(actor.name, actor.role.value),
+        attention=[_with_error(issue, schedules) for issue in snapshot.attention],
         models=models,
         schedules=schedules,
         jobs=jobs[:JOBS_SHOWN],
@@ -248,6 +258,12 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
         tasks=tasks,
         requests=requests[:REQUESTS_SHOWN],
     )
+
+
+def _with_error(issue: Attention, schedules: Sequence[ScheduleRow]) -> Attention:
+    """Problems are fetched as a reader, who is not told why a run has failed."""
+    errors = (row.last_error for row in schedules if row.name == issue.schedule and not row.reason)
+    return msgspec.structs.replace(issue, why=next(errors, "") or issue.why)
 
 
 def _without_failed_files(job: JobRow) -> JobRow:

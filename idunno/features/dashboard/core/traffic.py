@@ -1,7 +1,7 @@
 # Traffic counts over an interval, and one day of them in steps.
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import Final
 
@@ -13,6 +13,8 @@ STEP_S: Final = 600
 STEPS: Final = 144
 STEPS_OWED: Final = 6
 """A node that returns within this many steps is asked for the steps that it missed."""
+FINE_STEP_S: Final = 10
+FINE_STEPS: Final = 90
 
 
 class Traffic(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -21,6 +23,11 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True, gc=False):
     queries: int = 0  # of jobs
     classes: tuple[int, ...] = ()  # latency histogram of successful requests
     rows: int = 0  # of these requests
+    rejected: int = 0  # of `failed`, by the caller's fault; release 0.4.0 does not tell them apart
+
+    @property
+    def faults(self) -> int:
+        return self.failed - self.rejected
 
     @property
     def requests(self) -> int:
@@ -32,9 +39,14 @@ class Traffic(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def since(self, earlier: Traffic, seconds: float) -> Traffic:
         """Both count from the start of a gateway. If it has restarted, all of this is new."""
         classes = tuple(now - then for now, then in zip_longest(self.classes, earlier.classes, fillvalue=0))
-        if min((self.failed - earlier.failed, self.rows - earlier.rows, *classes)) < 0:
+        failed, rows, rejected = (
+            self.failed - earlier.failed,
+            self.rows - earlier.rows,
+            self.rejected - earlier.rejected,
+        )
+        if min((failed - rejected, rows, rejected, *classes)) < 0:
             return msgspec.structs.replace(self, seconds=seconds)
-        return Traffic(seconds, self.failed - earlier.failed, 0, classes, self.rows - earlier.rows)
+        return Traffic(seconds, failed, 0, classes, rows, rejected)
 
     def percentile_s(self, share: float, bounds_s: Sequence[float]) -> float | None:
         """The latency at this quantile, interpolated within its bucket."""
@@ -56,19 +68,46 @@ def together(parts: Iterable[Traffic], *, in_turn: bool = False) -> Traffic:
         sum(part.queries for part in parts),
         tuple(map(sum, zip_longest(*(part.classes for part in parts), fillvalue=0))),
         sum(part.rows for part in parts),
+        sum(part.rejected for part in parts),
     )
 
 
 class Charts(msgspec.Struct, frozen=True):
-    """A value for each step of a day; None where this node did not run."""
+    """A value for each step of a period; None where nothing was observed."""
 
     start: int
     step: int
-    requests: int  # of the whole day
+    requests: int  # of the whole period
     rate: list[float | None]
     failed: list[int | None]
     p95: list[float | None]
     batch_rate: list[float | None]
+    faults: list[int | None]
+
+
+def _charts(steps: Sequence[Traffic | None], first: int, step_s: int, bounds_s: Sequence[float]) -> Charts:
+    return Charts(
+        start=first * step_s,
+        step=step_s,
+        requests=sum(step.requests for step in steps if step is not None),
+        rate=[None if step is None else step.per_s(step.requests) for step in steps],
+        failed=[None if step is None else step.failed for step in steps],
+        p95=[None if step is None else step.percentile_s(0.95, bounds_s) for step in steps],
+        batch_rate=[None if step is None else step.per_s(step.queries) for step in steps],
+        faults=[None if step is None else step.faults for step in steps],
+    )
+
+
+def fine_steps(steps: Mapping[int, Traffic], now_s: float) -> dict[int, Traffic]:
+    """Those of the last 15 minutes."""
+    now = int(now_s // FINE_STEP_S)
+    return {at: one for at, one in steps.items() if now - FINE_STEPS < at <= now}
+
+
+def fine_charts(nodes: Collection[Mapping[int, Traffic]], now_s: float, bounds_s: Sequence[float]) -> Charts:
+    first = int(now_s // FINE_STEP_S) - FINE_STEPS + 1
+    steps = ([node[at] for node in nodes if at in node] for at in range(first, first + FINE_STEPS))
+    return _charts([together(parts) if parts else None for parts in steps], first, FINE_STEP_S, bounds_s)
 
 
 class Day(msgspec.Struct):
@@ -77,6 +116,7 @@ class Day(msgspec.Struct):
     own: dict[int, Traffic] = {}
     others: dict[int, Traffic] = {}  # the sum of all other nodes, as reported after the step
     owed: dict[int, list[str]] = {}  # the ids of the nodes that have not reported yet
+    fine: dict[int, Traffic] = {}  # the end of `own`, in fine steps
 
     def add(self, traffic: Traffic, now_s: float) -> None:
         """`traffic` has ended now."""
@@ -86,6 +126,9 @@ class Day(msgspec.Struct):
                 {at: one for at, one in steps.items() if step - STEPS < at <= step} for steps in (self.own, self.others)
             )
         self.own[step] = together([self.own.get(step, Traffic()), traffic], in_turn=True)
+        step = int((now_s - traffic.seconds / 2) // FINE_STEP_S)
+        self.fine[step] = together([self.fine.get(step, Traffic()), traffic], in_turn=True)
+        self.fine = fine_steps(self.fine, now_s)
 
     def due(self, others: Sequence[str], now_s: float) -> dict[int, list[str]]:
         """For each recent finished step, the nodes that have not reported yet."""
@@ -109,12 +152,4 @@ class Day(msgspec.Struct):
             together([self.own[at], others.get(at, Traffic())]) if at in self.own else None
             for at in range(first, first + STEPS)
         ]
-        return Charts(
-            start=first * STEP_S,
-            step=STEP_S,
-            requests=sum(step.requests for step in steps if step is not None),
-            rate=[None if step is None else step.per_s(step.requests) for step in steps],
-            failed=[None if step is None else step.failed for step in steps],
-            p95=[None if step is None else step.percentile_s(0.95, bounds_s) for step in steps],
-            batch_rate=[None if step is None else step.per_s(step.queries) for step in steps],
-        )
+        return _charts(steps, first, STEP_S, bounds_s)

@@ -66,6 +66,7 @@ class Dashboard:
         yield HttpRoute("GET", "/api/snapshot", action(self._snapshot), early=True)
         yield HttpRoute("GET", "/api/events", action(self._events), early=True)
         yield HttpRoute("GET", "/api/models/{model}", action(self._model))
+        yield HttpRoute("GET", "/api/models/{model}/log", action(self._model_log))
         yield HttpRoute("GET", "/api/applications/{model}", action(self._application))
         yield HttpRoute("GET", "/api/trainings", action(self._trainings))
         yield HttpRoute("GET", "/api/audit", action(self._audit))
@@ -73,6 +74,8 @@ class Dashboard:
         yield HttpRoute("POST", "/api/try/{model}", action(self._predict))
         yield HttpRoute("POST", "/api/chat", action(self._chat))
         yield HttpRoute("POST", "/api/deploy/{model}", action(self._deploy))
+        yield HttpRoute("POST", "/api/restart/{model}", action(self._restart))
+        yield HttpRoute("POST", "/api/rollback/{model}", action(self._rollback))
         yield from Tables(self._service, self._clients, self._viewers).routes()
 
     def needs_no_key(self, request: Request) -> bool:
@@ -170,6 +173,23 @@ class Dashboard:
                     async with asyncio.timeout(STORE_S):
                         body["labels"] = (await cluster.signature(model)).labels
         respond_json(request, body)
+
+    async def _model_log(self, request: Request, model: str) -> None:
+        """The query is the `cursor` of the last response."""
+        user = await self._viewers.user(request)
+        after = {node: _number(node, at) for node, at in query_of(request).items()}
+        async with self._clients.cluster_of(user) as cluster:
+            respond_json(request, await cluster.model_logs(model, after=after))
+
+    async def _restart(self, request: Request, model: str) -> None:
+        async with self._clients.cluster_of(await self._viewers.user(request, Role.USER)) as cluster:
+            respond_json(request, {"nodes": await cluster.restart(model)})
+
+    async def _rollback(self, request: Request, model: str) -> None:
+        """The page names the version that its user has confirmed, so two people who roll back at
+        once do not go back twice."""
+        async with self._clients.cluster_of(await self._viewers.user(request, Role.USER)) as cluster:
+            respond_json(request, await cluster.rollback(model, _number("to", query_of(request).get("to", ""))))
 
     async def _application(self, request: Request, model: str) -> None:
         async with self._clients.cluster_of(await self._viewers.viewer(request)) as cluster:
@@ -271,6 +291,12 @@ def _is_for_ollama(request: Request) -> bool:
 
 def _cancel(task: asyncio.Task[Any]) -> None:
     task.cancel()
+
+
+def _number(name: str, text: str) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) < 19):
+        raise InvalidArgument(f"the parameter {name[:40]!r} is {text[:40]!r}: write a whole number")
+    return int(text)
 
 
 def _since_ms(seconds: str) -> int | None:

@@ -1,7 +1,7 @@
 # Counts what this node serves, and keeps one day of the cluster's traffic.
 #
 # Rule 1: this is the dashboard's only cost while no page is open: one poll of the gateway's counts
-#         per minute, one small file if they changed, and one call to each node per step.
+#         in 10 s, one small file per minute if they changed, and one call to each node per step.
 # Rule 2: other nodes' counts are stored, so they outlive those nodes. A node that was down at the
 #         end of a step is asked when it returns.
 from __future__ import annotations
@@ -20,7 +20,7 @@ from idunno.base.errors import IdunnoError, NotFound, NotReady
 from idunno.base.ids import Index, NodeId
 from idunno.coordinator.api import Member, active
 from idunno.coordinator.state_machine.schema.effects import Effect, TaskCompleted
-from idunno.features.dashboard.core.traffic import Day, Traffic, together
+from idunno.features.dashboard.core.traffic import FINE_STEP_S, Day, Traffic, together
 from idunno.gateway.inference.core.stats import Counts
 from idunno.wire.calls import Call, Method, Peers, Registrar, Role
 from idunno.wire.fan_out import ask_all
@@ -29,7 +29,7 @@ log = logging.getLogger("idunno.node")
 
 FILE: Final = "history.json"
 FILE_BYTES_MAX: Final = 1024 * 1024
-POLL_S: Final = 60
+MINUTE_S: Final = 60
 WINDOW_S: Final = 10.0
 """The window of current rates, as in `idunno rates`."""
 TIMEOUT_S: Final = 2.0
@@ -65,6 +65,7 @@ class History:
         """Requests by model, at the last poll."""
         self._began_s, self._counted_queries = now_s(), 0
         self._polls: deque[tuple[float, dict[str, Traffic]]] = deque([(self._began_s, {})], maxlen=64)
+        self._minute: deque[dict[str, Traffic]] = deque([{}], maxlen=MINUTE_S // FINE_STEP_S + 1)  # totals
         self._is_read = self._is_dirty = False
         server.register(STEP, self._step)
 
@@ -84,27 +85,35 @@ class History:
             {one.model: _total(one) for one in counts if one.stats.answered or one.stats.failures} if counts else last
         )
         self.waiting = {one.model: one.waiting for one in counts if one.waiting}
-        seconds = min(max(0.0, now_s - last_s), 2.0 * POLL_S)  # the clock may have been set
+        seconds = min(max(0.0, now_s - last_s), 2.0 * MINUTE_S)  # the clock may have been set
         new = Traffic(seconds, queries=self.queries - self._counted_queries)
         new = together([new, *_since(last, totals, seconds).values()])
         self.day.add(new, now_s)
         self._is_dirty = self._is_dirty or bool(new.requests or new.queries)
         self._counted_queries = self.queries
         self._polls.append((now_s, totals))
-        while len(self._polls) > 2 and not now_s - WINDOW_S <= self._polls[0][0] <= now_s:
+        while len(self._polls) > 2 and not now_s - WINDOW_S <= self._polls[1][0] <= now_s:
             self._polls.popleft()
         first_s, first = self._polls[0]
         return _since(first, totals, max(1.0, now_s - first_s))
 
+    def last_minute(self) -> dict[str, Traffic]:
+        """The requests of each model that had some in about the minute before the last poll."""
+        return _since(self._minute[0], self._polls[-1][1], MINUTE_S)
+
     async def run(self) -> None:
         """Until it is cancelled."""
         await self._read()
+        minute = self._now_s() // MINUTE_S
         while True:
-            await asyncio.sleep(POLL_S - self._now_s() % POLL_S)
+            await asyncio.sleep(FINE_STEP_S - self._now_s() % FINE_STEP_S + 0.005)  # a timer may fire early
             await self.poll()
-            await self._collect()
-            if self._is_dirty:
-                await self.save()
+            self._minute.append(self._polls[-1][1])
+            if minute != self._now_s() // MINUTE_S:
+                minute = self._now_s() // MINUTE_S
+                await self._collect()
+                if self._is_dirty:
+                    await self.save()
 
     async def _collect(self) -> None:
         others = [one for one in self._members() if one.id != self._me]
@@ -138,13 +147,14 @@ class History:
     async def _step(self, call: Call[Step]) -> Traffic:
         if not self._is_read:
             raise NotReady("this node has just started, and has not read its history yet")
-        if self._now_s() - self._polls[-1][0] > POLL_S / 2:  # its own poll is almost due
+        if self._now_s() - self._polls[-1][0] > FINE_STEP_S / 2:  # its own poll is almost due
             await self.poll()
         return self.day.own.get(call.request.step, Traffic())
 
 
 def _total(counts: Counts) -> Traffic:
-    return Traffic(0.0, counts.stats.failed, 0, tuple(counts.stats.classes), counts.stats.rows)
+    stats = counts.stats
+    return Traffic(0.0, stats.failed, 0, tuple(stats.classes), stats.rows, stats.failed - stats.faults)
 
 
 def _since(then: dict[str, Traffic], now: dict[str, Traffic], seconds: float) -> dict[str, Traffic]:

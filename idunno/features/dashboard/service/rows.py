@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from idunno.base.ids import APPLICATION_PREFIX, NodeId
-from idunno.coordinator.api import Member
+from idunno.coordinator.api import Attention, Member
 from idunno.coordinator.state_machine.machine import ClusterStateMachine
 from idunno.coordinator.state_machine.schema.applications import StageRecord, VariantRecord
 from idunno.coordinator.state_machine.schema.names import tracking_name
@@ -38,6 +38,7 @@ from idunno.formats import ensembles
 from idunno.gateway.inference.core.stats import BOUNDS_S
 from idunno.membership.core.messages import State
 from idunno.membership.core.ring import Ring
+from idunno.node.services.attention import shortened
 from idunno.scheduler.state.views import job_waits_for, model_info, row_counts, shown_state
 from idunno.sdfs.core.api import RepairResponse
 
@@ -100,20 +101,26 @@ class Rows:
         vitals: Mapping[str, Vitals],
         rates: Mapping[str, float],
         differs: Mapping[str, str],
+        problems: Sequence[Attention],
     ) -> list[ModelRow]:
         """`rates`: those of jobs."""
         machine, rows = self._machine, []
-        loaded, traffic, waiting = (
-            defaultdict[str, list[str]](list),
-            defaultdict[str, list[Traffic]](list),
-            Counter[str](),
-        )
+        loaded, issues = defaultdict[str, list[str]](list), defaultdict[str, list[Attention]](list)
+        traffic, minutes = defaultdict[str, list[Traffic]](list), defaultdict[str, list[Traffic]](list)
+        waiting, memory, restarts = Counter[str](), Counter[str](), Counter[str]()
+        for problem in problems:
+            issues[problem.model].append(problem)
         for name, reported in vitals.items():
             waiting.update(reported.waiting)
             for model in reported.loaded:
                 loaded[model].append(name)
             for model, part in reported.traffic.items():
                 traffic[model].append(part)
+            for model, part in (reported.minute or reported.traffic).items():
+                minutes[model].append(part)
+            for model, usage in reported.usage.items():
+                memory[model] += usage.memory_bytes
+                restarts[model] += usage.restarts
         active = {member.name for member in members if member.state == "active"}
         known, self._models = self._models, {}
         for record in machine.registry.models():
@@ -124,7 +131,8 @@ class Rows:
                 kept if kept and kept[0] == cache_key else (cache_key, self._model(record, active))
             )
             parts = traffic.get(model)
-            online = together(parts) if parts else None
+            online = together(minutes[model]) if model in minutes else None
+            target = machine.registry.rollback_target(model)
             rows.append(
                 msgspec.structs.replace(
                     kept[1],
@@ -133,6 +141,13 @@ class Rows:
                     rate=round(rates.get(model, 0.0) + sum(part.per_s(part.rows) for part in parts or ()), 1),
                     median=online.percentile_s(0.5, BOUNDS_S) if online else None,
                     p99=online.percentile_s(0.99, BOUNDS_S) if online else None,
+                    requests=online.requests if online else 0,
+                    error_rate=online.faults / max(1, online.requests - online.rejected) if online else None,
+                    rejected=online.rejected if online else 0,
+                    memory=memory.get(model),
+                    restarts=restarts[model],
+                    problems=shortened(issues[model]) if model in issues else [],
+                    rollback_to=target if target > 0 and machine.registry.version(model, target) else 0,
                     waiting=machine.ledger.pending_rows(model) + waiting[model],
                     queries_done=machine.registry.rows_done(model),
                     takes_images=any(vitals[name].loaded[model] for name in loaded[model]),

@@ -25,6 +25,7 @@ from idunno.node.services.status import StatusService
 from idunno.sdfs.client.file_client import FileClient
 from idunno.wire.calls import Peers, Registrar
 from idunno.worker.core.task_times import TaskTimes
+from idunno.worker.hosting.loads import ModelUsage
 
 if TYPE_CHECKING:
     from idunno.node.platform import Platform
@@ -46,6 +47,7 @@ class DashboardService:
         *,
         now_ms: Callable[[], int],
         task_times: Callable[[float], Iterable[TaskTimes]],
+        usage: Callable[[], dict[str, ModelUsage]],
         blocks: Callable[[], int],
         gossip: Callable[[], Mapping[str, int]],
         schedules: ScheduleService | None = None,
@@ -76,7 +78,7 @@ class DashboardService:
             me, disk, peers, server, counts=serving.stats.counts, members=members, now_s=now_s
         )
         applier.subscribe(history.follow, TaskCompleted)
-        VitalsService(name, platform, history, serving.stats, server, task_times=task_times, now_s=now_s)
+        VitalsService(name, platform, history, serving.stats, server, task_times=task_times, usage=usage, now_s=now_s)
         differences = self.drift_tracker = DriftTracker(machine, self._drift.of_cluster)
         self._drift.reported = differences.record
         self._snapshots = Snapshots(

@@ -32,7 +32,7 @@ from idunno.features.dashboard.core.snapshot import (
     seen_by,
 )
 from idunno.features.dashboard.core.task_bars import SHOWN_S, followed
-from idunno.features.dashboard.core.traffic import STEP_S, Charts, Traffic, together
+from idunno.features.dashboard.core.traffic import STEP_S, Charts, Traffic, fine_charts, fine_steps, together
 from idunno.features.dashboard.service.datasets import schedule_row
 from idunno.features.dashboard.service.history import History
 from idunno.features.dashboard.service.rows import Rows, shortfall
@@ -41,6 +41,7 @@ from idunno.features.health.service.drift import DriftTracker
 from idunno.features.schedules.api import ScheduleInfo
 from idunno.gateway.inference.core.stats import BOUNDS_S
 from idunno.node.gateway.user_calls import ANONYMOUS_READER
+from idunno.node.services.attention import shortened
 from idunno.node.services.status import StatusService
 from idunno.sdfs.core.api import REPAIR, Repair
 from idunno.wire.calls import BODY_BYTES_ASSUMED, Actor, Call, Empty, Peers, Registrar, Role
@@ -90,8 +91,9 @@ class Snapshots:
         self._reports: dict[str, tuple[float, Vitals]] = {}  # with the loop's time, by the node's name
         self._tasks: list[TaskRow] = []
         self._requests: list[RequestRow] = []
-        self._charts: tuple[float, Charts] | None = None
+        self._charts: tuple[float, Charts, Charts] | None = None
         self._steps: dict[int, dict[str, Traffic]] = {}  # the last two of other nodes, also of dead ones
+        self._fine: dict[str, dict[int, Traffic]] = {}  # by the node's name, also of dead ones
         self._shortfall: tuple[float, Shortfall | None] | None = None
         self._latest: Snapshot | None = None
         self._fresh_until_s = 0.0
@@ -114,9 +116,13 @@ class Snapshots:
                     self._background.begin(self._differences.poll(), "drift for the dashboard")
             return self._latest
 
+    async def _shown_to(self, viewer: Actor) -> Snapshot:
+        shown = seen_by(viewer, await self.latest())
+        return msgspec.structs.replace(shown, attention=shortened(shown.attention))
+
     async def _watch(self, call: Call[Watch]) -> Empty:
         viewer = Actor("", Role.READER) if call.actor == ANONYMOUS_READER else call.actor
-        shown = seen_by(viewer, await self.latest())
+        shown = await self._shown_to(viewer)
         if not call.request.events:
             await _send(call, msgspec.json.encode(shown))
             return Empty()
@@ -127,21 +133,22 @@ class Snapshots:
                 return Empty()
             # A timer may fire a moment early.
             await asyncio.sleep(self._fresh_until_s - asyncio.get_running_loop().time() + 0.005)
-            before, shown = shown, seen_by(viewer, await self.latest())
+            before, shown = shown, await self._shown_to(viewer)
 
     async def _gathered(self) -> Snapshot:
         await self._statuses.learn_releases()
         members = self._statuses.own_members().members
         status, members, vitals = await asyncio.gather(
-            self._peers.to(self._me).call(STATUS, Status(), timeout_s=STATUS_S, actor=READER),
+            self._peers.to(self._me).call(STATUS, Status(every_problem=True), timeout_s=STATUS_S, actor=READER),
             self._with_http(members),
             self._vitals(members),
         )
         missing = await self._missing(status)
         now_s, rows, rates = self._now_s(), self._rows, self._statuses.job_rates()
-        models = rows.models(members, vitals, rates, self._differences.by_model)
+        models = rows.models(members, vitals, rates, self._differences.by_model, status.attention)
         schedules = self._schedules()
         jobs, runs = rows.jobs_and_runs(rates, schedules, now_s)
+        day, recent = self._history_of({name: one for name, one in vitals.items() if name != status.node}, now_s)
         return Snapshot(
             now=round(now_s, 3),
             you=Viewer("", ""),
@@ -169,7 +176,9 @@ class Snapshots:
             runs=runs,
             tasks=self._tasks,
             requests=self._requests,
-            history=self._day({name: reported for name, reported in vitals.items() if name != status.node}, now_s),
+            history=day,
+            recent=recent,
+            recent_lacks=[one.name for one in members if one.name not in self._fine and one.state != "left"],
         )
 
     async def _missing(self, status: StatusResponse) -> Shortfall | None:
@@ -196,6 +205,7 @@ class Snapshots:
         new = {names[node]: reported for node, reported in responses.items()}
         self._reports = {name: self._reports[name] for name in names.values() if name in self._reports}
         self._reports.update((name, (loop_s, reported)) for name, reported in new.items())
+        self._fine |= {name: self._fine.get(name, {}) | one.fine for name, one in new.items() if one.fine}
         self._tasks = followed(self._tasks, (bar for reported in new.values() for bar in reported.tasks), self._now_s())
         if requests := {request.request: request for reported in new.values() for request in reported.requests}:
             requests.update((request.request, request) for request in self._requests)
@@ -206,14 +216,14 @@ class Snapshots:
 
     async def _call(self, node: NodeId, name: str, nodes: int, loop_s: float) -> Vitals:
         requests = max(2, 2 * REQUESTS_SHOWN // nodes)
-        asked = AskVitals(SHOWN_S, 0, requests)
+        seconds, after = SHOWN_S, 0
         if (kept := self._reports.get(name)) is not None:
-            asked = AskVitals(
-                loop_s - kept[0] + TIMEOUT_S, kept[1].newest if kept[0] > loop_s - LATE_S else 0, requests
-            )
+            seconds, after = loop_s - kept[0] + TIMEOUT_S, kept[1].newest if kept[0] > loop_s - LATE_S else 0
+        asked = AskVitals(seconds, after, requests, max(self._fine.get(name, ()), default=0))
         return await self._peers.to(node).call(VITALS, asked, timeout_s=TIMEOUT_S)
 
-    def _day(self, others: Mapping[str, Vitals], now_s: float) -> Charts:
+    def _history_of(self, others: Mapping[str, Vitals], now_s: float) -> tuple[Charts, Charts]:
+        """The last day, and the last 15 minutes."""
         if self._charts is None or abs(now_s - self._charts[0]) >= CHARTS_S:
             step = int(now_s // STEP_S)
             self._steps = {
@@ -222,8 +232,10 @@ class Snapshots:
                 for at in (step - 1, step)
             }
             recent = {at: together(parts.values()) for at, parts in self._steps.items()}
-            self._charts = now_s, self._history.day.charts(recent, now_s, BOUNDS_S)
-        return self._charts[1]
+            self._fine = {name: kept for name, steps in self._fine.items() if (kept := fine_steps(steps, now_s))}
+            fine = fine_charts(self._fine.values(), now_s, BOUNDS_S)
+            self._charts = now_s, self._history.day.charts(recent, now_s, BOUNDS_S), fine
+        return self._charts[1:]
 
 
 async def _send(call: Call[Watch], content: bytes) -> None:

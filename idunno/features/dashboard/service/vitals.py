@@ -15,6 +15,7 @@ from idunno.gateway.inference.core.history import PastRequest
 from idunno.node.gateway.stats import GatewayStats
 from idunno.wire.calls import Call, Method, Registrar, Role
 from idunno.worker.core.task_times import TaskTimes
+from idunno.worker.hosting.loads import ModelUsage
 
 if TYPE_CHECKING:
     from idunno.node.platform import Platform
@@ -29,6 +30,7 @@ class AskVitals(msgspec.Struct, frozen=True):
     seconds: float  # how far back tasks are wanted
     after: int  # the number of the newest request that the caller knows
     requests: int  # at most this many
+    fine_from: int | None = None  # the first fine step that is wanted
 
 
 class Vitals(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,6 +45,10 @@ class Vitals(msgspec.Struct, frozen=True, kw_only=True):
     tasks: list[TaskRow]
     requests: list[RequestRow]
     newest: int  # the number of the newest request
+    # Release 0.4.0 does not report the rest.
+    minute: dict[str, Traffic] = {}  # by model
+    usage: dict[str, ModelUsage] = {}
+    fine: dict[int, Traffic] = {}
 
 
 VITALS: Final = Method("node.vitals", AskVitals, Vitals, Role.NODE)
@@ -61,10 +67,11 @@ class VitalsService:
         server: Registrar,
         *,
         task_times: Callable[[float], Iterable[TaskTimes]],
+        usage: Callable[[], dict[str, ModelUsage]],
         now_s: Callable[[], float],
     ) -> None:
         self._name, self._platform, self._history, self._stats = name, platform, history, stats
-        self._task_times, self._now_s = task_times, now_s
+        self._task_times, self._usage, self._now_s = task_times, usage, now_s
         self._ahead_s = 0.0  # the offset of `now_s` from the loop's clock
         server.register(VITALS, self._vitals)
 
@@ -74,7 +81,7 @@ class VitalsService:
         requests = []
         if traffic or not asked.after:
             requests = await self._stats.requests(after=asked.after, limit=min(asked.requests, REQUESTS_MAX))
-        step = int(self._now_s() // STEP_S)
+        step, first = int(self._now_s() // STEP_S), asked.fine_from
         return Vitals(
             load=round(platform.load(), 2),
             cores=platform.cores,
@@ -90,6 +97,9 @@ class VitalsService:
             tasks=self._bars(min(asked.seconds, SHOWN_S)),
             requests=[_row(request) for request in requests],
             newest=requests[0].number if requests else max(1, asked.after),
+            minute=history.last_minute(),
+            usage=self._usage(),
+            fine={at: one for at, one in history.day.fine.items() if first is not None and at >= first},
         )
 
     def _bars(self, seconds: float) -> list[TaskRow]:

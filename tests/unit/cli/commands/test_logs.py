@@ -1,8 +1,12 @@
 # `idunno grep`: lines of all nodes' logs, and which nodes did not answer.
 from __future__ import annotations
 
+import json
+import sys
 import time
 
+from idunno.base.times import iso_time
+from idunno.grep.follow import OVERLAP_MS, Follower
 from idunno.grep.messages import Line
 from tests.unit.cli.support import Terminal
 
@@ -26,6 +30,39 @@ def test_grep_prints_lines_a_summary_and_who_did_not_answer(idunno: Terminal) ->
     query = idunno.fake.world.asked("grep.query")[1]
     assert (query.before, query.after) == (5, 2)
     assert idunno.ok("grep", "-c", "x").out.splitlines()[-1] == "n1: 2"
+
+
+def logged(at_ms: int, node: str = "n1", **fields: str) -> Line:
+    entry = {"time": iso_time(at_ms), "level": "error", "node": node, "part": "worker", "text": "failed"}
+    return Line(node, "node.jsonl", 7, json.dumps(entry | fields))
+
+
+def test_only_plain_logs_on_a_terminal_is_rewritten_and_it_obeys_no_text(idunno: Terminal, monkeypatch) -> None:
+    (line,) = idunno.fake.world.log_lines = [logged(0, trace="a\x1b[2J\nb")]
+    assert idunno.ok("logs").out == f"n1:7: {line.text}\n"
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setenv("NO_COLOR", "1")
+    assert idunno.ok("logs").out == f"{iso_time(0)} n1 error   worker: failed trace=a\\x1b[2J\n    b\n"
+    assert idunno.ok("logs", ".").out == f"n1:7: {line.text}\n"
+    assert idunno.ok("logs", "--json").json["matches"][0]["text"] == line.text
+    assert idunno("logs", "-f", "-c").status == 2
+
+
+def test_following_shows_each_line_once_also_a_twin_and_one_of_a_node_that_missed_a_search() -> None:
+    now, follower = 10 * OVERLAP_MS, Follower(0)
+    first, other, late = logged(now), logged(now - 9, "n2"), logged(now - 5, "n2")
+    assert follower.new([other, first], now, truncated=False) == [other, first]
+    assert follower.new([first, first], now + 2000, truncated=False) == [first]
+    assert follower.new([other, late, first, first], now + 4000, truncated=False) == [late]
+    assert follower.since_ms == now + 4000 - OVERLAP_MS
+    follower.new([other], now + 6000, truncated=True)
+    assert follower.since_ms == now + 6000
+
+
+def test_following_does_not_run_ahead_of_the_nodes_clocks() -> None:
+    follower = Follower(0)
+    follower.new([logged(1000)], 3 * OVERLAP_MS, truncated=False)
+    assert follower.since_ms <= 1000
 
 
 def test_the_bounds_of_grep_are_those_of_the_nodes() -> None:

@@ -11,7 +11,7 @@ from idunno.features.dashboard.core.keys import COOKIE_S, LINK_S, Signer
 from idunno.features.dashboard.core.log_lines import newest
 from idunno.features.dashboard.core.snapshot import changes, seen_by
 from idunno.features.dashboard.core.task_bars import BARS_MAX, Computed, bars, followed
-from idunno.features.dashboard.core.traffic import STEP_S, STEPS, Day, Traffic
+from idunno.features.dashboard.core.traffic import STEP_S, STEPS, Day, Traffic, fine_charts
 from idunno.grep.messages import Line
 from idunno.wire.calls import Actor, Role
 from tests.browser.scenes import SCENES, snapshot
@@ -51,6 +51,31 @@ def test_a_day_is_bounded_has_gaps_and_adds_the_other_nodes():
     assert (charts.rate[-3:-1], charts.failed[-2:], charts.batch_rate[-1]) == ([1.0, 2.0], [10, 15], 2.0)
     assert 0.001 < charts.p95[-3] < 0.01
     assert len(msgspec.json.encode(day)) < 10_000
+
+
+def test_fine_steps_are_bounded_add_up_over_nodes_and_tell_faults_from_bad_requests():
+    day = Day()
+    for step in range(1, 201):
+        day.add(Traffic(10.0, 3, 0, (7,), rejected=2), NOW + 10 * step)
+    charts = fine_charts([day.fine, {max(day.fine): Traffic(10.0, 20)}], NOW + 2000, (0.001,))
+    assert len(day.fine) <= len(charts.rate) == 90
+    assert (charts.rate[-3:], charts.faults[-3:]) == ([1.0, 3.0, None], [1, 21, None])
+
+
+def test_the_history_of_an_earlier_release_opens():
+    day = msgspec.json.decode(b'{"own":{"7":[600.0,2,0,[5],5]},"others":{},"owed":{}}', type=Day)
+    assert (day.own[7].requests, day.own[7].faults, day.fine) == (7, 2, {})
+
+
+@pytest.mark.parametrize(
+    ("name", "role"), [("root", Role.ADMIN), ("ana", Role.USER), ("bob", Role.USER), ("", Role.READER)]
+)
+def test_only_its_owners_and_admins_are_told_why_a_schedule_failed(name, role):
+    whole = snapshot(SCENES["calm"], NOW)
+    row = msgspec.structs.replace(whole.schedules[0], owner="ana", reason="", last_error="no column age")
+    issue = Attention("soon", "It failed", "Admins can see why.", "idunno schedule ls", schedule=row.name)
+    seen = seen_by(Actor(name, role), msgspec.structs.replace(whole, attention=[issue], schedules=[row]))
+    assert ("no column age" in seen.attention[0].why) == (name in ("root", "ana"))
 
 
 def test_a_new_gateway_counts_from_nothing():

@@ -104,7 +104,7 @@ async def test_without_a_name_there_is_only_the_empty_page():
         assert (await site.ask("GET /dashboard/..%2Fapi.py"))[0] == 404
         for path in ("", "metrics", "models", "api/snapshot", "api/events", "api/logs", "api/models/digits", "?key=x"):
             assert (await site.ask(f"GET /{path}"))[0] == 401, path
-        for path in ("try", "deploy"):
+        for path in ("try", "deploy", "restart", "rollback"):
             # The body never comes, and is not waited for.
             head, _, writer = await site.send(f"POST /api/{path}/digits", "content-length: 50000000\r\n")
             writer.close()
@@ -151,6 +151,22 @@ async def test_a_browser_acts_as_its_user_until_that_is_revoked():
         assert await events.readuntil(b"\r\n\r\n") == b"0\r\n\r\n"
         writer.close()
         assert (await site.ask("POST /api/try/digits", ada, b"[1, 2, 3, 4]"))[0] == 401
+
+
+@pytest.mark.parametrize("line", ["POST /api/restart/m", "POST /api/rollback/m?to=1", "GET /api/models/m/log"])
+async def test_the_tools_for_an_incident_need_the_proof_and_the_pages_own_origin(line):
+    async with serving() as site:
+        ada = await site.sign_in()
+        assert (await site.ask(line, ada.partition("x-idunno-proof")[0]))[0] == 401
+        assert (await site.ask(line, f"{ada}origin: https://gpu-box:9999\r\n"))[0] == 403
+
+
+async def test_a_rollback_needs_a_version_and_a_log_a_cursor_of_numbers():
+    async with serving() as site:
+        ada = await site.sign_in()
+        for query in ("", "?to=0", "?to=-1", f"?to={'9' * 30}"):
+            assert (await site.ask(f"POST /api/rollback/m{query}", ada))[0] == 400, query
+        assert (await site.ask("GET /api/models/m/log?n1=x", ada))[0] == 400
 
 
 async def test_one_viewer_cannot_take_all_event_streams(monkeypatch):

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from idunno.base.errors import NotFound, Unavailable
 from idunno.features.dashboard.core.traffic import STEP_S, Traffic
-from idunno.features.dashboard.service.history import POLL_S, History
+from idunno.features.dashboard.service.history import MINUTE_S, History
 from idunno.features.dashboard.service.metrics import of_cluster, of_models
 from idunno.features.dashboard.service.snapshots import Snapshots
 from idunno.gateway.inference.core.stats import BOUNDS_S, Counts, RequestStats
@@ -82,13 +82,28 @@ async def test_the_history_asks_each_node_once_a_step_and_outlives_a_restart():
 
 
 @pytest.mark.virtual_time
+async def test_a_burst_is_in_its_fine_step_without_an_open_page_and_leaves_the_last_minute():
+    others = Others()
+    history = others.history()
+    running = asyncio.create_task(history.run())
+    await asyncio.sleep(25)
+    others.stats.add(5, 0.0, 0.0005, count=5)
+    await asyncio.sleep(50)
+    assert [step.requests for step in history.day.fine.values()] == [0, 0, 5, 0, 0, 0, 0]
+    assert history.last_minute()["digits"].requests == 5
+    await asyncio.sleep(20)
+    running.cancel()
+    assert history.last_minute() == {}
+
+
+@pytest.mark.virtual_time
 async def test_a_killed_node_loses_a_minute_at_most_and_one_that_was_away_tells_its_part_later():
     others = Others()
     me, away = others.members[:2]
     others.members = [me, replace(away, state="failed"), others.members[-1]]
     running = asyncio.create_task(others.history().run())
     others.stats.add(1, 0.0005, 0.0)
-    await asyncio.sleep(POLL_S + 1)
+    await asyncio.sleep(MINUTE_S + 1)
     running.cancel()  # without `save`
     now_s, others.stats = others.now_s(), RequestStats()
     history = others.history()
@@ -96,7 +111,7 @@ async def test_a_killed_node_loses_a_minute_at_most_and_one_that_was_away_tells_
     await asyncio.sleep(STEP_S + 1)
     assert history.day.charts({}, now_s, BOUNDS_S).requests == 1
     others.members[1] = away
-    await asyncio.sleep(3 * POLL_S)
+    await asyncio.sleep(3 * MINUTE_S)
     running.cancel()
     assert history.day.charts({}, now_s, BOUNDS_S).requests == 1 + 600
 

@@ -1,26 +1,31 @@
 // Models: the state of each; the selected one is shown beside the list, with a form to try it.
 import { html, list, part } from '../dom.js'
 import { Where } from '../ring.js'
-import { State, Command, Empty, following, many, rate, took, count, span } from '../ui.js'
+import { State, Command, Empty, following, isFailing, bytes, percent, many, rate, took, count, span } from '../ui.js'
 import { Choose } from '../drop.js'
 import { call } from '../store.js'
 import { Try } from './try.js'
 import { Chat } from './chat.js'
 import { Accuracy } from './accuracy.js'
 import { Drift } from './drift.js'
+import { Issue } from './now.js'
+import { Actions, Log } from './incident.js'
 
-const COLUMNS = [['model', 'Model', ''], ['state', 'State', 'word'], ['rate', 'Queries/s', 'n'], ['median', 'p50', 'n extra'], ['p99', 'p99', 'n'], ['waiting', 'Waiting', 'n extra']]
-const stateOf = m => m.differs && m.state === 'deployed' ? 'differs' : m.state
+const COLUMNS = [['model', 'Model', ''], ['state', 'State', 'word'], ['rate', 'Queries/s', 'n'], ['error_rate', 'Errors', 'n'], ['median', 'p50', 'n extra'], ['p99', 'p99', 'n wide'], ['waiting', 'Waiting', 'n extra'], ['memory', 'Memory', 'n extra'], ['restarts', 'Restarts', 'n extra']]
+const stateOf = m => m.state !== 'deployed' ? m.state : isFailing(m) ? 'failing' : m.differs ? 'differs' : m.state
+const isDown = m => m.state !== 'deployed' || isFailing(m)
 const quietZero = html`<span class="quiet">0</span>`
+const Errors = ({ error_rate: share }) => share === null ? '–' : html`<span class=${share ? 'bad' : 'quiet'}>${share > 0 && share < 0.01 ? '< 1 %' : percent(share)}</span>`
+const memoryOf = m => m.memory ? bytes(m.memory) : '–'
 
 const Row = part(() => ({ m, machines, open }) => {
   const off = m.state !== 'deployed', label = m.workers.length ? `on ${m.workers.join(', ')}` : 'on no machine'
   return html`<tr class="${open ? 'selected' : ''} ${off ? 'off' : ''}">
     <td class="glyph">${Where({ on: machines.map(name => m.workers.includes(name)), label })}</td>
-    <th scope="row"><a class="name" href="#/models/${encodeURIComponent(m.model)}" aria-current=${open ? 'true' : null}>${m.model}</a> <span class="quiet">v${m.version}</span>${(off || m.differs) && html`<span class="narrow">${State(stateOf(m))}</span>`}</th>
+    <th scope="row"><a class="name" href="#/models/${encodeURIComponent(m.model)}" aria-current=${open ? 'true' : null}>${m.model}</a> <span class="quiet">v${m.version}</span>${stateOf(m) !== 'deployed' && html`<span class="narrow">${State(stateOf(m))}</span>`}</th>
     <td class="word">${State(stateOf(m))}</td>
-    <td class="n">${off ? '–' : m.rate ? rate(m.rate) : quietZero}</td><td class="n extra">${off ? '–' : took(m.median)}</td><td class="n">${off ? '–' : took(m.p99)}</td>
-    <td class="n extra">${m.waiting ? count(m.waiting) : quietZero}</td></tr>`
+    <td class="n">${off ? '–' : m.rate ? rate(m.rate) : quietZero}</td><td class="n">${Errors(m)}</td><td class="n extra">${off ? '–' : took(m.median)}</td><td class="n wide">${off ? '–' : took(m.p99)}</td>
+    <td class="n extra">${m.waiting ? count(m.waiting) : quietZero}</td><td class="n extra">${memoryOf(m)}</td><td class="n extra">${m.restarts ? count(m.restarts) : quietZero}</td></tr>`
 })
 
 const Machines = names => names.length ? names.map((name, i) => html`${i > 0 && ', '}<a href="#/machines/${encodeURIComponent(name)}">${name}</a>`) : 'none'
@@ -38,14 +43,21 @@ const Details = part((redraw, signal) => {
     about = response.error && about ? about : form === about?.form ? { ...about, quality: response.quality, accuracy: response.accuracy, source: response.source } : { ...response, form }
     redraw()
   }
-  return ({ m, machines, now }) => {
+  return ({ m, machines, now, you }) => {
     const wanted = `${m.version} ${m.state} ${Math.floor(now / (about?.error || about?.inputs === null ? 3 : 60))}`, why = m.why || `${many(m.workers.length, 'worker')} can serve it`
     if (wanted !== fetchedFor) load(m, fetchedFor = wanted)
+    const owns = you.role === 'admin' || (Boolean(you.name) && [m.owner, ...m.co_owners].includes(you.name))
     const takesRows = m.runtime !== 'web' || Boolean(about?.route)
     return html`<aside class="model" aria-label=${m.model}>
       <div class="top">${Where({ size: 52, on: machines.map(name => m.workers.includes(name)), label: '' })}
-        <div><h2>${m.model}</h2><p>${State(m.state)} version ${m.version}</p></div><a class="close" href="#/models" aria-label="Close ${m.model}">✕</a></div>
-      <p class="why ${m.state}">${/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why}.</p>
+        <div><h2>${m.model}</h2><p>${State(stateOf(m))} version ${m.version}</p></div><a class="close" href="#/models" aria-label="Close ${m.model}">✕</a></div>
+      ${m.problems.length > 0 && html`<ul class="issues">${m.problems.map(problem => Issue(problem, now))}</ul>`}
+      <p class="why ${m.state}" hidden=${isFailing(m) && !m.why}>${/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why}.</p>
+      <div class="health"><div><h3>Health</h3><dl><dt>Errors</dt><dd>${m.requests ? html`${Errors(m)} of ${many(m.requests - m.rejected, 'request')}` : 'no request'} in the last minute</dd>
+        ${m.rejected > 0 && html`<dt>Bad requests</dt><dd>${count(m.rejected)} more, by the callers' fault</dd>`}
+        <dt>Memory</dt><dd>${memoryOf(m)}</dd><dt>Restarts</dt><dd>${count(m.restarts)}${m.restarts > 0 && ', after a crash or a kill'}</dd></dl>
+        ${owns && you.role !== 'reader' && Actions({ m })}</div>
+        <div><h3>Log</h3>${owns ? Log({ model: m.model, tick: Math.floor(now / 3) }) : html`<p class="note">Its owners and admins can read the log, restart it and roll it back.${!you.name && html` Sign in with <code>idunno dashboard</code>.`}</p>`}</div></div>
       ${about?.error && html`<p class="bad">✕ ${about.error}</p>`}
       <div class="parts"><div>${list(m.state === 'deployed' && about?.inputs && takesRows ? [about] : [], a => a.form, a => a.chat ? Chat({ model: m.model }) : Try({ model: m.model, inputs: a.inputs, schema: a.schema, samples: a.samples, images: a.pictures, takesAudio: a.audio, labels: a.labels, contributions: a.contributions }))}</div>
       <div>${about?.accuracy?.task && Accuracy(about.accuracy)}
@@ -55,8 +67,7 @@ const Details = part((redraw, signal) => {
         ${about?.inputs && takesRows && html`<dt>Inputs</dt><dd>${about.inputs.slice(0, 6).map(specOf).join('; ')}${about.inputs.length > 6 && ` and ${about.inputs.length - 6} more`}</dd>`}
         ${about?.source && html`<dt>Source</dt><dd>${about.source.replace(/(@[0-9a-f]{8})[0-9a-f]{32}$/, '$1')}</dd>`}
         <dt>Kind, weight</dt><dd>${m.runtime}, ${m.weight}</dd><dt>Served</dt><dd>${many(m.queries_done, 'row')}${m.batch_size > 0 && `, ${count(m.batch_size)} per task`}</dd></dl>
-      <h3>Versions</h3><ul class="versions">${m.versions.slice(0, 6).map(v => html`<li><b>${v.version}</b> ${State(v.state, v.state === 'deployed' ? 'serving' : v.state)} <span class="quiet">${span(now - v.created)} ago${v.deployer && `, by ${v.deployer}`}</span></li>`)}</ul>
-      ${m.versions.some(v => v.version < m.version && v.state === 'kept') && Command({ text: `idunno rollback ${m.model}` })}</div></div></aside>`
+      <h3>Versions</h3><ul class="versions">${m.versions.slice(0, 6).map(v => html`<li><b>${v.version}</b> ${State(v.state, v.state === 'deployed' ? 'serving' : v.state)} <span class="quiet">${span(now - v.created)} ago${v.deployer && `, by ${v.deployer}`}</span></li>`)}</ul></div></div></aside>`
   }
 })
 
@@ -78,7 +89,7 @@ function Applications(applications) {
 
 // The names of the models that contain `find`, in the selected order.
 function sorted(models, find, column, down) {
-  const trouble = m => m.state !== 'deployed' ? 0 : m.differs ? 1 : 2, sign = down ? -1 : 1
+  const trouble = m => isDown(m) ? 0 : m.differs ? 1 : 2, sign = down ? -1 : 1
   return models.filter(m => m.model.includes(find.trim().toLowerCase())).sort((a, b) => column === 'model' ? -sign * a.model.localeCompare(b.model)
     : column === 'state' ? -sign * (trouble(a) - trouble(b)) || a.model.localeCompare(b.model) : sign * (a[column] - b[column])).map(m => m.model)
 }
@@ -94,21 +105,21 @@ export const Models = part((redraw, signal) => {
     return html`<th scope="col" class=${kind} aria-sort=${here ? (down ? 'descending' : 'ascending') : null}>
       <button type="button" .onclick=${by}>${text}<i aria-hidden="true">${here && (down ? '↓' : '↑')}</i></button></th>`
   }
-  return ({ data: { models, applications, members, now }, item }) => {
+  return ({ data: { models, applications, members, now, you }, item }) => {
     if (!models.length) return Empty('No model yet', html`<p>Drop a model's file or folder anywhere on this page. It is replicated, loaded by workers with enough memory, and served by every machine.</p>
       ${Command({ text: 'idunno deploy digits examples/digits/digits.onnx' })}${Choose('Choose a file')}`)
     if (machines.length !== members.length || members.some((m, i) => m.name !== machines[i])) machines = members.map(m => m.name) // kept while it is the same, so that rows are too
     const names = models.map(m => m.model).join()
     if (!order || known !== names) order = sorted(models, find, column, down)
     known = names
-    const by = new Map(models.map(m => [m.model, m])), chosen = by.get(item), failed = models.filter(m => m.state !== 'deployed').length
+    const by = new Map(models.map(m => [m.model, m])), chosen = by.get(item), failed = models.filter(isDown).length
     const rows = follow(order.map(name => by.get(name)).filter(Boolean), 'model')
-    return html`<div class="title"><h1>${many(models.length, 'model')}</h1><p>${failed ? `${failed} ${failed === 1 ? 'is' : 'are'} not serving.` : 'All are serving.'} The small ring shows where each runs.</p>
+    return html`<div class="title"><h1>${many(models.length, 'model')}</h1><p>${failed ? `${failed} ${failed === 1 ? 'is' : 'are'} failing or not serving.` : 'All are serving.'} The small ring shows where each runs.</p>
         <div class="tools"><input type="search" placeholder="Find a model" aria-label="Find a model" .value=${find} .oninput=${search}>${Choose('Deploy')}</div></div>
       <div class="split ${chosen ? 'open' : ''} ${models.length > 16 ? 'long' : models.length + applications.length <= 5 ? 'short' : ''}"><div class="wrap list"><table class=${models.length > 40 ? 'dense' : ''}><thead><tr><th><span class="hidden">Machines</span></th>
         ${COLUMNS.map(Heading)}</tr></thead>
         <tbody>${list(rows, m => m.model, m => Row({ m, machines, open: m.model === chosen?.model }))}</tbody></table>
         ${!rows.length && html`<p class="none">No model has “${find}” in its name.</p>`}${applications.length > 0 && Applications(applications)}</div>
-      ${list(chosen ? [chosen] : [], m => m.model, m => Details({ m, machines, now }))}</div>`
+      ${list(chosen ? [chosen] : [], m => m.model, m => Details({ m, machines, now, you }))}</div>`
   }
 })

@@ -1,38 +1,45 @@
 // The overview: issues that need attention, each with its next command, then the statistics of the
-// last day.
+// last day or the last 15 minutes.
 import { html, list, part } from '../dom.js'
 import { Ring } from '../ring.js'
-import { Day, time } from '../chart.js'
-import { Command, State, word, many, rate, took, count, span, withCode, WITH_KEY } from '../ui.js'
+import { Chart, time } from '../chart.js'
+import { Command, State, isFailing, word, many, rate, took, count, span, withCode, WITH_KEY } from '../ui.js'
 import { Choose } from '../drop.js'
 
 const link = ({ node, model, stream, command }) => command?.startsWith('idunno schedule ') ? '#/datasets' : stream ? '#/work' : node ? `#/machines/${encodeURIComponent(node)}` : model ? `#/models/${encodeURIComponent(model)}` : '#/machines'
 const sum = values => values.reduce((a, b) => a + b, 0)
 
-function Issue({ level, title, why, command, since, node, model, stream }, now) {
+export function Issue({ level, title, why, command, since, node, model, stream }, now) {
   return html`<li class="issue ${level}">
     <p class="when"><i aria-hidden="true">${level === 'now' ? '✕' : '◐'}</i> ${level === 'now' ? 'Now' : 'Soon'}</p>
     <div><h2><a href=${link({ node, model, stream, command })}>${title}</a></h2><p>${withCode(why)}</p>${Command({ text: command })}</div>
     <p class="since">${since > 0 && `for ${span(now - since)}`}</p></li>`
 }
 
+const PERIODS = { recent: '15 min', history: '24 h' }
+let period = 'history' // it stays while other views are open
+
 // Current values; while the pointer is in a chart, all four show that moment.
 const Stats = part(redraw => {
   let at = null
   const onPoint = index => { if (index !== at) { at = index; redraw() } }
-  return ({ data: { history, status, models } }) => {
+  const choose = id => { period = id; at = null; redraw() }
+  return ({ data }) => {
+    const { [period]: history, recent_lacks: lacks, status, models } = data, last = PERIODS[period], rejected = sum(history.failed) - sum(history.faults)
     const total = history.requests, slowest = models.filter(m => m.rate > 0 && m.p99).sort((a, b) => b.p99 - a.p99)[0]
     const stats = [
-      ['Requests per second', 'rate', rate(status.rate), rate, `${count(total)} in 24 h`],
+      ['Requests per second', 'rate', rate(status.rate), rate, `${count(total)} in ${last}`],
       ['p95 latency', 'p95', took(history.p95.slice(-2).findLast(Boolean)), took, slowest ? `slowest model: ${slowest.model}` : ''],
-      ['Failed requests', 'failed', count(sum(history.failed)), count, `of ${count(total)} in 24 h`],
+      ['Failed requests', 'faults', count(sum(history.faults)), count, `of ${count(total)} in ${last}${rejected ? `; also ${count(rejected)} bad` : ''}`],
       ['Job queries per second', 'batch_rate', rate(status.batch_rate), rate, status.queue ? `${count(status.queue)} queued` : 'none queued'],
     ]
-    return html`<section class="stats" aria-label="Statistics of the last 24 hours">${stats.map(([title, field, value, format, note]) => {
+    return html`<p class="periods note">${Object.entries(PERIODS).map(([id, text]) => html`<button type="button" aria-pressed=${id === period} .onclick=${() => choose(id)}>Last ${text}</button>`)}
+      ${period === 'recent' && lacks.length > 0 && html`<span>Without the traffic of ${lacks.length > 5 ? many(lacks.length, 'machine') : lacks.join(', ')} (no response, or an earlier release).</span>`}</p>
+      <section class="stats" aria-label="Statistics of the last ${last}">${stats.map(([title, field, value, format, note]) => {
       const show = x => x === null || x === undefined ? '–' : format(x)
       return html`<div><h2>${title}</h2><p class="stat">${at === null ? value : show(history[field][at])}</p>
-        <p class="note">${at === null ? note : `at ${time(history.start + at * history.step)}`}</p>
-        ${Day({ history, field, title, format, at, onPoint, kind: field === 'failed' ? 'bars' : 'line' })}</div>`
+        <p class="note">${at === null ? note : `at ${time(history.start + at * history.step, history.step)}`}</p>
+        ${Chart({ history, field, title: `${title}, last ${last}`, format, at, onPoint, kind: field === 'faults' ? 'bars' : 'line' })}</div>`
     })}</section>`
   }
 })
@@ -47,7 +54,7 @@ function First() {
 export function Now({ data }) {
   const { members, models, attention, status, now } = data
   const up = members.filter(m => m.state === 'active').length, urgent = attention.filter(a => a.level === 'now').length
-  const serving = models.filter(m => m.state === 'deployed').length, differing = models.filter(m => m.differs)
+  const serving = models.filter(m => m.state === 'deployed' && !isFailing(m)).length, differing = models.filter(m => m.differs)
   const title = attention.length ? `${word(attention.length)} ${attention.length === 1 ? 'issue needs' : 'issues need'} attention.`
     : models.length ? 'Nothing needs attention.' : 'Ready for a first model.'
   const facts = [members.length === 1 ? 'The machine is up' : up === members.length ? `All ${many(up, 'machine')} are up` : `${up} of ${many(members.length, 'machine')} ${up === 1 ? 'is' : 'are'} up`,

@@ -1,0 +1,64 @@
+// What a model's owners and admins have in an incident: its log, a restart and a rollback.
+import { html, list, part } from '../dom.js'
+import { call } from '../store.js'
+import { clock, withCode } from '../ui.js'
+
+const LINES_MAX = 500
+const sourceOf = line => `${clock(Date.parse(line.time) / 1000)} ${line.node} v${line.version} [${line.process}]`
+
+// New lines are fetched at each `tick`, so a hidden page asks for none.
+export const Log = part((redraw, signal) => {
+  let lines = [], last = null, error = '', isCut = false, isLoading = false, fetchedFor = null
+  const load = async model => {
+    isLoading = true
+    try {
+      last = await call(`/api/models/${encodeURIComponent(model)}/log`, last?.cursor, { signal })
+      isCut ||= last.truncated || lines.length + last.lines.length > LINES_MAX
+      lines = [...lines, ...last.lines.slice(-LINES_MAX).map(line => ({ source: sourceOf(line), text: line.text }))].slice(-LINES_MAX)
+      error = ''
+    } catch (failure) { error = failure.message }
+    isLoading = false
+    redraw()
+  }
+  const Line = ({ source, text }, i) => html`<li>${source !== lines[i - 1]?.source && html`<span class="quiet">${source}</span>`}<p>${text}</p></li>`
+  return ({ model, tick }) => {
+    if (tick !== fetchedFor && !isLoading) { fetchedFor = tick; load(model) }
+    const silent = Object.keys(last?.unreachable || {})
+    return html`${lines.length ? html`<div class="printed" tabindex="0" role="region" aria-label="Log of ${model}"><ol>${list(lines, line => line, Line)}</ol></div>`
+      : last && html`<p class="note">It has printed nothing since its workers started.</p>`}
+      ${isCut && html`<p class="note">These are the newest lines. <code>idunno logs --model ${model}</code> prints all that are kept.</p>`}
+      ${silent.length > 0 && html`<p class="note warn">No response from ${silent.join(', ')}.</p>`}
+      ${error && html`<p class="note bad">✕ ${withCode(error)}</p>`}`
+  }
+})
+
+const restart = () => ({
+  route: 'restart', verb: 'Restart', doing: 'Restarting…', done: ({ nodes }) => nodes.length ? `Restarted on ${nodes.join(', ')}.` : 'No process was running.',
+  effect: 'Its processes are replaced one by one, and lose what they hold in memory.',
+})
+const rollback = ({ version, owner, rollback_to: to }) => ({
+  route: 'rollback', args: { to }, verb: 'Roll back', doing: 'Rolling back…',
+  done: info => `Rolled back to version ${info.version}.${info.owner === owner ? '' : ` The model now belongs to ${info.owner}.`}`,
+  effect: to === version ? `The rollout of the new version ends, and version ${to} gets all requests.` : `Version ${to} replaces version ${version} as soon as it has loaded.`,
+})
+
+// The action is fixed when its dialog opens: the model may change before the user confirms.
+export const Actions = part(redraw => {
+  let action = null, outcome = null, isRunning = false
+  const dialog = () => document.getElementById('confirm')
+  const ask = chosen => { action = chosen; redraw(); dialog().showModal() }
+  const run = async model => {
+    dialog().close()
+    isRunning = true
+    redraw()
+    outcome = await call(`/api/${action.route}/${encodeURIComponent(model)}`, action.args, { method: 'POST' })
+      .then(action.done, error => html`<span class="bad">✕ ${withCode(error.message)}</span>`)
+    isRunning = false
+    redraw()
+  }
+  return ({ m }) => html`<p class="actions"><button type="button" name="restart" disabled=${isRunning} .onclick=${() => ask(restart())}>Restart</button>
+      ${m.rollback_to > 0 && html`<button type="button" name="rollback" disabled=${isRunning} .onclick=${() => ask(rollback(m))}>Roll back to v${m.rollback_to}</button>`}</p>
+    <p class="note" role="status">${isRunning ? action.doing : outcome}</p>
+    <dialog id="confirm" aria-labelledby="confirm-title">${action && html`<h2 id="confirm-title">${action.verb} ${m.model}?</h2><p>${action.effect}</p>
+      <p class="actions"><button type="button" .onclick=${() => dialog().close()}>Cancel</button><button type="button" class="main" .onclick=${() => run(m.model)}>${action.verb}</button></p>`}</dialog>`
+})
