@@ -227,7 +227,7 @@ def seen_by(actor: Actor, snapshot: Snapshot) -> Snapshot:
     if not actor.name:
         jobs, runs, tasks, requests = [], [], [], []
         # A stream's problem names its brokers and topics.
-        issues = [msgspec.structs.replace(one, why="") if _is_of_streams(one) else one for one in snapshot.attention]
+        issues = [msgspec.structs.replace(one, why="") if one.stream else one for one in snapshot.attention]
         snapshot = msgspec.structs.replace(snapshot, streams=[], attention=issues)
     elif actor.role is Role.USER:
         jobs = [job for job in jobs if job.client == actor.name]
@@ -273,10 +273,6 @@ def _without_failed_files(job: JobRow) -> JobRow:
     dataset = msgspec.structs.replace(job.dataset, failed_files=[])
     reason = "" if job.state == "failed" else job.reason
     return msgspec.structs.replace(job, dataset=dataset, reason=reason, failures=[])
-
-
-def _is_of_streams(issue: Attention) -> bool:
-    return issue.command.startswith("idunno stream ")
 
 
 def changes(old: Snapshot | None, new: Snapshot) -> dict[str, Any]:

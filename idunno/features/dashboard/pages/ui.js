@@ -37,7 +37,7 @@ const SHAPES = {
   active: ['●', 'good'], deployed: ['●', 'good'], running: ['▶', 'good'], success: ['✓', 'quiet'], kept: ['○', 'quiet'],
   loading: ['◐', 'quiet'], starting: ['◐', 'quiet'], held: ['◐', 'warn'], suspicious: ['◐', 'warn'], differs: ['◐', 'warn'], paused: ['○', 'quiet'], stopped: ['○', 'quiet'], left: ['○', 'quiet'], undeployed: ['○', 'quiet'], cancelled: ['○', 'quiet'], failed: ['✕', 'bad'], failing: ['✕', 'bad'],
 }
-export const isFailing = model => model.problems.some(problem => problem.level === 'now')
+export const isFailing = model => model.problems.some(problem => problem.kind === 'model-failing')
 export function State(is, text = is === 'differs' ? 'drift' : is) {
   const [shape, tone] = SHAPES[is] || ['○', 'quiet']
   return html`<span class="state ${tone}"><i aria-hidden="true">${shape}</i> ${text}</span>`

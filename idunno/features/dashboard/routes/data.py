@@ -186,7 +186,7 @@ class Dashboard:
             respond_json(request, {"nodes": await cluster.restart(model)})
 
     async def _rollback(self, request: Request, model: str) -> None:
-        """The page names the version that its user has confirmed, so two people who roll back at
+        """The page names the version that its user has confirmed, so two users who roll back at
         once do not go back twice."""
         async with self._clients.cluster_of(await self._viewers.user(request, Role.USER)) as cluster:
             respond_json(request, await cluster.rollback(model, _number("to", query_of(request).get("to", ""))))

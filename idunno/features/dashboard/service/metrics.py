@@ -18,6 +18,7 @@ from idunno.features.schedules.api import ScheduleInfo
 from idunno.node.services.attention import shortened
 from idunno.scheduler.state.views import model_info
 from idunno.wire.calls import Call, Empty, Registrar
+from idunno.worker.hosting.loads import ModelUsage
 
 if TYPE_CHECKING:
     from idunno.node.platform import Platform
@@ -42,12 +43,13 @@ class NodeMetrics:
         job_rates: Callable[[], Mapping[str, float]],
         blocks: Callable[[], int],
         queries: Callable[[], int],
+        usage: Callable[[], Mapping[str, ModelUsage]],
         gossip: Callable[[], Mapping[str, int]],
         datasets: DatasetCounters,
         schedules: Callable[[], Sequence[ScheduleInfo]],
     ) -> None:
         self._machine, self._platform, self._status, self._job_rates = machine, platform, status, job_rates
-        self._blocks, self._queries, self._gossip = blocks, queries, gossip
+        self._blocks, self._queries, self._usage, self._gossip = blocks, queries, usage, gossip
         self._datasets = datasets
         self._schedules = schedules
         server.register(METRICS, self._metrics)
@@ -56,6 +58,9 @@ class NodeMetrics:
         platform, space = self._platform, await self._platform.disk.space()
         status, gossip = self._status(), self._gossip()
         stalls = sum(count for bound, count in status.loop_late.items() if float(bound) > STALL_MS)
+        usage = sorted(self._usage().items(), key=lambda pair: (-pair[1].restarts, -pair[1].memory_bytes))
+        memory = {model: used.memory_bytes for model, used in usage[:METRICS_MODELS_MAX]}
+        restarts = {model: used.restarts for model, used in usage[:METRICS_MODELS_MAX]}
         own = [
             _gauge("cores", "CPU cores available to the node.", platform.cores),
             _gauge("memory_bytes", "Memory limit of the node.", platform.memory_bytes),
@@ -64,6 +69,8 @@ class NodeMetrics:
             _gauge("disk_free_bytes", "Free space on the node's disk.", space.free_bytes),
             _gauge("store_blocks", "Blocks on this node.", self._blocks()),
             _gauge("model_processes", "Model processes on this node.", len(list(platform.channels))),
+            _by("model", memory, "model_memory_bytes", "Memory of the model's processes on this node.", memory),
+            _by("model", restarts, "model_restarts_total", "Its processes that crashed or were killed.", restarts),
             _counter("worker_queries_total", "Job rows processed by this node.", self._queries()),
             _counter("loop_stalls_total", f"Timers that were over {STALL_MS} ms late.", stalls),
             _counter(

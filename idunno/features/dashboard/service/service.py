@@ -112,6 +112,7 @@ class DashboardService:
             job_rates=statuses.job_rates,
             blocks=blocks,
             queries=lambda: history.queries,
+            usage=usage,
             gossip=gossip,
             datasets=datasets,
             schedules=overview,

@@ -1,8 +1,9 @@
 # `idunno top`: one screen of the cluster.
 from rich.console import Console
 
-from idunno.cli.commands.top_screen import Screen, screen, shares
+from idunno.cli.commands.top_screen import ModelRequests, Screen, screen, shares
 from idunno.coordinator.api import Member
+from tests.support.fake_cluster import model
 
 
 def test_tables_share_the_lines_and_one_that_is_short_leaves_its_part_to_the_others():
@@ -23,3 +24,12 @@ def test_a_short_screen_keeps_the_machine_that_has_failed_and_obeys_no_text():
     assert lines[1].startswith("not all is shown: [red]\\x1b[2J")
     assert lines[4].split() == ["n77", "failed", "worker"]
     assert lines[-1] == "and 93 more"
+
+
+def test_a_model_with_errors_comes_first_with_its_latency():
+    requests = [ModelRequests("ill", 0.002, 0.04, 0.25, 7)]
+    console = Console(width=100, color_system=None)
+    with console.capture() as captured:
+        console.print(screen(Screen(None, [], models=[model("idle"), model("ill")], requests=requests), None))
+    ill, idle = (line.split()[5:9] for line in captured.get().splitlines()[-2:])
+    assert (ill, idle) == (["2.0", "40.0", "25.0%", "7"], ["-"] * 4)

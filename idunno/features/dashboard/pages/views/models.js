@@ -53,8 +53,8 @@ const Details = part((redraw, signal) => {
         <div><h2>${m.model}</h2><p>${State(stateOf(m))} version ${m.version}</p></div><a class="close" href="#/models" aria-label="Close ${m.model}">✕</a></div>
       ${m.problems.length > 0 && html`<ul class="issues">${m.problems.map(problem => Issue(problem, now))}</ul>`}
       <p class="why ${m.state}" hidden=${isFailing(m) && !m.why}>${/^[a-z]+ /.test(why) ? why[0].toUpperCase() + why.slice(1) : why}.</p>
-      <div class="health"><div><h3>Health</h3><dl><dt>Errors</dt><dd>${m.requests ? html`${Errors(m)} of ${many(m.requests - m.rejected, 'request')}` : 'no request'} in the last minute</dd>
-        ${m.rejected > 0 && html`<dt>Bad requests</dt><dd>${count(m.rejected)} more, by the callers' fault</dd>`}
+      <div class="health"><div><h3>Health</h3><dl><dt>Errors</dt><dd>${m.requests > m.rejected ? html`${Errors(m)} of ${many(m.requests - m.rejected, 'request')}` : 'none'} in the last minute</dd>
+        ${m.rejected > 0 && html`<dt>Bad requests</dt><dd>${count(m.rejected)} (refused, or failed by their own rows)</dd>`}
         <dt>Memory</dt><dd>${memoryOf(m)}</dd><dt>Restarts</dt><dd>${count(m.restarts)}${m.restarts > 0 && ', after a crash or a kill'}</dd></dl>
         ${owns && you.role !== 'reader' && Actions({ m })}</div>
         <div><h3>Log</h3>${owns ? Log({ model: m.model, tick: Math.floor(now / 3) }) : html`<p class="note">Its owners and admins can read the log, restart it and roll it back.${!you.name && html` Sign in with <code>idunno dashboard</code>.`}</p>`}</div></div>

@@ -3,7 +3,7 @@
 import { html, list, part } from '../dom.js'
 import { Ring } from '../ring.js'
 import { Chart, time } from '../chart.js'
-import { Command, State, isFailing, word, many, rate, took, count, span, withCode, WITH_KEY } from '../ui.js'
+import { Command, isFailing, word, many, rate, took, count, span, withCode, WITH_KEY } from '../ui.js'
 import { Choose } from '../drop.js'
 
 const link = ({ node, model, stream, command }) => command?.startsWith('idunno schedule ') ? '#/datasets' : stream ? '#/work' : node ? `#/machines/${encodeURIComponent(node)}` : model ? `#/models/${encodeURIComponent(model)}` : '#/machines'
@@ -54,7 +54,7 @@ function First() {
 export function Now({ data }) {
   const { members, models, attention, status, now } = data
   const up = members.filter(m => m.state === 'active').length, urgent = attention.filter(a => a.level === 'now').length
-  const serving = models.filter(m => m.state === 'deployed' && !isFailing(m)).length, differing = models.filter(m => m.differs)
+  const serving = models.filter(m => m.state === 'deployed' && !isFailing(m)).length
   const title = attention.length ? `${word(attention.length)} ${attention.length === 1 ? 'issue needs' : 'issues need'} attention.`
     : models.length ? 'Nothing needs attention.' : 'Ready for a first model.'
   const facts = [members.length === 1 ? 'The machine is up' : up === members.length ? `All ${many(up, 'machine')} are up` : `${up} of ${many(members.length, 'machine')} ${up === 1 ? 'is' : 'are'} up`,
@@ -66,7 +66,6 @@ export function Now({ data }) {
   return html`<div class="hero ${attention.length || !models.length ? '' : 'calm'}"><div><h1>${title}</h1>
       <p class="lead">${facts.filter(Boolean).join(', ')}.${later}</p>
       ${issues.length > 0 && html`<ul class="issues">${list(issues, a => a.title + a.command, a => Issue(a, now))}</ul>`}
-      ${differing.length > 0 && html`<p class="lead">${State('differs', 'Drift detected:')}${differing.slice(0, 5).map(m => html` <a href=${link(m)}>${m.model}</a>`)}</p>`}
       ${!models.length && !attention.length && First()}</div>
     <a class="overview" href="#/machines" aria-label="Machines: ${up} of ${members.length} up">${Ring({ members, size: 300, hub })}</a></div>
     ${models.length > 0 && Stats({ data })}`
